@@ -11,6 +11,9 @@ BIN     := $(VENV)/bin
 PIP     := $(BIN)/python -m pip --disable-pip-version-check --no-input
 EDITABLE = -m pip --disable-pip-version-check install --quiet --no-deps --no-build-isolation --editable .
 
+# Container images often set this. Each of the many processes of tests would compile the package again.
+unexport PYTHONDONTWRITEBYTECODE
+
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-cluster test slow stress chaos check lint format types imports surface generated mutants docs \
         docs-html coverage bench wheel encryption pythons lowest lock clean

@@ -31,8 +31,11 @@ class Together(LoadScopeScheduling):
         """
         if node not in self.registered_collections:
             return  # it is still collecting, and asks when it is done
+        work = self.assigned_work[node]
+        for scope in [scope for scope, tests in work.items() if all(tests.values())]:
+            del work[scope]  # xdist would count all finished tests again after each one
         super()._reschedule(node)
-        while not node.shutting_down and self._pending_of(self.assigned_work[node]) < 2:
+        while not node.shutting_down and self._pending_of(work) < 2:
             super()._reschedule(node)
 
     def remove_node(self, node: Any) -> str | None:
