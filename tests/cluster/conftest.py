@@ -79,7 +79,7 @@ def nodes(data_dir: Path, program: Path) -> Iterator[Nodes]:
     made = Nodes(data_dir)
     made.open()
     yield made
-    made.close()
+    made.discard()
 
 
 @pytest.fixture
@@ -101,5 +101,5 @@ def served(data_dir: Path, program: Path) -> Iterator[Served]:
     made = Nodes(data_dir, "abcde")
     made.open()
     with ExitStack() as stack:
-        stack.callback(made.close)
+        stack.callback(made.discard)
         yield Served(made, stack)

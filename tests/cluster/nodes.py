@@ -12,6 +12,7 @@ import signal
 import tempfile
 import time
 from collections.abc import Collection
+from contextlib import closing, suppress
 from functools import cache
 from itertools import count, cycle
 from pathlib import Path
@@ -41,7 +42,8 @@ _numbers = count()
 @cache
 def log_servers() -> list[LogServer]:
     """Three nats-servers that have formed a cluster. They end with this process."""
-    folder = Path(tempfile.mkdtemp(prefix="pyesdb-logs-"))
+    root = os.environ.get("PYTEST_DEBUG_TEMPROOT")
+    folder = Path(tempfile.mkdtemp(prefix="pyesdb-logs-", dir=root))
     ports = free_ports(2 * len(NAMES))
     members = [Member(name, LOOPBACK, ports.pop(), ports.pop()) for name in NAMES]
     servers = [
@@ -102,6 +104,21 @@ class Nodes:
         for end in self._ends:
             end()
         self.databases, self._ends = [], []
+
+    def discard(self) -> None:
+        """Close for good, and delete the logs: each idle one would slow down all later tests."""
+        self.close()
+        server = log_servers()[0]
+        connection = Connection(server.url, server.user, server.password)
+        connection.open(10)
+
+        async def delete() -> None:
+            found = await connection.ask("STREAM.NAMES", {"subject": f"{self.prefix}.log.*"})
+            for name in found["streams"] or []:
+                await connection.ask(f"STREAM.DELETE.{name}")
+
+        with closing(connection), suppress(Unavailable):
+            connection.call(delete(), 30)
 
     @property
     def replications(self) -> list[Any]:

@@ -88,6 +88,8 @@ class ElsewhereFace(ClusterFace):
 
 def _nodes(path: Path, nodes: str = NAMES) -> Nodes:
     """The nodes of a directory, with the stores that the directory was made with."""
+    for former in [former for former in _known if not former.exists()]:
+        _known.pop(former).discard()
     marker = path / "pyesdb.json"
     if path in _known and not marker.exists():
         return _known[path]
