@@ -10,6 +10,7 @@ import sys
 import threading
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -21,6 +22,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
+from pyesdb.server import session
 from tests.server.proxy import through_proxy
 from tests.server.test_lost_connections import SOON_S, wait_for
 from tests.server.test_serve import served
@@ -123,6 +125,28 @@ def test_a_stopping_server_answers_what_it_has_begun(tmp_path: Path) -> None:
         assert answers == [1]
     with pyesdb.open(data) as db:
         assert [event.json() for event in db.store().read("s")] == [0, 1]
+
+
+def test_a_call_that_a_stopping_server_refused_goes_to_the_next_one_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(session, "AGAIN_S", 3600.0)
+    with (
+        pyesdb.open(tmp_path / "data") as db,
+        serving(db, open_to_all=True) as first,
+        serving(db, open_to_all=True) as second,
+        pyesdb.open(f"pyesdb://127.0.0.1:{first.port},127.0.0.1:{second.port}") as client,
+        ThreadPoolExecutor() as pool,
+    ):
+        store = client.store()
+        store.append("s", NewEvent("E"))
+        first.app.service.stopping = True
+        append = pool.submit(store.append, "s", NewEvent("E"), timeout=SOON_S)
+        waiting = client._backend.connection.link._waiting  # type: ignore[attr-defined]
+        wait_for(lambda: any(call.not_before for call in list(waiting)))
+        (leaving,) = first.app.sessions
+        leaving._loop.call_soon_threadsafe(leaving.leave)
+        assert append.result().version == 1
 
 
 def is_handled(info: Any) -> bool:

@@ -512,6 +512,8 @@ class Link:
 
     def _resend(self) -> None:
         """What was sent and not answered is sent again by the next connection."""
+        for call in self._waiting:
+            call.not_before = 0.0  # the next server has not asked for a pause
         sent, self._sent, self._sent_bytes = self._sent, {}, 0
         for call in reversed(sent.values()):
             if call.sent.kind == "job":
