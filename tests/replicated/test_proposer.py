@@ -32,6 +32,7 @@ from pyesdb.model.outcomes import Appended, Done, Refused
 from pyesdb.model.versions import ANY
 from pyesdb.store.writing import applier as applier_module
 from pyesdb.store.writing import proposer
+from pyesdb.store.writing.pending import RemoteCall
 from tests.replicated.members import SECOND, Call, Cluster, Member
 
 CALM = FaultRates(0, 0, 0, 0, 0, 0, 0)
@@ -62,6 +63,20 @@ def without_leader(cluster: Cluster, since: float | None = None) -> None:
 
 
 # -- batches
+
+
+def test_the_calls_of_one_turn_of_a_server_share_a_batch(cluster: Cluster) -> None:
+    queue = cluster.members[0].proposer
+
+    async def serve() -> None:
+        for numbers in range(1, 6), range(6, 9):
+            for number in numbers:
+                call = RemoteCall(appending(number), lambda _: None)
+                queue.post_on(asyncio.get_running_loop(), call)
+            await asyncio.sleep(0)
+
+    asyncio.run(serve())
+    assert [len(flight.calls) for flight in queue._flights] == [5, 3]
 
 
 def test_two_batches_are_in_flight_and_the_rest_shares_the_next(cluster: Cluster) -> None:

@@ -641,9 +641,12 @@ class Session:
         self._deadlines.add(call.n, self._loop.time() + left)
         found.node.writable()
         found.runtime.used = time.monotonic()
-        if isinstance(found.runtime.queue, WriteQueue):
-            found.runtime.queue.pace = self._share.pace
-        found.runtime.queue.post(posted)  # there is room, so the loop closes no other store
+        queue = found.runtime.queue  # there is room, so the loop closes no other store
+        if isinstance(queue, WriteQueue):
+            queue.pace = self._share.pace
+            queue.post(posted)
+        else:
+            queue.post_on(self._loop, posted)
 
     def _slow_command(self, call: m.Call) -> None:
         """On a thread: a command whose store must be found first, or that may need room on disk."""

@@ -117,6 +117,8 @@ class Proposer(WaitingCalls):
         self._user: Pause | None = None
         """Who uses the file now: the log's thread, or an action that needs it alone."""
         self._unused = threading.Condition(self._mutex)
+        self._gathering: AbstractEventLoop | None = None
+        """The loop that will send what is queued, at its next turn."""
         self._follows = False
         self._stopped: PyesdbError | None = None
         self._trouble: PyesdbError | None = None
@@ -168,6 +170,17 @@ class Proposer(WaitingCalls):
     def post(self, call: PostedCall | RemoteCall) -> None:
         """Queue a command without waiting for its outcome; `call.on_done` gets it."""
         self._enqueue(call)
+        self._send_without_waiting()
+
+    def post_on(self, loop: AbstractEventLoop, call: RemoteCall) -> None:
+        """Do the same on the running loop. The calls of one of its turns share a batch."""
+        self._enqueue(call)
+        if self._gathering is not loop:
+            self._gathering = loop
+            loop.call_soon(self._send_gathered)
+
+    def _send_gathered(self) -> None:
+        self._gathering = None
         self._send_without_waiting()
 
     def barrier(self) -> Command:
