@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 from collections.abc import Coroutine
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +16,7 @@ from pyesdb.cluster.connection import NO_STREAM, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.replication import Replication
 from pyesdb.model.errors import Unavailable
+from tests.cluster.nodes import Nodes
 
 PLACED = Placement("abc", "a", 3)
 
@@ -52,7 +55,7 @@ def test_a_log_is_found_though_the_leader_does_not_answer_at_first() -> None:
 def test_an_unexpected_answer_ends_neither_the_comparison_of_logs_nor_their_shortening(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    listed = {"streams": [], "total": 0}
+    listed = {"streams": [], "total": 0, "limit": 256}
     answers: Any = Answers({}, listed, {}, listed)
     monkeypatch.setattr(replication, "_CHECK_S", 0.0)
     monkeypatch.setattr(truncation, "EVERY_S", 0.0)
@@ -74,9 +77,51 @@ def test_an_unexpected_answer_ends_neither_the_comparison_of_logs_nor_their_shor
 
 def test_a_list_without_some_logs_is_no_list_of_all() -> None:
     """A node would be taken for empty that has one of them."""
-    listed = {"streams": [], "total": 1, "missing": ["pyesdb-3"]}
+    listed = {"streams": [], "total": 1, "limit": 256, "missing": ["pyesdb-3"]}
     answers: Any = Answers(listed, listed)
     logs = Replication(answers, PLACED, answers)
     assert logs.streams() == []
     with pytest.raises(Unavailable, match="some logs do not answer"):
         logs.streams(whole=True)
+
+
+def page(*leaders: str, first: int = 0, total: int = 2) -> dict[str, Any]:
+    streams = [
+        {"config": {"name": f"pyesdb-{n}"}, "state": {"last_seq": 7}, "cluster": {"leader": leader}}
+        for n, leader in enumerate(leaders, first)
+    ]
+    return {"streams": streams, "total": total, "limit": 2}
+
+
+def test_a_page_whose_logs_do_not_answer_does_not_end_the_list() -> None:
+    answers: Any = Answers(page(total=4), page("a", first=2, total=4))
+    found = Replication(answers, PLACED, answers).streams()
+    assert [stream["config"]["name"] for stream in found] == ["pyesdb-2"]
+
+
+def test_a_log_learns_from_the_list_that_it_has_a_leader() -> None:
+    answers: Any = Answers(page("a", ""))
+    logs, led, other = Replication(answers, PLACED, answers), Mock(), Mock()
+    logs._logs = {"pyesdb-0": led, "pyesdb-1": other}
+    answers.call(logs._check(), 20)
+    assert (led.works.call_count, other.works.call_count) == (1, 0)
+
+
+@pytest.mark.parametrize(("leaders", "is_due"), [(("a", "b"), False), (("a",), True)])
+def test_the_next_comparison_waits_only_if_all_logs_have_answered(
+    leaders: tuple[str, ...], is_due: bool
+) -> None:
+    answers: Any = Answers(page(*leaders))
+    logs, before = Replication(answers, PLACED, answers), time.monotonic()
+    logs._logs = {"pyesdb-0": Mock(), "pyesdb-1": Mock()}
+    answers.call(logs._check(), 20)
+    assert (logs._check_at < before) is is_due
+
+
+def test_a_node_hears_of_a_new_leader(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    logs, elected = nodes.replications[0], threading.Event()
+    stream, connection = f"{nodes.prefix}-0", logs._connection
+    nodes.databases[0].create_store("shop")  # so it follows the log of the catalog
+    monkeypatch.setattr(logs._logs[stream], "elected", elected.set)
+    connection.call(connection.ask(f"STREAM.LEADER.STEPDOWN.{stream}", timeout_s=60), 60)
+    assert elected.wait(60)

@@ -9,10 +9,11 @@ from typing import Any
 
 import pytest
 
-from pyesdb import StoreFailed
-from pyesdb.cluster.connection import Stored
+from pyesdb import LeaderUnavailable, StoreFailed
+from pyesdb.cluster import stream_log
+from pyesdb.cluster.connection import LOG_FULL, Stored
 from pyesdb.cluster.stream_log import StreamLog
-from pyesdb.log.contract import Batch
+from pyesdb.log.contract import Batch, State
 from pyesdb.model.commands import Barrier, Entry, encode_entry, with_digest
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.telemetry.clock import now_us
@@ -122,5 +123,72 @@ def test_a_log_that_is_closed_while_it_starts_stays_closed() -> None:
         await until(lambda: len(asyncio.all_tasks()) == 1)
         assert store.log._deliver is None
         assert store.numbers == []
+
+    run(test)
+
+
+class Refusing(Server):
+    """Takes no batch."""
+
+    def __init__(self, state: State) -> None:
+        super().__init__(10)
+        self._state = state
+
+    async def request(self, _: str, __: bytes, ___: float) -> bytes:
+        if self._state is State.NO_LEADER:
+            raise LeaderUnavailable("no leader")
+        return b'{"error": {"err_code": %d}}' % LOG_FULL
+
+
+async def proposing(server: Server) -> tuple[StreamLog, Batch]:
+    store, batch = Store(server), Batch([], now_us() + 600_000_000)
+    store.log.start(0, 0, store.deliver)
+    await until(lambda: store.numbers == [1])
+    store.log.propose(batch)
+    return store.log, batch
+
+
+@pytest.mark.parametrize("state", [State.NO_LEADER, State.FULL])
+def test_a_log_is_open_again_after_an_outage_that_no_batch_has_outlived(
+    state: State, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def test() -> None:
+        log, batch = await proposing(Refusing(state))
+        await until(lambda: log.standing.state is state)
+        log.works()
+        assert log.standing.state is state  # the batch finds out
+        monkeypatch.setattr(stream_log, "now_us", lambda: batch.expires + 1)
+        await until(lambda: not log._sending)
+        log.works()
+        assert log.standing.state is State.OPEN
+
+    run(test)
+
+
+def test_a_log_is_open_again_when_a_batch_was_stored_without_an_acknowledgement() -> None:
+    async def test() -> None:
+        log, batch = await proposing(Refusing(State.NO_LEADER))
+        await until(lambda: log.standing.state is State.NO_LEADER)
+        log.settled(batch)
+        await until(lambda: not log._sending)
+        assert log.standing.state is State.OPEN
+
+    run(test)
+
+
+def test_a_new_leader_gets_the_batch_that_the_former_one_never_answers() -> None:
+    sent: list[bytes] = []
+
+    class Silent(Server):
+        async def request(self, _: str, body: bytes, ___: float) -> bytes:
+            sent.append(body)
+            return await asyncio.Future[bytes]()
+
+    async def test() -> None:
+        log, _ = await proposing(Silent(10))
+        await until(lambda: len(sent) == 1)
+        log.elected()
+        await until(lambda: len(sent) == 2)
+        assert sent[0] == sent[1]
 
     run(test)

@@ -8,6 +8,7 @@ Invariant: a replica leaves only if all others have the whole log.
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Any
 
 from pyesdb.cluster.connection import API_S, StreamError
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
     from pyesdb.node.context import Context
 
 EVERY_S = 3.0
+SETTLED_S = 60.0
+"""How often to list the logs while none has to move: every server works for each list."""
 
 
 class MovingLogs:
@@ -34,11 +37,15 @@ class MovingLogs:
         self._connection = connection
         self._replication = replication
         self._node = node
+        self._settled_until = 0.0
 
     def move(self) -> None:
         """Bring the logs in line that this node's server leads."""
         drained = {name for name, one in self._node.catalog.nodes().items() if one.drained}
         self._server.take_no_logs(yes=self._server.cluster.node in drained)
+        if not drained and time.monotonic() < self._settled_until:
+            return
+        self._settled_until = 0.0
         try:
             streams = self._replication.streams(whole=True)
             having = {name for log in self._replication.sizes(streams) for name in log.nodes}
@@ -46,8 +53,14 @@ class MovingLogs:
             for stream in streams:
                 if stream.get("cluster", {}).get("leader") == self._server.server_name:
                     self._fit(stream, drained)
+            if not drained and all(map(self._has_its_replicas, streams)):
+                self._settled_until = time.monotonic() + SETTLED_S
         except Unavailable as error:
             logger.debug("the logs are not moved now: %s", error)
+
+    def _has_its_replicas(self, stream: dict[str, Any]) -> bool:
+        config = stream["config"]
+        return config["num_replicas"] == self._replication.replicas_of(config["name"])
 
     def _fit(self, stream: dict[str, Any], drained: set[str]) -> None:
         config = stream["config"]

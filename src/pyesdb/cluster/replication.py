@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -34,6 +35,9 @@ _LEADER_S = 1.0
 """How long to wait for an answer before asking again: a new leader does not answer at first."""
 _CHECK_S = 2.0
 """How often to compare the last entries of all logs with what has arrived."""
+_CHECKED_PER_S = 25
+"""With more logs that is done less often, unless a leader or the connection has changed."""
+_ELECTED = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*"
 
 
 class LogSize(NamedTuple):
@@ -91,13 +95,14 @@ class Replication:
         self._pool = ThreadPoolExecutor(_THREADS, thread_name_prefix="pyesdb-apply")
         self._logs: dict[str, StreamLog] = {}
         """The logs in use, by the name of the stream."""
+        self._check_at = 0.0
+        """When the logs are compared next (monotonic seconds)."""
 
     def start(self) -> None:
         """Take the entries that the servers send on."""
         self._connection.on_connected = self._check_soon
-        self._connection.call(
-            self._connection.subscribe(f"{self._prefix}.new.*", self._arrived), API_S
-        )
+        for subject, take in (f"{self._prefix}.new.*", self._arrived), (_ELECTED, self._elected):
+            self._connection.call(self._connection.subscribe(subject, take), API_S)
         self._connection.start(self._check_always())
 
     def close(self) -> None:
@@ -276,6 +281,13 @@ class Replication:
         except Exception:  # noqa: BLE001
             logger.exception("taking an entry of %s", message.subject)
 
+    async def _elected(self, message: Msg) -> None:
+        """A log has a new leader. The former one may have committed entries without notice."""
+        log = self._logs.get(message.subject.rpartition(".")[2])
+        if log is not None:
+            self._check_at = 0.0
+            log.elected()
+
     def _check_soon(self) -> None:
         self._connection.start(self._check())
 
@@ -283,7 +295,8 @@ class Replication:
         while True:
             await asyncio.sleep(_CHECK_S)
             try:
-                await self._check()
+                if time.monotonic() >= self._check_at:
+                    await self._check()
             except Unavailable as error:
                 logger.debug("the logs cannot be listed: %s", error)
             except Exception:  # noqa: BLE001  (a lost entry would never be noticed)
@@ -291,18 +304,28 @@ class Replication:
 
     async def _check(self) -> None:
         """Let each log read what it has missed."""
-        for stream in await self._list():
-            log = self._logs.get(stream["config"]["name"])
-            if log is not None:
-                log.seen(stream["state"]["last_seq"])
+        self._check_at = time.monotonic() + len(self._logs) / _CHECKED_PER_S
+        unchecked = dict(self._logs)
+        try:
+            for stream in await self._list():
+                log = unchecked.pop(stream["config"]["name"], None)
+                if log is not None:
+                    log.seen(stream["state"]["last_seq"])
+                    if "cluster" not in stream or stream["cluster"].get("leader"):
+                        log.works()
+        finally:
+            if unchecked:
+                self._check_at = 0.0
 
     async def _list(self, *, whole: bool = False) -> list[dict[str, Any]]:
         """What JetStream says of all streams."""
         streams: list[dict[str, Any]] = []
+        offset = 0
         while True:
-            found = await self._connection.ask("STREAM.LIST", {"offset": len(streams)})
+            found = await self._connection.ask("STREAM.LIST", {"offset": offset})
             streams += found["streams"] or []
             if whole and found.get("missing"):
                 raise Unavailable("some logs do not answer at the moment")
-            if not found["streams"] or len(streams) >= found["total"]:
+            offset += found["limit"]  # a page lacks the streams that have not answered
+            if offset >= found["total"]:
                 return streams

@@ -309,6 +309,22 @@ class StreamLog:
         task = self._sending.pop(batch, None)
         if task is not None:
             task.cancel()
+        self.works()
+
+    def works(self) -> None:
+        """Note that the stream has a leader, so that the store sends batches again.
+
+        After an outage that is longer than the life of a batch, none is left that would find out.
+        """
+        refuses = self._standing.state in (State.NO_LEADER, State.FULL)
+        if refuses and self._compared and all(task.done() for task in self._sending.values()):
+            self._stand(State.OPEN)
+
+    def elected(self) -> None:
+        """Send the batches in flight to a new leader: the former one drops them silently."""
+        for batch, task in list(self._sending.items()):
+            if task.cancel():
+                self._sending[batch] = _task(self._send(batch))
 
     async def _send(self, batch: Batch) -> None:
         """Send a batch until it is acknowledged or has expired."""
