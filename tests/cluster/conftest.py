@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -19,6 +19,7 @@ from pyesdb.cluster.log_program import find_program
 from pyesdb.cluster.log_server import LogServer
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.node.recovery import replicas
 from tests.cluster.nodes import Nodes
 from tests.cluster.ports import free_ports
 
@@ -74,9 +75,18 @@ def make(program: Path, tmp_path: Path) -> Iterator[Make]:
 
 
 @pytest.fixture
-def nodes(data_dir: Path, program: Path) -> Iterator[Nodes]:
+def nodes(data_dir: Path, program: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
     del program  # nats-server, which it skips without
-    made = Nodes(data_dir)
+    made, real = Nodes(data_dir), replicas.renew
+
+    def renew(*args: Any) -> None:
+        made.renewals.append(None)
+        try:
+            real(*args)
+        finally:
+            made.renewals.pop()
+
+    monkeypatch.setattr(replicas, "renew", renew)
     made.open()
     yield made
     made.discard()

@@ -78,6 +78,8 @@ class Nodes:
         self.prefix = f"test{next(_numbers)}"
         self.identity = str(uuid4())
         self.databases: list[Database] = []
+        self.renewals: list[None] = []
+        """One item for each copy that is being replaced. Its calls may be told to try again."""
         self._ends: list[Any] = []
 
     def open(self, **options: Any) -> None:
@@ -140,7 +142,7 @@ class Nodes:
 
     def _having(self, store_id: str, incarnation: int, hosts: Collection[str] = NAMES) -> list[Any]:
         found: list[Any] = []
-        for name, database in zip(self.names, self.databases, strict=True):
+        for name, database in zip(self.names, self.databases, strict=False):  # some may be opening
             if name not in hosts:
                 continue
             backend: Any = database._backend

@@ -42,7 +42,7 @@ def copies(nodes: Nodes, store_id: str) -> list[Any]:
 
 def are_equal(nodes: Nodes, store_id: str) -> bool:
     found = copies(nodes, store_id)
-    return len(found) == len(NAMES) and len(set(found)) == 1
+    return len(found) == len(NAMES) and len(set(found)) == 1 and not nodes.renewals
 
 
 def fill(nodes: Nodes, count: int, size: int = 10) -> None:
@@ -55,6 +55,7 @@ def truncate(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten all logs to their last entry."""
     monkeypatch.setattr(truncation, "GROWN_BYTES", 0)
     monkeypatch.setattr(truncation, "KEPT", 0)
+    monkeypatch.setattr(truncation, "TURN_US", 1 << 62)  # else a log may change its node meanwhile
     members = [Member(name, "127.0.0.1", 1 + n, 10 + n) for n, name in enumerate(nodes.names)]
     parts = nodes.names, nodes.databases, nodes.replications
     for name, database, replication in zip(*parts, strict=True):
@@ -169,6 +170,41 @@ def test_a_node_that_was_away_for_long_copies_the_store(
     (data_dir / "old").rename(data_dir / "c" / "stores" / "shop")
     nodes.open()
     wait_until(lambda: are_equal(nodes, "shop"))
+
+
+def test_a_copy_that_is_too_old_for_its_seal_goes_to_the_trash(
+    nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(nodes, 5)
+    wait_until(lambda: are_equal(nodes, "shop"))
+    nodes.close()
+    shutil.copytree(data_dir / "c", data_dir / "old")
+    nodes.open()
+    fill(nodes, 20)
+    wait_until(lambda: are_equal(nodes, "shop"))
+    truncate(nodes, monkeypatch)
+    nodes.databases[0].remove_store("shop")
+    nodes.close()
+    shutil.rmtree(data_dir / "c")
+    (data_dir / "old").rename(data_dir / "c")
+    nodes.open()
+    wait_until(lambda: not (data_dir / "c" / "stores" / "shop").exists())
+    nodes.databases[0].recover_store("shop")
+    wait_until(lambda: are_equal(nodes, "shop"))
+
+
+def test_a_new_node_copies_the_catalog_if_its_log_has_grown(
+    nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(nodes, 5)
+    wait_until(lambda: are_equal(nodes, "$system"))
+    monkeypatch.setattr(truncation, "CATALOG_BYTES", 0)
+    truncate(nodes, monkeypatch)
+    assert firsts(nodes)["$system"] > 1
+    nodes.close()
+    shutil.rmtree(data_dir / "c")
+    nodes.open()
+    wait_until(lambda: are_equal(nodes, "$system") and are_equal(nodes, "shop"))
 
 
 def test_a_copy_is_not_replaced_by_one_that_lacks_entries(

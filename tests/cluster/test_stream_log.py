@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -192,3 +193,41 @@ def test_a_new_leader_gets_the_batch_that_the_former_one_never_answers() -> None
         assert sent[0] == sent[1]
 
     run(test)
+
+
+def test_a_copy_stays_too_old_whatever_becomes_of_a_batch() -> None:
+    class Shortened(Server):
+        async def ask(self, _: str) -> dict[str, Any]:
+            return {"state": {"first_seq": 500, "last_seq": 900}}
+
+    async def test() -> None:
+        store = Store(Shortened())
+        store.log.start(10, 0, store.deliver)
+        store.log.propose(Batch([], now_us() + 60_000_000))
+        sent = store.log._sending
+        await until(lambda: bool(sent) and all(task.done() for task in sent.values()))
+        assert store.log.standing.state is State.BEHIND
+
+    run(test)
+
+
+def test_one_old_answer_after_an_outage_is_no_lost_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr(stream_log, "time", clock)
+    lasts, errors = [None, 1, 3], []
+
+    class Returning(Server):
+        async def ask(self, _: str) -> dict[str, Any]:
+            errors.append(store.log.standing.error)
+            if (last := lasts.pop(0)) is None:
+                clock.monotonic = lambda: 3600.0
+                raise LeaderUnavailable("no leader")
+            return {"state": {"first_seq": 1, "last_seq": last}}
+
+    async def test() -> None:
+        store.log.start(2, 20, store.deliver)
+        await until(lambda: store.numbers == [3])
+
+    store = Store(Returning(10, 20, 30))
+    run(test)
+    assert errors == [None] * 3

@@ -29,7 +29,7 @@ def test_two_threads_may_seal_a_store(ended: bool) -> None:
 
     path = SimpleNamespace(exists=lambda: True)
     runtime: Any = SimpleNamespace(
-        submit=submit, path=path, ended=StoreRemoved() if ended else None
+        submit=submit, path=path, halted=False, ended=StoreRemoved() if ended else None
     )
     with nullcontext() if ended else pytest.raises(OutcomeUnknown):
         replicas.seal(cast(Any, node), runtime, cast(Any, record), 0)

@@ -79,6 +79,14 @@ def test_the_calls_of_one_turn_of_a_server_share_a_batch(cluster: Cluster) -> No
     assert [len(flight.calls) for flight in queue._flights] == [5, 3]
 
 
+def test_a_call_in_flight_ends_when_the_copy_is_found_too_old(cluster: Cluster) -> None:
+    queue, call = cluster.members[0].proposer, RemoteCall(appending(1), lambda _: None)
+    queue.post(call)
+    cluster.log.standing = Standing(State.BEHIND)
+    queue._deliver([])
+    assert isinstance(call.error, OutcomeUnknown)
+
+
 def test_two_batches_are_in_flight_and_the_rest_shares_the_next(cluster: Cluster) -> None:
     member = cluster.members[0]
     calls = [member.post(appending(number)) for number in range(1, 31)]

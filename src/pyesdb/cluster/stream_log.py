@@ -134,9 +134,11 @@ class StreamLog:
         pause, end = _AGAIN_S, time.monotonic() + _OLD_ANSWERS_S
         while True:
             state = await self._state()
-            if state is not None and state["last_seq"] >= applied:
+            if state is None:
+                end = time.monotonic() + _OLD_ANSWERS_S
+            elif state["last_seq"] >= applied:
                 break
-            if state is not None and time.monotonic() > end:
+            elif time.monotonic() > end:
                 self._stand(State.OPEN, _lost(self.stream, applied, state["last_seq"]))
             await asyncio.sleep(pause)
             pause = min(_AGAIN_MAX_S, 2 * pause)
@@ -362,9 +364,14 @@ class StreamLog:
             logger.warning("the log %s refuses entries: %s", self.stream, error.get("description"))
 
     def _stand(self, state: State, error: PyesdbError | None = None) -> None:
-        """Take another standing, and tell the store. An error stays until the log is compared."""
-        if error is None and not self._compared:
-            error = self._standing.error
+        """Take another standing, and tell the store.
+
+        An error, and that this copy is too old, stay until the log is compared.
+        """
+        if not self._compared:
+            error = error or self._standing.error
+            if self._standing.state is State.BEHIND:
+                state = State.BEHIND
         if (state, error) != (self._standing.state, self._standing.error):
             self._standing = Standing(state, time.monotonic(), error)
             self._tell = True

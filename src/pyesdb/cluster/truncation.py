@@ -2,15 +2,16 @@
 
 A log is only the way of entries to the copies. So it is shortened when it has grown, and once a
 day, because it may have events that were erased from the copies since. The log of the catalog stays
-whole: a new node reads it from the beginning.
+whole while it is small, so that a new node can read it from the beginning.
 
 Invariant: what is removed has been applied and synced by a majority of the nodes that keep the
-store, and by all of them that run.
+store, and below STUCK_BYTES by all of them that run.
 """
 
 from __future__ import annotations
 
 import threading
+from collections.abc import Collection
 from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING
 
@@ -35,6 +36,11 @@ GROWN_BYTES = 16 << 20
 FULL_BYTES = 256 << 20
 """Up to this size a log keeps what a node needs that does not run. Beyond it, such a node copies
 the store from another one when it is back."""
+STUCK_BYTES = 4 << 30
+"""The same for a node that runs. It may be copying a large store; but if its copy has stopped, the
+log must not fill the disks of all nodes."""
+CATALOG_BYTES = 64 << 20
+"""When the log of the catalog is shortened. Each lookup of a missing store adds an entry to it."""
 KEPT = 1_000
 """How many applied entries a log keeps, so that a node that is a little late needs no copy."""
 PAUSE_US = 600_000_000
@@ -88,16 +94,8 @@ class Truncation:
         applied = self._applied()
         for log in due:
             hosts = self._replication.placement.hosts(log.incarnation)
-            silent = len(set(hosts).difference(applied))
-            if silent and (log.bytes < FULL_BYTES or 2 * silent >= len(hosts)):
-                continue
             kept = 0 if now_us() - log.began > AGE_US else KEPT
-            entries = [
-                found.get(log.incarnation, 0)
-                for node, found in applied.items()
-                if node in hosts or log.incarnation in found
-            ]
-            first = min(entries) - kept
+            first = needed_from(log, hosts, applied) - kept
             if first > log.first:
                 self._replication.truncate(log.incarnation, first)
                 del self._later[log.incarnation]
@@ -107,7 +105,7 @@ class Truncation:
         """Whether this node shortens a log. Nodes take turns, so none has to run for it."""
         members = [member.name for member in self._cluster.members]
         turn = log.incarnation + now_us() // TURN_US
-        return log.incarnation != 0 and members[turn % len(members)] == self._cluster.node
+        return members[turn % len(members)] == self._cluster.node
 
     def _applied(self) -> dict[str, dict[int, int]]:
         """What each node that answers has applied and synced, by incarnation."""
@@ -123,7 +121,25 @@ def _entries(copies: list[CopyState]) -> dict[int, int]:
     return {copy.incarnation: copy.entry for copy in copies if not copy.problem}
 
 
+def needed_from(log: LogSize, hosts: Collection[str], applied: dict[str, dict[int, int]]) -> int:
+    """The first entry that a log must keep. `applied`: of the nodes that run, by incarnation."""
+    entries = {
+        node: found.get(log.incarnation, 0)
+        for node, found in applied.items()
+        if node in hosts or log.incarnation in found
+    }
+    if log.bytes >= STUCK_BYTES:
+        middle = (log.first + log.last) // 2
+        entries = {node: entry for node, entry in entries.items() if entry >= middle}
+    left_out = len(set(hosts).difference(entries))
+    if left_out and (log.bytes < FULL_BYTES or 2 * left_out >= len(hosts)):
+        return 0
+    return min(entries.values())
+
+
 def is_due(log: LogSize, now: int) -> bool:
     """Whether a log has something to remove."""
+    if log.incarnation == 0:
+        return log.bytes > CATALOG_BYTES
     old = log.last > log.first and now - log.began > AGE_US
     return log.bytes > GROWN_BYTES or old

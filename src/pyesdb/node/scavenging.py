@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from weakref import WeakKeyDictionary
 
 from pyesdb.model.commands import Cleaned, Command, with_digest
 from pyesdb.model.errors import DiskFull, PyesdbError, Unavailable
@@ -99,6 +100,10 @@ def _forget(runtime: StoreRuntime, timeout_s: float, going: Callable[[], None]) 
             runtime.submit(command, timeout_s)
 
 
+_clean_at: WeakKeyDictionary[StoreRuntime, int] = WeakKeyDictionary()
+"""The entry at which each copy was last found to have no erased events left."""
+
+
 def clean_copies(node: Node) -> None:
     """Remove from this node's copies what a scavenge on another node has removed from its own.
 
@@ -106,9 +111,14 @@ def clean_copies(node: Node) -> None:
     the store says how far that was done here.
     """
     for runtime in node.runtimes():
+        entry = runtime.applier.newest
+        if entry == _clean_at.get(runtime):  # so an idle store stays closed
+            continue
         try:
             cleaned = runtime.peek(leftovers.cleaned)
-            if runtime.ended is None and cleaned != _cleaned_here(runtime):
+            if cleaned == _cleaned_here(runtime):
+                _clean_at[runtime] = entry
+            elif runtime.ended is None:
                 _Emptying(node, runtime, lambda: None, rewrite=True).run(cleaned)
         except PyesdbError as error:  # the next run tries again
             logger.warning("store %s still has erased events: %s", runtime.store_id, error)

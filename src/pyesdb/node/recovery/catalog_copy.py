@@ -1,7 +1,7 @@
 """The catalog of a node that other nodes have, too, if its file is missing, damaged or too old.
 
 It is made again from its log if that still has the first entry, else from another node's copy. The
-logs of a directory that a cluster has taken over begin later.
+logs of a directory that a cluster has taken over begin later, and a large log is shortened.
 """
 
 from __future__ import annotations

@@ -206,11 +206,13 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
         runtime.submit(command, max(0.0, deadline - time.monotonic()))
     except StoreRemoved:
         pass  # another thread has sealed it, and moves it now
-    except (OutcomeUnknown, Unavailable):
-        # else the same, while this call was in flight or opened the file
-        if runtime.ended is None and runtime.path.exists():
+    except PyesdbError as error:
+        is_moved = runtime.ended is not None or not runtime.path.exists()
+        if is_moved and isinstance(error, (OutcomeUnknown, Unavailable)):
+            return  # the same, while this call was in flight or opened the file
+        if not (isinstance(error, Corrupt) or runtime.halted):
             raise
-    except Corrupt as error:  # the other nodes seal it, too
+        # the other nodes seal it, too, and this copy would never get that far
         logger.warning("store %s is moved to the trash without a seal: %s", record.store_id, error)
 
 
@@ -229,7 +231,7 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
             try:
                 runtime.submit(command, runtime.config.timeout)
             except StoreStarting:  # another thread moves the file out of the trash now
-                if time.monotonic() >= end:
+                if time.monotonic() >= end or runtime.needs_copy:
                     raise
                 time.sleep(_MOVED_S)
             else:

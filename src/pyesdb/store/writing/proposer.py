@@ -256,11 +256,14 @@ class Proposer(WaitingCalls):
 
     def _send_batches(self) -> None:
         error = self._refusal()
-        if error is None and not (self._follows and self._applier.loaded):
+        in_use = self._queued or self._flights  # else only an entry opens a closed file
+        if error is None and (not self._follows or (in_use and not self._applier.loaded)):
             error = self._open()
         if error is not None:
             self.on_error(error)  # also without a call: this copy does not follow the others
             self._fail_queued(error)
+            if self._log.standing.state is State.BEHIND:  # their entries will not be applied here
+                self._fail_in_flight(StoreStarting("the copy on this node is too old for its log"))
             return
         while (flight := self._next_flight()) is not None:
             self._log.propose(flight.batch)

@@ -1,0 +1,39 @@
+"""A node closes the files of stores that are not in use, and still follows their logs."""
+
+from pyesdb import NewEvent
+from pyesdb.embedded.database import node_of
+from pyesdb.node.scavenging import clean_copies
+from tests.cluster.nodes import Nodes
+from tests.cluster.test_copies import are_equal, fill, wait_until
+
+
+def test_an_idle_copy_stays_closed_until_an_entry_comes(nodes: Nodes) -> None:
+    fill(nodes, 1)
+    node = node_of(nodes.databases[1])
+    copy = node.runtime("shop")
+
+    def stays_closed() -> bool:
+        clean_copies(node)
+        node.opened.close(copy)
+        clean_copies(node)
+        return not copy.open
+
+    wait_until(stays_closed)
+    entry = nodes.databases[0].store("shop").append("s", NewEvent("E")).token.applied
+    wait_until(lambda: copy.applier.newest >= entry)
+    wait_until(stays_closed)
+    assert nodes.databases[1].store("shop").append("s", NewEvent("E")).version == 2
+
+
+def test_nodes_have_more_stores_than_may_be_open(nodes: Nodes) -> None:
+    names = [f"tenant-{number}" for number in range(8)]
+    for database in nodes.databases:
+        node_of(database).max_open_stores = 2
+    for name in names:
+        nodes.databases[0].create_store(name)
+    for version, database in enumerate(nodes.databases):
+        for name in names:
+            assert database.store(name).append("s", NewEvent("E")).version == version
+    wait_until(lambda: all(are_equal(nodes, name) for name in names))
+    opened = node_of(nodes.databases[0]).opened
+    wait_until(lambda: opened.trim() or len(opened) <= 2)
