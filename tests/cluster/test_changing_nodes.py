@@ -56,6 +56,7 @@ def test_a_log_leaves_one_drained_node_after_the_other() -> None:
 # -- stores
 
 
+@pytest.mark.slow
 def test_a_drained_node_gives_its_stores_to_the_others(served: Served) -> None:
     nodes = served.nodes
     with pyesdb.open(served.url(0)) as db:
@@ -126,6 +127,7 @@ def test_a_drained_node_that_does_not_run_has_what_the_others_lack(
         wait_until(lambda: left() == 0)
 
 
+@pytest.mark.slow
 def test_a_store_comes_out_of_the_trash_of_nodes_that_are_not_to_have_it(
     served: Served,
 ) -> None:

@@ -148,6 +148,7 @@ def test_a_default_store_that_is_used_on_other_nodes_is_not_replaced(
     wait_until(lambda: having(nodes, "default") == hosts(nodes, "default"))
 
 
+@pytest.mark.slow
 def test_the_only_copy_is_not_deleted(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -73,6 +73,7 @@ def test_a_copy_that_fails_is_followed_only_if_there_is_no_other() -> None:
     assert chosen("shop", 3, {}).node == ""
 
 
+@pytest.mark.slow
 def test_a_copy_with_another_history_goes_to_the_trash(nodes: Nodes, data_dir: Path) -> None:
     fill(nodes, 3)
     wait_until(lambda: are_equal(nodes, "shop"))

@@ -44,7 +44,8 @@ def test_what_is_equal_passes(recorded: Path) -> None:
     assert "2 runs replayed, 0 differ" in done.stdout
 
 
-@pytest.mark.skipif(not other_pythons(), reason="`make test` prepares them if they are installed")
+@pytest.mark.slow
+@pytest.mark.skipif(not other_pythons(), reason="`make slow` prepares them if they are installed")
 def test_chains_are_equal_on_other_versions_of_python(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -200,6 +200,7 @@ def test_a_backup_of_today_is_refused_by_the_released_version(
     assert older.ended
 
 
+@pytest.mark.slow
 def test_its_read_models_and_aggregates_go_on(start: Start, data_dir: Path) -> None:
     for turn, version in enumerate(("older", "older", "today", "today"), 1):
         process = start(version)
