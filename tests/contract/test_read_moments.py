@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -14,14 +15,21 @@ from tests.contract.tools import new_events, one, versions
 Meanwhile = Callable[[str, Callable[[], object]], None]
 
 
+def is_for_a_caller(reader: Reader) -> bool:
+    """A server watches the catalog, and a node has its periodic tasks, whatever callers do."""
+    is_periodic = threading.current_thread().name in ("pyesdb-poll", "pyesdb-duties")
+    return not is_periodic and "$system" not in reader.connection.filename
+
+
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The names of the statements that readers ask."""
+    """The names of the statements that readers ask for callers."""
     names: list[str] = []
     real = Reader.all
 
     def all_(reader: Reader, name: str, *args: object) -> list[tuple[Any, ...]]:
-        names.append(name)
+        if is_for_a_caller(reader):
+            names.append(name)
         return real(reader, name, *args)
 
     monkeypatch.setattr(Reader, "all", all_)
@@ -37,7 +45,7 @@ def behind(monkeypatch: pytest.MonkeyPatch) -> Meanwhile:
 
         def all_(reader: Reader, name: str, *args: object) -> list[tuple[Any, ...]]:
             found = real(reader, name, *args)
-            if name == statement and next(once, False):
+            if name == statement and is_for_a_caller(reader) and next(once, False):
                 change()
             return found
 
