@@ -19,6 +19,7 @@ from pyesdb.model.errors import Unavailable
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
     from pyesdb.client.connection import Connection
+    from pyesdb.client.read_ahead import ReadAhead
     from pyesdb.client.reconnecting import Call
     from pyesdb.model.errors import PyesdbError
 
@@ -70,10 +71,15 @@ class Reply:
             self._waiter.wait(left)
 
 
-def call(connection: Connection, sent: Call, on_progress: OnProgress | None = None) -> Value:
+def call(
+    connection: Connection,
+    sent: Call,
+    on_progress: OnProgress | None = None,
+    ahead: ReadAhead | None = None,
+) -> Value:
     """Make a call and wait on this thread. An error of `on_progress` ends the work."""
     again = False
-    if connection.lane is not None and sent.kind in ("command", "query"):
+    if connection.lane is not None and ahead is None and sent.kind in ("command", "query"):
         began = time.monotonic()
         try:
             if (answer := connection.lane.call(sent)) is not None:
@@ -86,7 +92,10 @@ def call(connection: Connection, sent: Call, on_progress: OnProgress | None = No
             sent = sent._replace(timeout_s=left)
     reply = Reply()
     told = reply.told if on_progress else None
-    cancel = connection.call(sent, reply.done, told, again=again)
+    if ahead is None:
+        cancel = connection.call(sent, reply.done, told, again=again)
+    else:
+        cancel = ahead.call(sent, reply.done)
     try:
         return reply.wait(on_progress)
     except BaseException as error:
@@ -98,7 +107,10 @@ def call(connection: Connection, sent: Call, on_progress: OnProgress | None = No
 
 
 async def call_async(
-    connection: Connection, sent: Call, on_progress: OnProgress | None = None
+    connection: Connection,
+    sent: Call,
+    on_progress: OnProgress | None = None,
+    ahead: ReadAhead | None = None,
 ) -> Value:
     """Make a call and await it. `on_progress` is called on another thread."""
     if on_progress is not None:
@@ -117,7 +129,7 @@ async def call_async(
         else:
             future.set_exception(error)
 
-    cancel = connection.call(sent, done)
+    cancel = (ahead or connection).call(sent, done)
     try:
         return await future
     except asyncio.CancelledError:

@@ -253,6 +253,13 @@ class Link:
             self.check()
             raise
 
+    def after_sending(self, function: Callable[[], None]) -> None:
+        """On the loop: call a function when the new calls are sent. On other threads: at once."""
+        if threading.get_ident() == self._thread and self.closed is None:
+            self._loop.call_soon(function)
+        else:
+            function()
+
     def cancel(self, call: PendingCall) -> None:
         """Tell the server that nobody waits any more. Any thread may do this."""
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from pyesdb.client.calls import Value, call, call_async
+from pyesdb.client.read_ahead import AFTER_PAGES, ReadAhead
 from pyesdb.client.reconnecting import Call
 from pyesdb.concurrency.changes import notify_consumers
 from pyesdb.model import queries as q
@@ -79,6 +80,10 @@ class RemoteStore:
         limit = self.timeout_s if timeout_s is None else timeout_s
         return self._call("query", codec.encode_query(query), limit, applied=self.known.newest)
 
+    def read_ahead(self, read: q.ReadStream | q.ReadAll) -> ReadAhead:
+        """What asks for the pages of a long read."""
+        return ReadAhead(self.connection, lambda at: self._query(q.ContinueRead(read, at), None))
+
     def _job(self, job: Job[Any]) -> Call:
         if job.CHANGES:
             self.connection.check_writable()
@@ -125,9 +130,12 @@ class SyncRemoteStore(RemoteStore):
         """Store a command; returns its outcome, or raises its refusal."""
         return self._outcome(command, call(self.connection, self._command(command, timeout_s)))
 
-    def ask(self, query: q.Query[T], timeout_s: float | None = None) -> T:
+    def ask(
+        self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
+    ) -> T:
         """The answer to a query."""
-        return self._answer(query, call(self.connection, self._query(query, timeout_s)))
+        sent = self._query(query, timeout_s)
+        return self._answer(query, call(self.connection, sent, ahead=ahead))
 
     def catch_up(self, timeout_s: float) -> None:
         """Let reads after this call see everything that was committed before it, on any node."""
@@ -154,6 +162,8 @@ class _Position(Generic[R]):
         self._store = store
         self._query = query
         self._page: q.Page | None = None
+        self._pages = 0
+        self._ahead: ReadAhead | None = None
         self.over = query.limit == 0
 
     @property
@@ -173,6 +183,9 @@ class _Position(Generic[R]):
 
     def _take(self, page: q.Page) -> list[RecordedEvent]:
         self._page, self.over = page, page.following is None
+        self._pages += 1
+        if self._pages == AFTER_PAGES:
+            self._ahead = self._store.read_ahead(self._query)
         return page.events
 
 
@@ -188,7 +201,7 @@ class PagedRead(_Position[SyncRemoteStore]):
         """The next page; empty at the end."""
         found: list[RecordedEvent] = []
         while not found and not self.over:
-            found = self._take(self._store.ask(self._next()))
+            found = self._take(self._store.ask(self._next(), ahead=self._ahead))
         return found
 
 
@@ -201,7 +214,7 @@ class AsyncPagedRead(_Position["AsyncRemoteStore"]):
 
     async def piece(self) -> list[RecordedEvent]:
         """The next page, which may be empty."""
-        return self._take(await self._store.ask(self._next()))
+        return self._take(await self._store.ask(self._next(), ahead=self._ahead))
 
 
 class AsyncRemoteStore(RemoteStore):
@@ -213,9 +226,12 @@ class AsyncRemoteStore(RemoteStore):
             command, await call_async(self.connection, self._command(command, timeout_s))
         )
 
-    async def ask(self, query: q.Query[T], timeout_s: float | None = None) -> T:
+    async def ask(
+        self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
+    ) -> T:
         """The answer to a query."""
-        return self._answer(query, await call_async(self.connection, self._query(query, timeout_s)))
+        sent = self._query(query, timeout_s)
+        return self._answer(query, await call_async(self.connection, sent, ahead=ahead))
 
     async def catch_up(self, timeout_s: float) -> None:
         """Let reads after this call see everything that was committed before it, on any node."""

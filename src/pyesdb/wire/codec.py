@@ -47,6 +47,16 @@ class _Page(msgspec.Struct, array_like=True):
     following: q.ReadState | None
 
 
+class _PageEnd(msgspec.Struct, array_like=True):
+    events: msgspec.Raw
+    version: msgspec.Raw
+    head: int
+    following: q.ReadState | None
+
+
+_page_ends = msgspec.msgpack.Decoder(_PageEnd)
+
+
 class _Examined(msgspec.Struct, array_like=True):
     events: list[EventRow]
     scanned: int
@@ -271,6 +281,11 @@ def decode_answer(asked: Query | Request | Job, data: bytes, origin: Origin) -> 
     decoder, unpack = _answer_to(type(asked))
     found = _decode(decoder, data, "answer")
     return found if unpack is None else unpack(found, origin)
+
+
+def following_of(page: bytes) -> q.ReadState | None:
+    """Where a read goes on after a page, without decoding its events. Raises RequestError."""
+    return _decode(_page_ends, page, "page").following
 
 
 # -- errors

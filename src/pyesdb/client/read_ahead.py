@@ -1,0 +1,81 @@
+"""Asks for the next page of a long read while the caller works on the one before.
+
+Invariants:
+- A read has at most one page that its caller has not asked for.
+- An error of such a page is dropped, and the page is asked for again when it is needed.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pyesdb.model.errors import PyesdbError
+from pyesdb.wire import codec
+
+if TYPE_CHECKING:
+    from pyesdb.client.connection import Connection, OnDone
+    from pyesdb.client.reconnecting import Call
+    from pyesdb.model.queries import ReadState
+
+AFTER_PAGES = 3
+"""Shorter reads ask for each page when it is needed: many callers leave after the first events."""
+
+
+class _Asked:
+    """A call for a page. Its answer may come before or after the caller wants it."""
+
+    def __init__(self, connection: Connection, sent: Call) -> None:
+        self.body = sent.body
+        self._mutex = threading.Lock()
+        self._answer: tuple[bytes, int, PyesdbError | None] | None = None
+        self._done: OnDone | None = None
+        self.cancel = connection.call(sent, self._answered)
+
+    def _answered(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
+        with self._mutex:
+            done, self._done = self._done, None
+            self._answer = None if done else (value, applied, error)
+        if done is not None:
+            done(value, applied, error)
+
+    @property
+    def failed(self) -> bool:
+        """Whether an error has come that no caller has waited for."""
+        return self._answer is not None and self._answer[2] is not None
+
+    def give_to(self, done: OnDone) -> None:
+        """Call a function with the answer, now or when it comes."""
+        with self._mutex:
+            answer, self._answer = self._answer, None
+            self._done = None if answer else done
+        if answer is not None:
+            done(*answer)
+
+
+class ReadAhead:
+    """The pages of one read. `call_for(state)` makes the call for a page."""
+
+    def __init__(self, connection: Connection, call_for: Callable[[ReadState], Call]) -> None:
+        self._connection = connection
+        self._call_for = call_for
+        self._next: _Asked | None = None
+
+    def call(self, sent: Call, done: OnDone) -> Callable[[], None]:
+        """Like `Connection.call`, for a page."""
+        self._connection.link.check()
+        asked, self._next = self._next, None
+        if asked is None or asked.body != sent.body or asked.failed:
+            asked = _Asked(self._connection, sent)
+        asked.give_to(partial(self._give, done))
+        return asked.cancel
+
+    def _give(self, done: OnDone, value: bytes, applied: int, error: PyesdbError | None) -> None:
+        with suppress(PyesdbError):  # the caller gets it for this page, or for the next one
+            if error is None and (state := codec.following_of(value)) is not None:
+                self._next = _Asked(self._connection, self._call_for(state))
+        # else the caller would keep the interpreter, and nothing would be sent until it waits again
+        self._connection.link.after_sending(partial(done, value, applied, error))
