@@ -13,6 +13,7 @@ from benchmarks import (
     row11_bytes,
     row12_recovery,
     row13_busy,
+    row15_failover,
 )
 from benchmarks.results import Result
 
@@ -49,7 +50,7 @@ class Verdict:
     absent: str = ""
 
 
-_R1, _R2, _R3, _R4, _R5, _R6, _R7, _R8, _R9, _R10, _R11, _R12, _R13, _R14 = results.ROWS
+_R1, _R2, _R3, _R4, _R5, _R6, _R7, _R8, _R9, _R10, _R11, _R12, _R13, _R14, _R15 = results.ROWS
 _TASKS, _THREADS, _UMA = "pyesdb tasks", "pyesdb threads", "umadb threads"
 
 
@@ -128,7 +129,10 @@ def _served() -> list[Goal]:
 def _replicated() -> list[Goal]:
     """A majority has synced each append, and it is still ahead of a single server."""
     pairs = ("tasks", _TASKS), ("threads", _THREADS)
-    return [Goal(f"cluster-{key}", _R8, "64 writers", who, _UMA, 2.0) for key, who in pairs]
+    return [
+        *(Goal(f"cluster-{key}", _R8, "64 writers", who, _UMA, 2.0) for key, who in pairs),
+        Goal("cluster-jetstream", _R8, "64 writers", _TASKS, "jetstream", 0.6),
+    ]
 
 
 def _growth(key: str, case: str) -> list[Goal]:
@@ -189,6 +193,10 @@ GOALS = [
     *_recovery("pyesdb 1M"),
     *_recovery("pyesdb 10M"),
     Goal("busy-apsw", _R13, row13_busy.ALONE, "pyesdb busy", "apsw busy", 0.75),  # as in row 1
+    Goal("node-stopped", _R15, row15_failover.STOPPED, row15_failover.FEW, None, 500, at_most=True),
+    Goal(
+        "node-killed", _R15, row15_failover.KILLED, row15_failover.FEW, None, 10_000, at_most=True
+    ),
 ]
 
 

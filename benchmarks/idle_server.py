@@ -7,7 +7,6 @@ Linux only, because it reads /proc.
 """
 
 import json
-import os
 import subprocess
 import sys
 import tempfile
@@ -29,8 +28,7 @@ def memory(pid: int) -> float:
 
 def processor(pid: int) -> float:
     """Processor time of a process so far, in seconds."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    return time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) names
 
 
 def measure(what: str, pid: int, seconds: float) -> None:

@@ -22,6 +22,7 @@ LABELS = {
     "eventsourcing pg": "eventsourcing, PostgreSQL",
     "message-db": "message-db",
     "fdatasync": "fdatasync of 4 KiB (limit)",
+    "jetstream": "bare JetStream (limit), tasks",
     "pyesdb threads": "PyESDB, threads",
     "pyesdb tasks": "PyESDB, asyncio tasks",
     "umadb threads": "UmaDB, threads",
@@ -52,6 +53,8 @@ LABELS = {
     "pyesdb 10M": "PyESDB, 10M events",
     "pyesdb append": "PyESDB, the append alone",
     "pyesdb stream": "PyESDB, 1M events in one stream",
+    "pyesdb 50 stores": "PyESDB, 50 stores",
+    "pyesdb 300 stores": "PyESDB, 300 stores",
 }
 _HEAD = """---
 orphan: true

@@ -27,8 +27,9 @@ ROWS = (
     "row12_recovery",
     "row13_busy",
     "row14_start",
+    "row15_failover",
 )
-"""Named by their numbers in the list of what is to be measured; 13 and 14 were added behind it."""
+"""Named by their numbers in the list of what is to be measured; those from 13 on are extras."""
 
 
 def number_of(row: str) -> int:

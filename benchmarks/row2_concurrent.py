@@ -31,7 +31,7 @@ def case_of(plan: Plan, count: int, openers: dict[str, Opener]) -> Case:
         opened, absent = open_all(stack, openers, plan.folder / str(count))
         groups = {
             name: Tasks(writer, count)
-            if isinstance(writer, ours.OursAsync)
+            if hasattr(writer, "append_async")
             else Threads(writer, count)
             for name, writer in opened.items()
         }

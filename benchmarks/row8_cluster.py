@@ -11,26 +11,24 @@ from pathlib import Path
 import pyesdb
 from benchmarks import row2_concurrent, row3_batches
 from benchmarks.ours import Ours, OursAsync, opened_async
-from benchmarks.peers import umadb
+from benchmarks.peers import jetstream, umadb
 from benchmarks.plan import Plan
 from benchmarks.rounds import Case
-from benchmarks.sides import Missing, Opener
+from benchmarks.sides import Opener
+from pyesdb.cluster.local_cluster import LocalCluster
 
 TITLE = "Three nodes"
 WRITERS = 64
 
 
 @contextmanager
-def nodes(folder: Path) -> Iterator[str]:
-    """Start three nodes; their address. They are stopped after."""
-    from pyesdb.cluster.local_cluster import LocalCluster
-
+def nodes(folder: Path) -> Iterator[LocalCluster]:
+    """Start three nodes. They are stopped after."""
+    jetstream.check_installed()
     running = LocalCluster(folder / "data")
     try:
         running.start()
-        yield running.url
-    except pyesdb.InvalidConfig as error:
-        raise Missing(str(error)) from error
+        yield running
     finally:
         running.stop()
 
@@ -38,14 +36,14 @@ def nodes(folder: Path) -> Iterator[str]:
 @contextmanager
 def client(folder: Path) -> Iterator[Ours]:
     """The default store of a cluster; all threads share one client."""
-    with nodes(folder) as url, pyesdb.open(url) as database:
+    with nodes(folder) as cluster, pyesdb.open(cluster.url) as database:
         yield Ours(database.store())
 
 
 @contextmanager
 def client_async(folder: Path) -> Iterator[OursAsync]:
     """As client, from asyncio."""
-    with nodes(folder) as url, opened_async(url) as side:
+    with nodes(folder) as cluster, opened_async(cluster.url) as side:
         yield side
 
 
@@ -54,6 +52,7 @@ MANY: dict[str, Opener] = {
     "pyesdb threads": client,
     "pyesdb tasks": client_async,
     "umadb threads": umadb.server,
+    "jetstream": jetstream.servers,
 }
 
 

@@ -70,6 +70,11 @@ class LocalNode:
                 start_new_session=True,  # Ctrl-C is for the command that watches the nodes
             )
 
+    def log_servers(self) -> list[int]:
+        """The pid of its log server, if that runs."""
+        found = [process_of(file.parent) for file in self.data.glob(f"*/{PID}")]
+        return [pid for pid in found if pid is not None]
+
     def last_words(self) -> str:
         """The end of its log."""
         lines = self.log.read_text("utf-8", "replace").strip().splitlines()
@@ -126,18 +131,26 @@ class LocalCluster:
 
     def kill(self, node: LocalNode) -> None:
         """Kill a node and its log server at once, like a power cut of their machine."""
-        assert node.process.stdout is not None
-        self._events.unregister(node.process.stdout)
-        servers = [process_of(file.parent) for file in node.data.glob(f"*/{PID}")]
+        servers = node.log_servers()
         node.process.kill()  # first, because it starts its log server again
         for pid in servers:
-            if pid is not None:
-                os.kill(pid, signal.SIGKILL)
+            os.kill(pid, signal.SIGKILL)
+        self._reap(node)
+
+    def terminate(self, node: LocalNode) -> None:
+        """Stop a node gracefully."""
+        node.process.terminate()
+        self._reap(node)
+
+    def _reap(self, node: LocalNode) -> None:
+        """Wait for the end of a node, and watch it no more."""
+        assert node.process.stdout is not None
+        self._events.unregister(node.process.stdout)
         node.process.wait()
         node.process.stdout.close()
 
     def start_again(self, node: LocalNode) -> None:
-        """Start a node that was killed. `wait_until_ready` waits for it."""
+        """Start a node that has ended. `wait_until_ready` waits for it."""
         self.nodes[self.nodes.index(node)] = self._launch(node.name)
 
     def ended(self) -> Iterator[LocalNode]:
@@ -172,9 +185,7 @@ class LocalCluster:
             if node.process.stdout.readline():  # its address
                 node.ready = True
             else:
-                self._events.unregister(node.process.stdout)
-                node.process.stdout.close()
-                node.process.wait()
+                self._reap(node)
                 yield node
 
 
