@@ -27,7 +27,7 @@ from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.ports import LOOPBACK
 from pyesdb.cluster.replication import Replication
-from pyesdb.embedded.database import open_directory
+from pyesdb.embedded.database import node_of, open_directory
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
@@ -106,6 +106,11 @@ class Nodes:
         for end in self._ends:
             end()
         self.databases, self._ends = [], []
+
+    def catch_up(self) -> None:
+        """Let every node apply what is in the log of the catalog now."""
+        for database in self.databases:
+            node_of(database).system.catch_up(60)
 
     def discard(self) -> None:
         """Close for good, and delete the logs: each idle one would slow down all later tests."""

@@ -290,6 +290,7 @@ def test_a_store_that_replaces_another_one_is_on_all_nodes(nodes: Nodes, tmp_pat
     fill(nodes, 3)
     first.backup_store("shop", tmp_path / "backup")
     second.restore_backup(tmp_path / "backup", as_="default")
+    nodes.catch_up()  # the call waits for a majority only
     third.store().append("s", NewEvent("E"))
     wait_until(lambda: are_equal(nodes, "default"))
     assert [event.version for event in first.store().read("s")] == [*range(4)]

@@ -21,12 +21,13 @@ pytestmark = pytest.mark.slow
 
 
 def test_a_recovered_store_takes_events_on_every_node(nodes: Nodes) -> None:
-    """Though the others may not know yet that it was removed."""
+    """Though the third one may not know yet that it was removed."""
     for number in range(15):
         name = f"shop-{number}"
         removed, recovered, other = (nodes.databases[(number + n) % 3] for n in range(3))
         removed.create_store(name).append("s", NewEvent("E", 0))
         removed.remove_store(name)
+        node_of(recovered).system.catch_up(60)
         recovered.recover_store(name).append("s", NewEvent("E", 1))
         other.store(name).append("s", NewEvent("E", 2))
         removed.store(name).append("s", NewEvent("E", 3))
@@ -55,18 +56,28 @@ def test_an_erased_store_leaves_nodes_that_were_away(data_dir: Path, program: Pa
     folders = [data_dir / name / "stores" / "shop" for name in nodes.names]
 
     def left() -> list[Path]:
-        files = [file for file in data_dir.rglob("*.db*") if file.is_file()]
+        files = [file for file in data_dir.glob("[a-e]/**/*.db*") if file.is_file()]
         return [file for file in files if secret.encode() in file.read_bytes()]
+
+    def is_erased() -> bool:
+        try:
+            return not left()
+        except FileNotFoundError:  # a node moves or deletes files now
+            return False
 
     nodes.open()
     nodes.databases[0].create_store("shop").append("s", NewEvent("E", secret))
+    wait_until(lambda: are_equal(nodes, "shop"))
     wait_until(lambda: sum(folder.exists() for folder in folders) == 3)
     nodes.close()
     shutil.copytree(next(folder for folder in folders if folder.exists()), data_dir / "old")
     nodes.open()
     nodes.databases[0].remove_store("shop", purge=True)
     nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
+    nodes.catch_up()
+    wait_until(lambda: are_equal(nodes, "shop"))
     wait_until(lambda: sum(folder.exists() for folder in folders) == 3)
+    wait_until(is_erased)
     nodes.close()
     having = [folder for folder in folders if folder.exists()]
     shutil.rmtree(having[0])
@@ -77,7 +88,7 @@ def test_an_erased_store_leaves_nodes_that_were_away(data_dir: Path, program: Pa
     nodes.open()
     try:
         wait_until(lambda: [folder for folder in folders if folder.exists()] == having)
-        wait_until(lambda: not left())
+        wait_until(is_erased)
     finally:
         nodes.close()
 
@@ -91,6 +102,7 @@ def test_a_node_without_its_copy_removes_a_store_for_all(nodes: Nodes) -> None:
         follower.stop()
     store = first.create_store("shop")
     store.append("s", NewEvent("E"))
+    nodes.catch_up()
     second.remove_store("shop")
     with pytest.raises((StoreRemoved, StoreNotFound)):
         store.append("s", NewEvent("E"))
@@ -137,6 +149,7 @@ def test_a_store_that_is_recovered_while_another_node_removes_it_stays_open(
 ) -> None:
     first, second, _ = nodes.databases
     first.create_store("shop").append("s", NewEvent("E"))
+    wait_until(lambda: are_equal(nodes, "shop"))  # a node without a copy has nothing to seal
     node = node_of(second)
     opened: list[Any] = []
     assert node.follower is not None

@@ -19,7 +19,7 @@ from pyesdb.node.recovery import replicas
 from pyesdb.operations.activity import sample
 from tests.cluster.nodes import Nodes
 from tests.cluster.served import Served, overview
-from tests.cluster.test_copies import truncate
+from tests.cluster.test_copies import are_equal, truncate
 
 FIVE = "abcde"
 LONGEST_S = 60
@@ -126,6 +126,7 @@ def test_a_copy_that_is_not_needed_stays_until_the_others_have_it(
             made.append("s", NewEvent("E", 20))
     for name in [f"again-{number}" for number in range(5)]:
         wait_until(lambda: having(nodes, name) == hosts(nodes, name))  # noqa: B023
+        wait_until(partial(are_equal, nodes, name))
         with pyesdb.open(served.url(0)) as db:
             assert [event.json() for event in db.store(name).read("s")] == [*range(21)]
 
@@ -188,6 +189,8 @@ def test_a_node_backs_up_stores_that_it_does_not_have(served: Served, tmp_path: 
     nodes = served.nodes
     with pyesdb.open(served.url(0)) as db:
         db.create_store("shop").append("s", NewEvent("E", 0))
+    nodes.catch_up()
+    wait_until(lambda: are_equal(nodes, "shop"))
     for name, database in zip(nodes.names, nodes.databases, strict=True):
         made = database.backup_store("shop", tmp_path / name)
         assert made.bytes == (tmp_path / name).stat().st_size
