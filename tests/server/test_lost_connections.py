@@ -219,16 +219,16 @@ def test_followers_and_consumers_go_on_after_an_outage(
         threads = [threading.Thread(target=work, args=(db.store(),)) for work in (follow, consume)]
         for thread in threads:
             thread.start()
-        store.append("s", NewEvent("E", 0))
+        store.append("s", NewEvent("E", 0), timeout=SOON_S)
         wait_for(lambda: followed == [0] and consumed == [(0, 1)])
         target, proxy.target = proxy.target, 1
         proxy.cut()
         cut.set()
-        store.append("s", NewEvent("E", 1))
+        store.append("s", NewEvent("E", 1), timeout=SOON_S)
         wait_for(lambda: waiting)
         proxy.target = target
         wait_for(lambda: followed == [0, 1] and len(consumed) == 2)
-        store.append("s", NewEvent("E", 2))
+        store.append("s", NewEvent("E", 2), timeout=SOON_S)
         for thread in threads:
             thread.join(SOON_S)
     assert followed == [0, 1, 2]
@@ -310,7 +310,7 @@ def test_tasks_that_wait_go_on_after_an_outage(proxy: Proxy, database: Any) -> N
         await asyncio.to_thread(wait_for, lambda: proxy.connections > connections + 3)
         proxy.target = target
         assert (await late).version == 1
-        await db.store().append("s", NewEvent("E", 2))
+        await db.store().append("s", NewEvent("E", 2), timeout=SOON_S)
 
     async def main() -> None:
         async with pyesdb.open_async(proxy.url) as db:

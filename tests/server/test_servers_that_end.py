@@ -116,6 +116,7 @@ def test_a_stopping_server_answers_what_it_has_begun(tmp_path: Path) -> None:
             )
             waiting.start()
             wait_for(lambda: client._backend.connection.link._sent)  # type: ignore[attr-defined]
+            store.version("s")  # it follows the append, so the server has begun that
             process.send_signal(signal.SIGTERM)
             wait_for(lambda: not is_ready(url))
             assert not answers
