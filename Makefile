@@ -6,6 +6,7 @@ PYTHON  ?= $(shell tools/find-python.sh)
 JOBS    ?= 3
 MINUTES ?= 10
 PYTHONS ?= 3.12 3.13
+CONTRACT ?= tests/contract
 VENV    := .venv
 BIN     := $(VENV)/bin
 PIP     := $(BIN)/python -m pip --disable-pip-version-check --no-input
@@ -15,11 +16,11 @@ EDITABLE = -m pip --disable-pip-version-check install --quiet --no-deps --no-bui
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-cluster test slow stress chaos check lint format types imports surface generated mutants docs \
+.PHONY: help demo demo-cluster test slow contract-cluster stress chaos check lint format types imports surface generated mutants docs \
         docs-html coverage bench wheel encryption pythons lowest lock clean
 
 help: ## this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # --- environments ----------------------------------------------------------------------------
 
@@ -85,6 +86,9 @@ slow: $(VENV)/.test ## the tests that `make test` leaves out: rarer kinds of sto
 	tools/other-pythons.sh --prepare $(PYTHONS)
 	TESTS_REPLAY=1 $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup -m slow --ignore tests/docs
 	TESTS_REPLICATED=1 TESTS_KINDS=default $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup tests/contract
+
+contract-cluster: $(VENV)/.test ## the contract against three nodes, ten minutes; needs nats-server; CONTRACT=files
+	TESTS_FACES=cluster TESTS_KINDS=default $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup -m 'not stress' -k cluster $(CONTRACT)
 
 stress: $(VENV)/.test $(VENV)/.demo ## the long runs; MINUTES=10, PYESDB_SEED=... repeats what failed
 	PYESDB_STRESS_MINUTES=$(MINUTES) $(BIN)/python -m pytest -m stress --timeout 0 -s

@@ -69,6 +69,22 @@ CLUSTER_TESTS = {
     "test_a_place_where_nothing_can_be_made_is_a_named_error": OPENING,
     "test_a_path_of_a_megabyte_is_a_named_error": OPENING,
     "test_data_dir_tells_where_the_store_lives": FILES,
+    "test_directories_are_0700_and_files_0600": OPENING,
+    "test_another_scheme_is_an_invalid_target_never_a_directory": OPENING,
+    "test_memory_is_always_durable_by_os": OPENING,
+    "test_memory_stays_durable_by_os": OPENING,
+    "test_create_false_needs_a_database": OPENING,
+    "test_a_file_is_not_a_database": OPENING,
+    "test_a_directory_of_someone_else_is_left_alone": OPENING,
+    "test_there_is_no_other_durability": OPENING,
+    "test_a_timeout_is_seconds_up_to_120": OPENING,
+    "test_defaults_of_open_are_written_into_created_stores": HANDLE,
+    "test_a_timeout_may_be_a_timedelta": HANDLE,
+    "test_a_database_that_another_process_makes_at_this_moment": PROCESSES,
+    "test_recovery_over_a_store_whose_removal_was_cut_short": INTERNALS,
+    "test_recovery_of_a_store_whose_removal_was_cut_short": INTERNALS,
+    "test_the_seal_of_a_removal_is_lifted": FILES,
+    "test_one_stores_damage_is_its_own": "a node replaces a damaged copy",
 }
 
 ELSEWHERE_TESTS = {

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import shutil
 from contextlib import ExitStack
-from itertools import count
 from pathlib import Path
 from typing import Any, ClassVar
+from zlib import crc32
 
 from pyesdb.embedded.database import node_of
 from pyesdb.node.lifecycle.nodes import set_drained
@@ -15,8 +15,6 @@ from tests.cluster.nodes import NAMES, Nodes
 from tests.cluster.served import Served
 from tests.contract.remote import RemoteFace
 from tests.server import tools
-
-_opened = count()
 
 
 class Serving:
@@ -30,11 +28,15 @@ class Serving:
             for database in nodes.databases
         ]
         self.clients: list[Any] = []
+        self._first = crc32(nodes.prefix.encode()) % 3
+        for name in "stores", "trash", "drafts":  # tests look at the files of their clients' node
+            if not (link := nodes.base / name).is_symlink():
+                link.symlink_to(nodes.base / nodes.names[self._first] / name)
 
     @property
     def url(self) -> str:
-        """The address of all nodes. Another one is the first each time."""
-        turn = next(_opened) % 3
+        """The address of all nodes. Which one is the first differs from test to test."""
+        turn = self._first
         ports = [server.port for server in self._servers]
         return "pyesdb://" + ",".join(f"127.0.0.1:{port}" for port in ports[turn:] + ports[:turn])
 

@@ -25,9 +25,13 @@ def sold(seat: int, **more: Any) -> NewEvent:
 
 
 @pytest.fixture
-def rival(db: Any, data_dir: Path, own_store: Any) -> Iterator[Any]:
+def rival(face: Any, db: Any, data_dir: Path, own_store: Any) -> Iterator[Any]:
     """Another writer, which appends while a decision is made."""
-    with pyesdb.open(data_dir, durability="os") as database:
+    if (data_dir / "pyesdb.json").exists():
+        database = pyesdb.open(data_dir, durability="os")
+    else:  # a cluster, whose directories only its nodes open
+        database = pyesdb.open(face.serving[data_dir.resolve()].url)
+    with database:
         yield database.store(own_store.id)
 
 

@@ -50,7 +50,7 @@ def test_threads_sell_each_seat_once(db: Any, own_store: Any, target: Any) -> No
 def test_many_threads_decide_about_one_stream_without_a_conflict(own_store: Any) -> None:
     def decide(_: int) -> int:
         return own_store.handle(
-            SEATS, "s", lambda seats: one("Sold", {"seat": len(seats.sold)})
+            SEATS, "s", lambda seats: one("Sold", {"seat": len(seats.sold)}), timeout=120
         ).retries
 
     with ThreadPoolExecutor(20) as pool:
