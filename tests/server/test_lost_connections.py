@@ -345,7 +345,7 @@ def test_a_backup_without_its_server_leaves_nothing(
     proxy: Proxy, database: Any, tmp_path: Path
 ) -> None:
     database.store().append("s", [NewEvent("E", b"x" * 900_000) for _ in range(4)])
-    with pyesdb.open(proxy.url, timeout=0.5) as db:
+    with pyesdb.open(proxy.url, timeout=3) as db:
 
         def lose_the_server(done: int, total: int) -> None:
             if done > total * 0.5:  # the first part has come

@@ -82,6 +82,17 @@ def test_an_error_that_has_passed_is_not_raised(url: str, monkeypatch: pytest.Mo
         assert len(asked) == 11
 
 
+def test_nor_is_one_that_comes_while_the_caller_waits(
+    url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def read_all() -> list[int]:  # it awaits nothing else, so it is there before each page
+        async with pyesdb.open_async(url) as db:
+            return [event.json() async for event in db.store().read("s")]
+
+    count_queries(monkeypatch, range(AFTER_PAGES + 2, AFTER_PAGES + 3))
+    assert asyncio.run(read_all()) == [*range(EVENTS)]
+
+
 def test_an_error_that_lasts_is_raised(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     count_queries(monkeypatch, range(AFTER_PAGES + 2, 99))
     with pyesdb.open(url) as db, pytest.raises(pyesdb.Unavailable, match="not now"):

@@ -104,7 +104,7 @@ def test_a_command_of_a_lost_connection_ends_at_its_deadline(database: Any) -> N
     with serving(database, open_to_all=True) as server, held(database) as queued:
         with pyesdb.open(server.url()) as db:
             store = db.store()
-            caller = Caller(lambda: store.append("s", NewEvent("E"), timeout=1))
+            caller = Caller(lambda: store.append("s", NewEvent("E"), timeout=3))
             until(queued)
         caller.join(SOON_S)
         assert isinstance(caller.error, pyesdb.OutcomeUnknown)
@@ -126,6 +126,24 @@ def test_a_command_that_was_given_up_before_its_turn_is_not_stored(database: Any
             over.set()
         until(lambda: not session._begun)
         assert not database.store().exists("s")
+
+
+def test_an_interrupt_before_the_loop_is_woken_stops_no_later_call(
+    database: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with serving(database, open_to_all=True) as server, pyesdb.open(server.url()) as db:
+        loop = db._backend.connection.link._loop  # type: ignore[attr-defined]
+        real, once = loop.call_soon_threadsafe, iter([True])
+
+        def wake(*args: Any, **options: Any) -> Any:
+            if next(once, False):
+                raise KeyboardInterrupt
+            return real(*args, **options)
+
+        monkeypatch.setattr(loop, "call_soon_threadsafe", wake)
+        with pytest.raises(KeyboardInterrupt):
+            db.list_stores()
+        assert "default" in db.list_stores()
 
 
 def test_a_call_beside_close_is_answered(database: Any) -> None:

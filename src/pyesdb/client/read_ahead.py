@@ -2,15 +2,18 @@
 
 Invariants:
 - A read has at most one page that its caller has not asked for.
-- An error of such a page is dropped, and the page is asked for again when it is needed.
+- An error of such a page is dropped, and the page is asked for again within the caller's deadline.
+  Its own deadline may have passed while the caller worked.
 """
 
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING
 
 from pyesdb.model.errors import PyesdbError
@@ -42,11 +45,6 @@ class _Asked:
         if done is not None:
             done(value, applied, error)
 
-    @property
-    def failed(self) -> bool:
-        """Whether an error has come that no caller has waited for."""
-        return self._answer is not None and self._answer[2] is not None
-
     def give_to(self, done: OnDone) -> None:
         """Call a function with the answer, now or when it comes."""
         with self._mutex:
@@ -67,11 +65,29 @@ class ReadAhead:
     def call(self, sent: Call, done: OnDone) -> Callable[[], None]:
         """Like `Connection.call`, for a page."""
         self._connection.link.check()
-        asked, self._next = self._next, None
-        if asked is None or asked.body != sent.body or asked.failed:
-            asked = _Asked(self._connection, sent)
-        asked.give_to(partial(self._give, done))
-        return asked.cancel
+        early, self._next = self._next, None
+        give = partial(self._give, done)
+        if early is None or early.body != sent.body:
+            return self._connection.call(sent, give)
+        end, withdraw = time.monotonic() + sent.timeout_s, early.cancel
+
+        def answered(value: bytes, applied: int, error: PyesdbError | None) -> None:
+            nonlocal withdraw
+            if error is None or (left := end - time.monotonic()) <= 0:
+                give(value, applied, error)
+                return
+            try:
+                withdraw = self._connection.call(sent._replace(timeout_s=left), give)
+            except PyesdbError as ended:
+                give(b"", 0, ended)
+
+        def cancel() -> None:
+            nonlocal end
+            end = -inf
+            withdraw()
+
+        early.give_to(answered)
+        return cancel
 
     def _give(self, done: OnDone, value: bytes, applied: int, error: PyesdbError | None) -> None:
         with suppress(PyesdbError):  # the caller gets it for this page, or for the next one

@@ -17,6 +17,7 @@ import os
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from http import HTTPStatus
 from random import random
 from typing import TYPE_CHECKING, NamedTuple
@@ -236,21 +237,25 @@ class Link:
         if call.doubtful and (ended := self.ended) is not None:
             raise _unknown(call.sent, str(ended))
         self.check()
-        with self._mutex:
-            if self.closed is not None:  # a moment ago, and nobody takes new calls any more
-                raise self.closed.with_traceback(None)
-            self._new.append(call)
-            self._made += 1
-            if self._waking:
-                return
-            self._waking = True
         try:
+            with self._mutex:
+                if self.closed is not None:  # a moment ago, and nobody takes new calls any more
+                    raise self.closed.with_traceback(None)
+                self._new.append(call)
+                self._made += 1
+                if self._waking:
+                    return
+                self._waking = True
             if threading.get_ident() == self._thread:  # the loop need not be woken
                 self._loop.call_soon(self._take_new)
             else:
                 self._loop.call_soon_threadsafe(self._take_new)
         except RuntimeError:  # the loop was closed a moment ago
             self.check()
+            raise
+        except BaseException:  # of a signal handler: later calls would rely on this wake-up
+            with suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(self._take_new)
             raise
 
     def after_sending(self, function: Callable[[], None]) -> None:
