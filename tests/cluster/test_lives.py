@@ -21,13 +21,12 @@ pytestmark = pytest.mark.slow
 
 
 def test_a_recovered_store_takes_events_on_every_node(nodes: Nodes) -> None:
-    """Though the third one may not know yet that it was removed."""
+    """Though the others may not know yet that it was removed."""
     for number in range(15):
         name = f"shop-{number}"
         removed, recovered, other = (nodes.databases[(number + n) % 3] for n in range(3))
         removed.create_store(name).append("s", NewEvent("E", 0))
         removed.remove_store(name)
-        node_of(recovered).system.catch_up(60)
         recovered.recover_store(name).append("s", NewEvent("E", 1))
         other.store(name).append("s", NewEvent("E", 2))
         removed.store(name).append("s", NewEvent("E", 3))
@@ -102,7 +101,6 @@ def test_a_node_without_its_copy_removes_a_store_for_all(nodes: Nodes) -> None:
         follower.stop()
     store = first.create_store("shop")
     store.append("s", NewEvent("E"))
-    nodes.catch_up()
     second.remove_store("shop")
     with pytest.raises((StoreRemoved, StoreNotFound)):
         store.append("s", NewEvent("E"))
@@ -167,3 +165,36 @@ def test_a_store_that_is_recovered_while_another_node_removes_it_stays_open(
     node.system.catch_up(60)
     reconcile.reconcile(node, "shop", time.monotonic() + 60)
     assert [runtime.ended for runtime in opened] == [None]
+
+
+def test_a_late_node_erases_a_store_of_which_it_has_not_heard(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Entries reach it only after it has proposed one itself."""
+    first, late, _ = nodes.databases
+    nodes.catch_up()
+    log = nodes.replications[1]._logs[f"{nodes.prefix}-0"]
+    real = log._call
+    monkeypatch.setattr(log, "_call", lambda: log._sending and real())
+    first.create_store("shop")
+    late.remove_store("shop", purge=True, missing_ok=True)
+    nodes.catch_up()
+    assert "shop" not in first.list_stores()
+
+
+def test_a_node_that_was_away_keeps_no_copy_under_a_former_id(nodes: Nodes, data_dir: Path) -> None:
+    nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
+    wait_until(lambda: are_equal(nodes, "shop"))
+    nodes.close()
+    shutil.copytree(data_dir / "c", data_dir / "old")
+    nodes.open()
+    nodes.databases[0].remove_store("shop")
+    nodes.databases[0].recover_store("shop", as_="market").append("s", NewEvent("E"))
+    nodes.close()
+    shutil.rmtree(data_dir / "c")
+    (data_dir / "old").rename(data_dir / "c")
+    nodes.open()
+    wait_until(lambda: are_equal(nodes, "market"))
+    assert not (data_dir / "c" / "stores" / "shop").exists()
+    assert not list((data_dir / "c" / "trash").iterdir())
+    assert nodes.databases[2].store("market").append("s", NewEvent("E")).version == 2

@@ -12,6 +12,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, StoreRemoved
+from pyesdb.embedded.database import node_of
+from pyesdb.log.contract import Standing, State
 from pyesdb.node.recovery import replicas
 from tests.replicated.nodes import replicate
 
@@ -44,3 +46,15 @@ def test_a_damaged_store_can_be_removed(data_dir: Path, monkeypatch: pytest.Monk
         db.remove_store("a")
         assert [trashed.store_id for trashed in db.trash()] == ["a"]
         assert not (data_dir / "stores" / "a").exists()
+
+
+def test_a_store_that_takes_no_entries_can_be_removed_recovered_and_read(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replicate(monkeypatch)
+    with pyesdb.open(data_dir) as db:
+        incarnation = db.create_store("a").append("s", NewEvent("E")).token.incarnation
+        logs: Any = node_of(db).replication
+        logs.logs[incarnation].standing = Standing(State.OPEN, error=pyesdb.StoreFailed("lost"))
+        db.remove_store("a")
+        assert [event.type for event in db.recover_store("a").read("s")] == ["E"]

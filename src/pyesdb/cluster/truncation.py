@@ -104,6 +104,8 @@ class Truncation:
     def _is_mine(self, log: LogSize) -> bool:
         """Whether this node shortens a log. Nodes take turns, so none has to run for it."""
         members = [member.name for member in self._cluster.members]
+        if log.incarnation == 0 and len(members) == 1:
+            return False  # a damaged catalog could not be copied from another node
         turn = log.incarnation + now_us() // TURN_US
         return members[turn % len(members)] == self._cluster.node
 

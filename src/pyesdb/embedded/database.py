@@ -100,6 +100,10 @@ class EmbeddedDatabase:
 
     def administer(self, request: a.Request[T], on_progress: "OnProgress | None" = None) -> T:
         """The answer to a request about stores."""
+        # `exist_ok` must find a store also while the cluster has no majority
+        if request.CHANGES and not (isinstance(request, a.CreateStore) and request.exist_ok):
+            system = self.node.system  # a late node would refuse the change, or find nothing to do
+            system.catch_up(system.config.timeout)
         return cast(T, self._answer(request, on_progress))
 
     def figures(self, visible: listing.Visible = listing.everything) -> list[StoreFigures]:

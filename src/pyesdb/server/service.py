@@ -118,10 +118,14 @@ class Service:
         """Whether a command may need room on a full disk, which a thread makes."""
         return isinstance(command, full_disk.FREEING)
 
-    def copies_too_little(self, request: a.Request[Any]) -> bool:
-        """Whether a request copies a store whose last events only other nodes have."""
+    def needs_newer_copy(self, request: a.Request[Any]) -> bool:
+        """Whether a request copies or seals a store whose last events only other nodes have."""
         match request:
-            case files.WriteBackup(store_id=store_id) | a.CopyStore(source=store_id):
+            case (
+                files.WriteBackup(store_id=store_id)
+                | a.CopyStore(source=store_id)
+                | a.RemoveStore(store_id=store_id)
+            ):
                 found = self.database.node.running(store_id)
                 return found is not None and found.halted
             case _:

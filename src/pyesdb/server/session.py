@@ -769,7 +769,7 @@ class Session:
 
     def _is_for_others(self, n: int, request: a.Request[Any]) -> bool:
         """Whether another node has the file, or the last events, that a request needs."""
-        late = self._service.copies_too_little(request)
+        late = self._service.needs_newer_copy(request)
         if late and self.identity.is_forwarded:
             raise StoreStarting("this node does not have the last events: ask another one")
         if self._forwarder is None or n not in self._forwarder.calls:

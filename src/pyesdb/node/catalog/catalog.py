@@ -58,7 +58,7 @@ TEXT_SETTINGS = ("description", "tags")
 """Settings that are free text of the tenant, and are erased with its store."""
 _QUOTED = tuple(f'"{name}"'.encode() for name in TEXT_SETTINGS)
 
-_LEFT = "left"
+LEFT = "left"
 """The `last` of a record whose store was recovered from the trash under another id."""
 
 
@@ -120,7 +120,7 @@ class Record(msgspec.Struct, frozen=True):
             )
         if self.last == CREATE_FAILED:
             return f"store {self.store_id!r} could not be created: {self.reason}"
-        if self.last == _LEFT:
+        if self.last == LEFT:
             return f"store {self.store_id!r} was removed, and recovered as {self.reason!r}"
         return f"store {self.store_id!r} was removed and erased: create_store() makes a new one"
 
@@ -211,7 +211,7 @@ class Fold:
         if event.type == ERASED:
             self.erased.add(incarnation)
         elif "as" in data:
-            change = {"last": _LEFT, "reason": data["as"]}
+            change = {"last": LEFT, "reason": data["as"]}
         else:
             change["revision"] = change["recovered"] = event.position
         if incarnation == record.incarnation:

@@ -10,6 +10,8 @@ that started it. Stores are created and removed on no other path, after a crash 
     StoreRemoved            seal the file, move the directory to the trash
     StoreRemoved, purge     the same, then StoreErased
     StoreRecovered          unseal the file, move the directory back
+    StoreRecovered, as      on a node that has missed the removal: move the directory to the trash,
+                            where the new id finds it
     StoreErased             delete the directory, in the trash or in its old place
 
 Invariants: no file is created for a store that was ready before; only sealed directories are moved
@@ -66,7 +68,7 @@ def reconcile(node: Context, store_id: str, deadline: float) -> None:
         moving = replace_directory.pending(node.layout.folder(store_id))
         if record is None or (matches(node, record) and not moving):
             return
-        if record.last in (c.REMOVED, c.ERASED):
+        if record.last in (c.REMOVED, c.ERASED, c.LEFT):
             if node.replication and record.last == c.REMOVED:
                 node.seal_shared(record, deadline)
                 if node.catalog.get(store_id) != record:  # recovered meanwhile, and in use
@@ -100,6 +102,8 @@ def matches(node: Context, record: c.Record) -> bool:
             return not trash_folder(node, record).exists()
         places = (record.store_id, record.trashed_as)  # the folder may hold the store it replaces
         return not any(node.layout.trashed(id_, record.incarnation).exists() for id_ in places)
+    if record.last == c.LEFT and node.replication:
+        return not node.layout.folder(record.store_id).exists()
     return record.last != c.CREATED
 
 
@@ -124,6 +128,8 @@ def _step(node: Context, store_id: str) -> tuple[c.Record, str] | None:
             case c.REMOVED:
                 to_trash(node, record)
                 return (record, c.ERASED) if record.purge else None
+            case c.LEFT if node.replication:
+                to_trash(node, record)
             case c.RECOVERED:
                 _from_trash(node, record)
             case c.ERASED:

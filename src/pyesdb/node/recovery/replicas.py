@@ -17,8 +17,10 @@ from pyesdb.model.commands import Seal, required
 from pyesdb.model.errors import (
     Corrupt,
     DatabaseClosed,
+    NewerFormat,
     OutcomeUnknown,
     PyesdbError,
+    StoreFailed,
     StoreNotFound,
     StoreRemoved,
     StoreStarting,
@@ -74,6 +76,11 @@ def make_copy(node: Context, record: c.Record, deadline: float) -> None:
     """
     if node.replication is None:
         return
+    if record.trashed_as:  # this node may still have it under its former id
+        for store_id in record.trashed_as, record.store_id:
+            reconcile.reconcile(node, store_id, deadline)
+        if is_here(node, record):
+            return
     known = record.begins is not None and not record.draft
     if known and node.replication.first_entry(record.incarnation) == 1:
 
@@ -234,6 +241,10 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
                 if time.monotonic() >= end or runtime.needs_copy:
                     raise
                 time.sleep(_MOVED_S)
+            except (StoreFailed, NewerFormat):
+                if not runtime.halted:
+                    raise
+                return  # it takes no entries anyway, and can still be read and backed up
             else:
                 break
     runtime.unsealed = record.recovered
