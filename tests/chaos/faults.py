@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -11,6 +13,7 @@ from signal import SIGCONT, SIGKILL, SIGSTOP
 
 from tests.chaos.load import SHARED
 from tests.chaos.nodes import Nodes
+from tests.machine.plugin import other_pythons
 
 Fault = Callable[[Nodes, Random], str]
 """Does something bad, and returns what."""
@@ -38,6 +41,29 @@ def kill_both(nodes: Nodes, random: Random) -> str:
     time.sleep(random.uniform(0, 10))
     nodes.begin([name])
     return f"killed {name} with its nats-server"
+
+
+def kill_two(nodes: Nodes, random: Random) -> str:
+    """Of three nodes, no majority is left."""
+    names, seconds = random.sample(nodes.names, 2), random.uniform(0, 20)
+    for name in names:
+        nodes.signal(name, SIGKILL, node=True, log=True)
+    time.sleep(seconds)
+    nodes.begin(names)
+    return f"killed {' and '.join(names)} with their nats-servers for {seconds:.0f} s"
+
+
+def kill_copying(nodes: Nodes, random: Random) -> str:
+    """A node has lost its copies, and is killed when it has begun to make them again."""
+    name = random.choice(nodes.names)
+    nodes.end(name)
+    for store in SHARED:
+        shutil.rmtree(nodes.data(name) / "stores" / store, ignore_errors=True)
+    nodes.begin([name])
+    time.sleep(random.uniform(0, 0.3))
+    nodes.signal(name, SIGKILL, node=True, log=False)
+    nodes.begin([name])
+    return f"deleted copies of {name}, and killed it while it made them again"
 
 
 def kill_all(nodes: Nodes, random: Random) -> str:
@@ -70,6 +96,20 @@ def restart_all(nodes: Nodes, random: Random) -> str:
     return f"restarted {', '.join(names)}, one after the other"
 
 
+def change_python(nodes: Nodes, random: Random) -> str:
+    """A node goes on with another version of Python, if `make slow` has prepared any."""
+    name, python = random.choice(nodes.names), random.choice(other_pythons() or [sys.executable])
+    nodes.restart_through(name, ["sh", "-c", 'shift; exec "$0" "$@"', python])
+    return f"restarted {name} with the Python of {Path(python).parents[1].name}"
+
+
+def shorten_logs(nodes: Nodes, random: Random) -> str:
+    """From now on the logs have hardly any entries, so a lost copy must come from another node."""
+    name = random.choice(nodes.names)
+    nodes.restart_through(name, [sys.executable, str(Path(__file__).with_name("hasty_node.py"))])
+    return f"restarted {name}, which shortens the logs all the time now"
+
+
 def damage_store(nodes: Nodes, random: Random) -> str:
     """A disk that returns something else than was written."""
     store = random.choice(("$system", *SHARED))
@@ -85,11 +125,26 @@ def damage_log(nodes: Nodes, random: Random) -> str:
     """The same in a file of nats-server."""
     name = random.choice(nodes.names)
     nodes.end(name)
-    files = [path for path in (nodes.data(name) / "log").rglob("*.blk") if path.stat().st_size]
-    path = random.choice(sorted(files))
+    path = random.choice(blocks(nodes, name))
     bit = flip(path, random)
     nodes.begin([name])
     return f"flipped {bit} of {path.relative_to(nodes.folder)}"
+
+
+def cut_log(nodes: Nodes, random: Random) -> str:
+    """A file of nats-server has lost its end."""
+    name = random.choice(nodes.names)
+    nodes.end(name)
+    path = random.choice(blocks(nodes, name))
+    size = random.randrange(path.stat().st_size)
+    os.truncate(path, size)
+    nodes.begin([name])
+    return f"cut {path.relative_to(nodes.folder)} to {size} bytes"
+
+
+def blocks(nodes: Nodes, name: str) -> list[Path]:
+    """The files in which the nats-server of a node has entries."""
+    return sorted(path for path in (nodes.data(name) / "log").rglob("*.blk") if path.stat().st_size)
 
 
 def flip(path: Path, random: Random) -> str:
@@ -136,8 +191,9 @@ def fill_disk(nodes: Nodes, random: Random) -> str:
 
 APART = cut_off, separate, fill_disk
 """They need a network and disks for the nodes (machines.py)."""
-KILLS = kill_node, kill_log, kill_both, kill_all
-DAMAGES = damage_store, damage_log, delete_log
+KILLS = kill_node, kill_log, kill_both, kill_two, kill_all, kill_copying
+RESTARTS = restart_all, change_python, shorten_logs
+DAMAGES = damage_store, damage_log, cut_log, delete_log
 FAULTS: dict[str, Fault] = {
-    fault.__name__: fault for fault in (*KILLS, pause, restart_all, *DAMAGES, *APART)
+    fault.__name__: fault for fault in (*KILLS, pause, *RESTARTS, *DAMAGES, *APART)
 }

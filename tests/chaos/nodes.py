@@ -31,19 +31,22 @@ START_S = 60.0
 _ASK = "import sys; from urllib.request import urlopen; print(urlopen(sys.argv[1]).read().decode())"
 
 
-class Apart(LocalCluster):
-    """Its nodes are in a network, not on loopback."""
+class Wrapped(LocalCluster):
+    """Other commands may run those of its nodes. With `machines` they are in a network."""
 
-    def __init__(self, folder: Path, count: int, machines: Machines) -> None:
+    def __init__(self, folder: Path, count: int, machines: Machines | None) -> None:
         super().__init__(folder, count)
-        machines.mount(folder)
         self.machines = machines
-        self.members = check_members(
-            [Member(member.name, machines.host(member.name)) for member in self.members]
-        )
+        self.wrappers: dict[str, Sequence[str]] = {}
+        if machines is not None:
+            machines.mount(folder)
+            self.members = check_members(
+                [Member(member.name, machines.host(member.name)) for member in self.members]
+            )
 
     def _start(self, cluster: Cluster) -> LocalNode:
-        return LocalNode(cluster, self.folder, self.machines.wrapper(cluster.node))
+        machine = () if self.machines is None else self.machines.wrapper(cluster.node)
+        return LocalNode(cluster, self.folder, [*machine, *self.wrappers.get(cluster.node, ())])
 
 
 class Nodes:
@@ -53,9 +56,7 @@ class Nodes:
         self.folder = folder
         self.machines = machines
         self._majority = count // 2 + 1
-        place = folder.resolve()
-        apart = machines and Apart(place, count, machines)
-        self._cluster = apart or LocalCluster(place, count)
+        self._cluster = Wrapped(folder.resolve(), count, machines)
         self._mutex = threading.Lock()
         self._healthy: set[str] = set()
         self._begin = 0.0
@@ -203,6 +204,12 @@ class Nodes:
         for name in names:
             self._wait_until_ready(self._node(name))
             self._changed(name, healthy=True)
+
+    def restart_through(self, name: str, wrapper: Sequence[str]) -> None:
+        """Restart a node. From now on, this command runs that of the node."""
+        self.end(name)
+        self._cluster.wrappers[name] = wrapper
+        self.begin([name])
 
     def cut_off(self, name: str, seconds: float) -> None:
         """Unplug a node for a while. Only with `machines`."""
