@@ -10,12 +10,15 @@ from typing import Any
 import msgspec
 import pytest
 
+import pyesdb
 from pyesdb import NewEvent, StoreNotFound, StoreRemoved, StoreStarting
 from pyesdb.embedded.database import node_of
+from pyesdb.model.administration import RecoverStore
 from pyesdb.node.recovery import reconcile, replicas
 from pyesdb.store.reading import answers
 from tests.cluster.nodes import Nodes
 from tests.cluster.test_copies import are_equal, wait_until
+from tests.server.tools import serving
 
 pytestmark = pytest.mark.slow
 
@@ -198,3 +201,22 @@ def test_a_node_that_was_away_keeps_no_copy_under_a_former_id(nodes: Nodes, data
     assert not (data_dir / "c" / "stores" / "shop").exists()
     assert not list((data_dir / "c" / "trash").iterdir())
     assert nodes.databases[2].store("market").append("s", NewEvent("E")).version == 2
+
+
+@pytest.mark.parametrize("has_copy", [False, True])
+def test_a_store_that_no_node_has_unsealed_yet_takes_the_events_of_a_client(
+    nodes: Nodes, has_copy: bool
+) -> None:
+    first, second, _ = nodes.databases
+    for database in nodes.databases:
+        follower = node_of(database).follower
+        assert follower is not None
+        follower.stop()
+    first.create_store("shop").append("s", NewEvent("E"))
+    with serving(second, open_to_all=True) as server, pyesdb.open(server.url()) as client:
+        if has_copy:
+            assert client.store("shop").exists("s")
+        first.remove_store("shop")
+        first._backend.administer(RecoverStore("shop", None))
+        nodes.catch_up()
+        assert client.store("shop").append("s", NewEvent("E")).version == 1

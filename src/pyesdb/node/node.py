@@ -265,9 +265,9 @@ class Node(Context):
                 found = self._runtime(store_id, record.incarnation, *self.wanted(record))
                 self._runtimes[store_id] = found
         found.follow()
+        replicas.unseal(self, found, record)  # first: a sealed store refuses a barrier
         if made:  # else the first reads would find an empty store
             found.catch_up(found.config.timeout if wait_s is None else wait_s)
-        replicas.unseal(self, found, record)
         return found
 
     def seal_shared(self, record: Record, deadline: float) -> None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from pyesdb.model import administration as a
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import AccessDenied, StoreNotFound, StoreRemoved
+from pyesdb.model.names import SYSTEM
 from pyesdb.node import full_disk
 from pyesdb.node.recovery import replicas
 from pyesdb.server.metrics import Meter
@@ -83,6 +84,18 @@ class Service:
             if len(self._stores) > self._forget_at:
                 self._forget()
         return found
+
+    def find_newest(self, store_id: str, timeout_s: float, *, copying: bool) -> EmbeddedStore:
+        """Do the same for a new handle.
+
+        Another node may have removed the store, and recovered or replaced it, while it ran here.
+        """
+        node = self.database.node
+        if node.replication is not None and store_id in self._stores and store_id != SYSTEM:
+            if not copying:
+                replicas.check_copy(node, store_id)
+            node.runtime(store_id, timeout_s)
+        return self.find(store_id, timeout_s, copying=copying)
 
     def reach(self, entry: int, timeout_s: float) -> None:
         """Let this node know what a client has seen of the catalog on another one."""

@@ -716,7 +716,7 @@ class Session:
         self._service.guard(self.identity, [(right, call.store)], self._loop)
         copying = self._waits_for_copies(call)
         self._service.reach(call.applied, call.left_ms / 1000)
-        store = self._service.find(call.store, call.left_ms / 1000, copying=copying)
+        store = self._service.find_newest(call.store, call.left_ms / 1000, copying=copying)
         found = m.Found(store.incarnation, store.timeout_s)
         self._done(call.n, msgspec.msgpack.encode(found), store.runtime)
 
