@@ -105,7 +105,7 @@ def main() -> int:
     parser.add_argument(
         "--quick",
         action="store_true",
-        help="a few minutes, smaller: compared with, and landed in, benchmarks/results/quick",
+        help="shorter and smaller: compared with, and landed in, benchmarks/results/quick",
     )
     choices = [number_of(row) for row in ROWS]
     parser.add_argument(

@@ -1,4 +1,4 @@
-"""How long a run takes: the full one, and the quick one of a few minutes."""
+"""How long a run takes: the full one, and the quick one."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -34,7 +34,7 @@ Maker = Callable[[Path, Path], Plan]
 
 
 def quick(folder: Path, prepared: Path | None = None) -> Plan:
-    """At most eight minutes on two cores."""
+    """About twenty minutes on two cores."""
     return Plan(
         "quick",
         folder,

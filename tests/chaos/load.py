@@ -30,6 +30,8 @@ CONSUMED = "consumed"
 """A subscription to the first of them."""
 OUTAGES = Unavailable, OutcomeUnknown, Corrupt
 """What callers may be told. `Corrupt`: the node has met damage, and copies the store."""
+STORES = 50
+"""How many recovered stores stay. The limit for pauses of writes is promised for this number."""
 PAUSE_S = 0.01
 """Between two calls of one program, so that the machine has time for the nodes."""
 
@@ -125,8 +127,19 @@ class Load:
             db.remove_store(id_)
             db.recover_store(id_).append("life", NewEvent("Recovered", {"id": id_}))
             self.lives[id_] = [*events, id_]
+            self._erase_oldest(db)
         except OUTAGES as error:  # it may be anywhere in its life
             self.errors[f"life of a store: {type(error).__name__}"] += 1
+
+    def _erase_oldest(self, db: Database) -> None:
+        """Check the oldest store and erase it, if there are enough."""
+        kept = [id_ for id_, events in self.lives.items() if events is not None]
+        for id_ in kept[:-STORES]:
+            events = db.store(id_).read_all(consistency="linearizable")
+            found, wanted = [event.json()["id"] for event in events], self.lives.pop(id_)
+            assert found == wanted, f"store {id_} has {found}, not {wanted}"
+            db.remove_store(id_, purge=True)
+            self.lives[id_] = None
 
     def _consume(self, db: Database, random: Random, name: str) -> None:
         """Handle the events of a store."""
