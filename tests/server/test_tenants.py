@@ -223,6 +223,7 @@ def test_a_copy_needs_rights_on_both_stores(tenants: Any) -> None:
         db.remove_store("tenant-7-copy")
         with pytest.raises(pyesdb.AccessDenied, match="may not manage store 'tenant-8-copy'"):
             db.recover_store("tenant-7-copy", as_="tenant-8-copy")
+        db.remove_store("tenant-7-copy", purge=True)  # other tests share the database
 
 
 def test_a_store_that_moved_to_another_tenant_does_not_name_it(tenants: Any) -> None:
@@ -280,9 +281,9 @@ def test_a_token_may_do_what_its_rights_say(database: Any, right: str) -> None:
 def test_refusals_are_in_the_audit(tenants: Any) -> None:
     database, mine, _ = tenants
     call(lambda: mine.store(OTHER).stats())
-    while not (found := events(database, "AccessRefused")):
+    own = "$refused-seven"  # the tokens of other tests are refused, too
+    while not (found := [e for e in events(database, "AccessRefused") if e.stream == own]):
         time.sleep(0.01)
     event = found[0]
-    assert event.stream == "$refused-seven"
     assert event.metadata["actor"]["user"] == "seven"
     assert event.json()["hosts"] == {"127.0.0.1": event.json()["count"]}
