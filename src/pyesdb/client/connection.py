@@ -116,6 +116,11 @@ class Connection:
             known.timeout_s = found.timeout_s
             return known
 
+    def known_of(self, store_id: str) -> list[Known]:
+        """The histories of an id of which this client has handles."""
+        with self._mutex:
+            return [known for known in self._known.values() if known.store_id == store_id]
+
     # -- changes
 
     def _watch(self, known: Known) -> None:

@@ -6,7 +6,9 @@ import asyncio
 import sys
 import threading
 import warnings
+from collections.abc import Generator
 from concurrent.futures import Future
+from contextlib import contextmanager
 from os import urandom
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -18,9 +20,9 @@ from pyesdb.client.lane import Lane
 from pyesdb.client.reconnecting import Call
 from pyesdb.client.store import AsyncRemoteStore, SyncRemoteStore
 from pyesdb.concurrency.loops import Loop
-from pyesdb.model.administration import BackUpStore
+from pyesdb.model.administration import BackUpStore, RemoveStore
 from pyesdb.model.checks import check_progress
-from pyesdb.model.errors import DatabaseClosed
+from pyesdb.model.errors import DatabaseClosed, StoreRemoved
 from pyesdb.model.events import Origin
 from pyesdb.model.names import SYSTEM
 from pyesdb.wire import codec
@@ -82,7 +84,17 @@ class RemoteDatabase:
             if request.CHANGES:
                 self.check_writable()
             return cast(T, carry_out(self._administer, self._begin, request, on_progress))
-        return self._answer(request, call(self.connection, self._request(request), on_progress))
+        with self._ending_handles(request):
+            return self._answer(request, call(self.connection, self._request(request), on_progress))
+
+    @contextmanager
+    def _ending_handles(self, request: Request[Any]) -> Generator[None]:
+        """End the handles of a store that a request removes: the server's notice may come later."""
+        is_removal = isinstance(request, RemoveStore)
+        before = self.connection.known_of(request.store_id) if is_removal else []
+        yield
+        for known in before:
+            known.end(StoreRemoved(f"store {known.store_id!r} was removed"))
 
     def _begin(self, request: Request[T]) -> Callable[[], T]:
         """Send a request; the function that is returned waits for the answer."""
@@ -181,7 +193,8 @@ class AsyncRemoteDatabase(RemoteDatabase):
                 return self._administer(request, told)
 
             return await on_worker(self.connection, work, on_progress)
-        value = await call_async(self.connection, self._request(request), on_progress)
+        with self._ending_handles(request):
+            value = await call_async(self.connection, self._request(request), on_progress)
         return self._answer(request, value)
 
     async def close(self) -> None:
