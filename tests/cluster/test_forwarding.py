@@ -202,13 +202,15 @@ def test_deadlines_hold_also_if_another_node_is_silent(served: Served) -> None:
         store.append("s", NewEvent("E", 0))
         for way in served.ways:
             way.hold()
-        began = time.monotonic()
+        began, event = time.monotonic(), NewEvent("E", 1)
         with pytest.raises(pyesdb.OutcomeUnknown) as caught:
-            store.append("s", NewEvent("E", 1), timeout=0.5)
+            store.append("s", event, timeout=0.5)
         assert time.monotonic() < began + 10
         for way in served.ways:
             way.release()
-        wait_until(lambda: store.outcome(caught.value.command_id))
+        # the other node gets the call together with its withdrawal, so it may or may not store it
+        assert store.append("s", event, command_id=caught.value.command_id).version == 1
+        assert store.outcome(caught.value.command_id)
         assert [event.json() for event in store.read("s", consistency="linearizable")] == [0, 1]
 
 

@@ -11,6 +11,8 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from pyesdb.concurrency.signals import SyncWaiter
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.commands import Seal, required
@@ -99,9 +101,21 @@ def check_copy(node: Context, store_id: str) -> None:
     if node.replication is None or record is None or not record.ready or is_here(node, record):
         return
     check_here(node, record)
+    if _is_only_misplaced(node, record):
+        return
     known = record.begins is not None and not record.draft
     if not known or node.replication.first_entry(record.incarnation) > 1:
         raise StoreStarting(f"this node has no copy of store {store_id!r} yet: ask another one")
+
+
+def _is_only_misplaced(node: Context, record: c.Record) -> bool:
+    """Whether this node has the copy of a recovered store, which it has not moved into place yet.
+
+    The places are tried in the order in which another thread may move it meanwhile.
+    """
+    if record.trashed_as and is_here(node, replace(record, store_id=record.trashed_as)):
+        return True
+    return not reconcile.matches(node, record) or is_here(node, record)
 
 
 def is_here(node: Context, record: c.Record) -> bool:
