@@ -11,6 +11,7 @@ import gc
 import os
 import shutil
 import signal
+import sys
 from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -67,6 +68,12 @@ def pytest_configure() -> None:
     roomy = os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > ROOM_BYTES
     if roomy:
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", str(MEMORY))
+
+
+def pytest_unconfigure() -> None:
+    """End the log servers that tests of clusters share."""
+    if nodes := sys.modules.get("tests.cluster.nodes"):
+        nodes.at_the_end.close()
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects by marks

@@ -5,14 +5,13 @@ The nats-servers are shared by all tests of a process, and each database has str
 
 from __future__ import annotations
 
-import atexit
 import os
 import shutil
 import signal
 import tempfile
 import time
 from collections.abc import Collection
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import cache
 from itertools import count, cycle
 from pathlib import Path
@@ -37,11 +36,13 @@ from tests.cluster.ports import free_ports
 
 NAMES = "abc"
 _numbers = count()
+at_the_end = ExitStack()
+"""Closed after all tests. Not by `atexit`, which the process of a mutant does not run."""
 
 
 @cache
 def log_servers() -> list[LogServer]:
-    """Three nats-servers that have formed a cluster. They end with this process."""
+    """Three nats-servers that have formed a cluster. They end after all tests."""
     root = os.environ.get("PYTEST_DEBUG_TEMPROOT")
     folder = Path(tempfile.mkdtemp(prefix="pyesdb-logs-", dir=root))
     ports = free_ports(2 * len(NAMES))
@@ -61,7 +62,7 @@ def log_servers() -> list[LogServer]:
             server.stop()
         shutil.rmtree(folder, ignore_errors=True)
 
-    atexit.register(end)
+    at_the_end.callback(end)
     for server in servers:
         server.start()
     for server in servers:

@@ -6,22 +6,35 @@ so these are not of the range from which `pyesdb.cluster.ports` chooses.
 
 from __future__ import annotations
 
-import os
 import socket
+from contextlib import suppress
+from functools import cache
 from itertools import count
+from random import SystemRandom
 
 from pyesdb.cluster.ports import LOOPBACK
 
-_FIRST, _COUNT = 10_000, 2_000
-_worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-_numbers = count(os.getpid() % _COUNT)
+_COUNT = 250
+_BLOCKS = range(10_000, 20_000, _COUNT)
+_numbers = count()
+
+
+@cache
+def _first_port() -> int:
+    """Claim a block of ports: this process keeps the UDP port with its first number."""
+    for first in SystemRandom().sample(_BLOCKS, len(_BLOCKS)):
+        with socket.socket(type=socket.SOCK_DGRAM) as claim, suppress(OSError):
+            claim.bind((LOOPBACK, first))
+            claim.detach()
+            return first
+    raise RuntimeError(f"more than {len(_BLOCKS)} processes run tests of clusters")
 
 
 def free_ports(count: int) -> list[int]:
     """Free ports. None is returned again before all others."""
     found: list[int] = []
     while len(found) < count:
-        port = _FIRST + _worker % 5 * _COUNT + next(_numbers) % _COUNT
+        port = _first_port() + next(_numbers) % _COUNT
         with socket.socket() as trial:
             trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
