@@ -13,7 +13,10 @@ from typing import TYPE_CHECKING, Any
 
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
-from pyesdb.node.catalog.catalog import CREATE_FAILED, PREFIX
+from pyesdb.model.errors import StoreAlreadyExists, StoreNotFound
+from pyesdb.node.catalog.catalog import CREATE_FAILED, CREATED, PREFIX, REMOVED
+from pyesdb.node.recovery.reconcile import reconcile
+from pyesdb.server.forwarding import may_be_forwarded
 from pyesdb.store.reading.read import AllRead
 from pyesdb.telemetry.clock import now_us
 from pyesdb.wire import files
@@ -21,22 +24,37 @@ from pyesdb.wire import files
 if TYPE_CHECKING:
     from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.model.events import RecordedEvent
+    from pyesdb.node.node import Node
 
 KEPT_S = 900.0
 """How long an answer is kept. A client repeats its request for a much shorter time."""
 KEPT_MAX = 10_000
+_FINISH_S = 15.0
 
 OnValue = Callable[[bytes, BaseException | None], None]
 OnStep = Callable[[int, int], None]
 
 
+def answer_again(
+    database: EmbeddedDatabase, request: a.Request[Any], id_: bytes, carry_out: Callable[[], Any]
+) -> Any:
+    """The answer to a request that another node, or an earlier process, may have begun."""
+    if request.CHANGES and may_be_forwarded(request):
+        database.node.system.catch_up(_FINISH_S)
+    if done := recorded_answer(database, request, id_):
+        return done[0]
+    try:
+        return carry_out()
+    except (StoreAlreadyExists, StoreNotFound):  # the other node may have been faster just now
+        if done := recorded_answer(database, request, id_):
+            return done[0]
+        raise
+
+
 def recorded_answer(
     database: EmbeddedDatabase, request: a.Request[Any], id_: bytes
 ) -> tuple[Any] | None:
-    """The answer to a request that the catalog has recorded; None if it has not.
-
-    Asked for requests that are sent again, because the server may have started meanwhile.
-    """
+    """The answer to a request that the catalog has recorded; None if it has not."""
     node = database.node
     read = AllRead(node.system, q.ReadAll(limit=KEPT_MAX, backwards=True, system=True))
     events, oldest = read.open(), now_us() - round(KEPT_S * 1_000_000)
@@ -45,9 +63,19 @@ def recorded_answer(
             if event._created < oldest:  # pyright: ignore[reportPrivateUsage]
                 return None
             if event.metadata.get("request") == id_.hex():
-                return None if event.type == CREATE_FAILED else (_answer(database, request, event),)
+                return (_answer(database, request, event),) if _finish(node, event) else None
         events = read.next_page()
     return None
+
+
+def _finish(node: Node, event: RecordedEvent) -> bool:
+    """Do what must follow the last event of a request. Returns False if the request has failed."""
+    if event.type not in (CREATED, REMOVED):
+        return event.type != CREATE_FAILED
+    store_id = event.stream.removeprefix(PREFIX)
+    reconcile(node, store_id, time.monotonic() + _FINISH_S)
+    record = node.catalog.get(store_id)
+    return record is None or (record.incarnation, record.last) != (event.position, CREATE_FAILED)
 
 
 def _answer(database: EmbeddedDatabase, request: a.Request[Any], event: RecordedEvent) -> Any:

@@ -49,7 +49,7 @@ from pyesdb.server import visible
 from pyesdb.server.access import Identity, needs
 from pyesdb.server.bounded import bounded
 from pyesdb.server.forwarding import Forwarded, Forwarder, concerns_one_node, may_be_forwarded
-from pyesdb.server.requests import Request, recorded_answer
+from pyesdb.server.requests import Request, answer_again
 from pyesdb.server.shares import OWED_BY_ONE, SMALL_BYTES, TAKEN_BY_ONE, Work
 from pyesdb.server.transfers import Client
 from pyesdb.server.watching import Watcher
@@ -752,8 +752,11 @@ class Session:
             try:
                 self._check_going(running.cancelled)  # it may have waited
                 self._service.reach(call.applied, call.left_ms / 1000)
-                done = call.again and recorded_answer(self._service.database, request, call.id)
-                answer = done[0] if done else self._administer(request, told, call.id)
+                carry_out = partial(self._administer, request, told, call.id)
+                if call.again:
+                    answer = answer_again(self._service.database, request, call.id, carry_out)
+                else:
+                    answer = carry_out()
                 value = codec.encode_answer(self._service.paths.answer(answer, self.identity))
             except BaseException as error:  # noqa: BLE001  (every call is answered)
                 running.answer(b"", error)
