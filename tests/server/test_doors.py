@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import logging
+import socket
 import traceback
 from http.client import HTTPConnection
 from pathlib import Path
@@ -131,3 +132,10 @@ def test_a_token_is_shown_nowhere(
     logging.getLogger().removeHandler(handler)
     assert any("refused the connection" in text for text in shown)
     assert token not in "\n".join([*shown, log.getvalue()])
+
+
+def test_small_answers_do_not_wait_for_the_acknowledgement_of_others(database: Any) -> None:
+    with serving(database, open_to_all=True) as server, pyesdb.open(server.url()):
+        (connection,) = server._server.server_state.connections
+        accepted = connection.transport.get_extra_info("socket")
+        assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)

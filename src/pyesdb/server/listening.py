@@ -28,7 +28,8 @@ class Listener(socket.socket):
     """A socket that accepts connections."""
 
     def __init__(self, family: int) -> None:
-        super().__init__(family, socket.SOCK_STREAM)
+        # asyncio sets TCP_NODELAY only if the protocol is named; else answers may wait for 40 ms
+        super().__init__(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         self._strangers: dict[int, tuple[socket.socket, float]] = {}
         """By descriptor, the oldest first."""
         self.strangers_max = STRANGERS_MAX
