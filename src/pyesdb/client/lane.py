@@ -57,6 +57,7 @@ class Lane:
     def __init__(self, link: Link) -> None:
         self._link = link
         self._mutex = threading.Lock()
+        link.lane_waits = self._mutex.locked
         self._socket: socket.socket | None = None
         self._welcome: m.Welcome | None = None
         """What the server had said to the link when the lane was opened."""

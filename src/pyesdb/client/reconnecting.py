@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -40,6 +39,7 @@ from pyesdb.model.errors import (
     Unauthenticated,
     Unavailable,
 )
+from pyesdb.model.process import fork_mark
 from pyesdb.telemetry.log import logger
 from pyesdb.telemetry.tracing import traceparent
 from pyesdb.wire import codec
@@ -55,7 +55,8 @@ if TYPE_CHECKING:
 
 _RETRY_S, _RETRY_MAX_S = 0.05, 2.0
 """The pause before connecting again. It doubles, and a random part keeps clients apart."""
-_CONNECT_S = 10.0
+_CONNECT_S, _FIRST_CONNECT_S = 10.0, 2.0
+"""How long connecting may take. Of several hosts, each gets the shorter time first."""
 _LOST = "the connection was lost before the answer came"
 _GRACE_S = 1.0
 """How long after its deadline a command that was sent may still be answered."""
@@ -64,7 +65,8 @@ _CLOSE_S = 1.0
 _OFTEN_S = 5.0
 """A connection that is lost again within this time after the last report is not reported."""
 _PING_S = 5.0
-"""How often the connection is tested. One that does not answer for twice as long is given up."""
+"""How often the connection is tested. One that does not answer for twice as long is given up.
+If calls wait, and another node can answer them, that takes less: `WebSocket.end_when_silent`."""
 
 
 class Call(NamedTuple):
@@ -149,7 +151,7 @@ class Link:
         self._on_changed = on_changed
         self._on_connected = on_connected
         self._on_ended = on_ended
-        self._pid = os.getpid()
+        self._mark = fork_mark()
         self._thread = threading.get_ident()
         """The thread of the loop."""
         self._mutex = threading.Lock()
@@ -184,13 +186,15 @@ class Link:
         """A local token that the server has refused: a killed one has left it."""
         self._made = self._answered_calls = 0
         """How many calls there were, counted under the mutex, and are answered, on the loop."""
+        self.lane_waits: Callable[[], bool] = lambda: False
+        """Whether a call on the second connection is not answered."""
 
     # -- calls
 
     @property
     def forked(self) -> bool:
         """Whether this is a child of the process that has the connection."""
-        return self._pid != os.getpid()
+        return not self._mark[0]
 
     @property
     def ended(self) -> PyesdbError | None:
@@ -405,13 +409,17 @@ class Link:
 
     async def _run(self) -> None:
         retry = _RETRY_S
-        number = 0
+        hosts = self._address.hosts
+        number = failures = 0
+        attempts = len(hosts)  # of the first connection
         while self.closed is None:
-            host, port = self._place = self._address.hosts[number % len(self._address.hosts)]
+            host, port = self._place = hosts[number % len(hosts)]
+            is_brief = len(hosts) > 1 and failures < len(hosts)
             number += 1
+            failures += 1
             try:
-                await self._connection(host, port)
-                retry = _RETRY_S
+                await self._connection(host, port, _FIRST_CONNECT_S if is_brief else _CONNECT_S)
+                retry, failures = _RETRY_S, 0
             except asyncio.CancelledError:
                 raise
             except PyesdbError as error:
@@ -420,7 +428,9 @@ class Link:
                 self._trouble = error
             except Exception as error:  # noqa: BLE001  (of the network, the library, or the server)
                 self._trouble = error
-            if not self._connected.done() and number >= len(self._address.hosts):
+                if is_brief and isinstance(error, TimeoutError):
+                    attempts = number + len(hosts)  # until this host has had the longer time
+            if not self._connected.done() and number >= attempts:
                 self._connected.set_exception(
                     ConnectionLost(
                         f"no connection to {self._address}: {self._trouble}. Check the address, "
@@ -459,10 +469,10 @@ class Link:
         self._end(error)
         return True
 
-    async def _connection(self, host: str, port: int) -> None:
-        """Use one connection until it ends."""
+    async def _opened(self, host: str, port: int, connect_s: float) -> WebSocket:
+        """A new connection, after the handshake of the WebSocket."""
         from websockets.asyncio.client import connect
-        from websockets.exceptions import ConnectionClosed, InvalidStatus
+        from websockets.exceptions import InvalidStatus
 
         from pyesdb.client.websocket import WebSocket
 
@@ -473,7 +483,7 @@ class Link:
                 additional_headers={"Authorization": Secret(f"Bearer {token}")} if token else {},
                 compression=None,
                 max_size=m.FRAME_BYTES_MAX,
-                open_timeout=_CONNECT_S,
+                open_timeout=connect_s,
                 close_timeout=_CLOSE_S,
                 ping_interval=_PING_S,
                 ping_timeout=2 * _PING_S,
@@ -489,9 +499,20 @@ class Link:
             unknown = error.response.status_code == HTTPStatus.UNAUTHORIZED
             if unknown and token and not self._address.token:
                 self._left_over = token
-                await self._connection(host, port)  # without it
-                return
+                return await self._opened(host, port, connect_s)  # without it
             raise _refusal(self._address, error.response) from None
+        assert isinstance(socket, WebSocket)
+        return socket
+
+    async def _connection(self, host: str, port: int, connect_s: float) -> None:
+        """Use one connection until it ends."""
+        from websockets.exceptions import ConnectionClosed
+
+        url, _ = self._door(host, port)
+        socket = await self._opened(host, port, connect_s)
+        guard = None
+        if len(self._address.hosts) > 1 or self._caller is not None:
+            guard = asyncio.create_task(socket.end_when_silent(self._would_go_elsewhere))
         try:
             hello = m.Hello(m.PROTOCOL, m.package_version(), self._caller)
             await socket.send(m.frame([m.encode(hello)]))
@@ -501,7 +522,6 @@ class Link:
                 raise codec.decode_error(first.code, first.message, first.fields)
             if not isinstance(first, m.Welcome):
                 raise ConnectionLost(f"{url} is no server of pyesdb")
-            assert isinstance(socket, WebSocket)
             self.welcome, self._socket, self._trouble = first, socket, None
             self._leaving = False
             self._out = []
@@ -514,13 +534,20 @@ class Link:
             while True:
                 self._receive(await socket.recv(decode=False))
         except ConnectionClosed as error:
-            self._trouble = error
+            was_silent = guard is not None and guard.done()
+            self._trouble = TimeoutError(f"{host} does not answer") if was_silent else error
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
             raise ConnectionLost(f"{url} sent a message that means nothing: {error}") from None
         finally:
+            if guard is not None:
+                guard.cancel()
             self._socket = None
             self._resend()
             await socket.close()
+
+    def _would_go_elsewhere(self) -> bool:
+        """Whether calls wait that another node can take. Long work ends with its connection."""
+        return self.lane_waits() or any(call.sent.kind != "job" for call in self._sent.values())
 
     def _resend(self) -> None:
         """What was sent and not answered is sent again by the next connection."""

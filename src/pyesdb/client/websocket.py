@@ -3,6 +3,7 @@
 Those tasks and their queues cost a call more than the rest of its way through the client.
 """
 
+import asyncio
 import socket
 import ssl
 from collections.abc import Callable
@@ -18,6 +19,10 @@ from pyesdb.model.access import Secret
 from pyesdb.wire.frames import Frames, binary
 
 BytesLike = bytes | bytearray | memoryview
+TICK_S = 0.5
+PING_TICKS, SILENT_TICKS = 2, 8
+"""After so many ticks of silence a server gets a ping, and is given up. Ticks are counted instead
+of time, because a program that blocks its event loop receives nothing meanwhile."""
 
 
 class WebSocket(ClientConnection):
@@ -32,9 +37,12 @@ class WebSocket(ClientConnection):
         self._begun: list[BytesLike] = []
         """The first frames of a message. A proxy may divide it."""
         self._incoming = Frames(masked=False)
+        self._heard = False
+        """Whether something was received since the last tick."""
 
     def data_received(self, data: bytes) -> None:
         """Take what the server sends. Called by the event loop."""
+        self._heard = True
         for whole, part in self._incoming.split(data):
             if not whole:
                 super().data_received(part)
@@ -66,6 +74,19 @@ class WebSocket(ClientConnection):
         if self.protocol.state is State.OPEN:  # else `recv` raises why it ends
             for data in frames:
                 self.transport.write(binary(data, masked=True))
+
+    async def end_when_silent(self, is_awaited: Callable[[], bool]) -> None:
+        """End the connection if the server neither sends nor reads while an answer is awaited."""
+        silent = unsent = 0
+        while silent < SILENT_TICKS:
+            await asyncio.sleep(TICK_S)
+            before, unsent = unsent, self.transport.get_write_buffer_size()
+            silent = 0 if self._heard or unsent < before or not is_awaited() else silent + 1
+            self._heard = False
+            if silent == PING_TICKS and self.protocol.state is State.OPEN:
+                self.protocol.send_ping(b"")
+                self.send_data()
+        self.transport.abort()
 
 
 def connected(

@@ -1,0 +1,85 @@
+"""A client with several hosts leaves one that is silent, and stays with one that is only slow."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.client import lane, reconnecting, websocket
+from pyesdb.server.session import Session
+from tests.server.proxy import Proxy, through_proxy
+from tests.server.test_lost_connections import SOON_S, numbers
+from tests.server.tools import serving
+
+NEVER_S = 3600.0
+
+
+@pytest.fixture
+def proxy(database: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Proxy]:
+    """The first host. The limits that apply to a single server never end a connection."""
+    monkeypatch.setattr(reconnecting, "_PING_S", NEVER_S)
+    monkeypatch.setattr(reconnecting, "_CONNECT_S", NEVER_S)
+    monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", SOON_S)
+    with serving(database, open_to_all=True) as server, through_proxy(server.port) as found:
+        yield found
+
+
+def both(proxy: Proxy) -> str:
+    return f"{proxy.url},127.0.0.1:{proxy.target}"
+
+
+@pytest.mark.parametrize("lane_after", [0, 1000], ids=["lane", "link"])
+def test_a_call_goes_on_with_the_next_host(
+    proxy: Proxy, lane_after: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lane, "OPEN_AFTER", lane_after)
+    with pyesdb.open(both(proxy)) as db:
+        store = db.store()
+        store.append("s", NewEvent("E", 0))
+        proxy.hold()
+        monkeypatch.setattr(websocket, "TICK_S", 0.1)
+        store.append("s", NewEvent("E", 1))
+        proxy.release()
+        assert numbers(store) == [0, 1]
+
+
+def test_opening_passes_over_a_silent_host(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", 0.5)
+    monkeypatch.setattr(reconnecting, "_CONNECT_S", SOON_S)
+    proxy.hold()
+    with pyesdb.open(both(proxy)) as db:
+        assert db.store().append("s", NewEvent("E")).version == 0
+
+
+def test_hosts_that_are_all_slow_get_more_time(
+    proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", 0.0)
+    with pyesdb.open(both(proxy)) as db:
+        assert db.store().append("s", NewEvent("E")).version == 0
+
+
+def test_a_host_that_answers_pings_may_take_its_time(
+    proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pongs = threading.Semaphore(0)
+    query = Session._query
+
+    def slow(session: Session, call: Any) -> None:
+        for _ in range(3):
+            assert pongs.acquire(timeout=SOON_S)
+        query(session, call)
+
+    monkeypatch.setattr(Session, "_query", slow)
+    monkeypatch.setattr(websocket.WebSocket, "acknowledge_pings", lambda *_: pongs.release())
+    monkeypatch.setattr(websocket, "TICK_S", 0.01)
+    monkeypatch.setattr(websocket, "SILENT_TICKS", 10_000)
+    with pyesdb.open(both(proxy)) as db:
+        welcome = db._backend.connection.link.welcome
+        assert list(db.store().read_all()) == []
+        assert db._backend.connection.link.welcome is welcome
