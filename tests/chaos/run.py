@@ -65,16 +65,18 @@ def _inject(
     """One fault after the other, each when writes go on after the one before."""
     begin = time.monotonic()
     left: list[str] = []
+    _wait_for_writes(load)
     while left or time.monotonic() < begin + seconds:
         if not left:
             left = random.sample(faults, len(faults))  # each once, also if that takes longer
-        _wait_for_writes(load)
         nodes.wait_for_logs()
         fault = FAULTS[left.pop()]
         at = time.monotonic()
         done = fault(nodes, random)
         say(f"{at - begin:5.1f} s: {done}; all nodes run after {time.monotonic() - at:.1f} s")
-    _wait_for_writes(load)
+        _wait_for_writes(load)
+        since = [(max(at, start), end) for start, end in nodes.with_majority() if end > at]
+        say(f"         writes paused for {longest_pause(load.acknowledged(), since)[0]:.1f} s")
 
 
 def _wait_for_writes(load: Load) -> None:
@@ -105,10 +107,6 @@ def _check(nodes: Nodes, load: Load, say: Callable[[str], None], pause_max_s: fl
             raise Broken(f"{store}: a reader has seen {min(gone)}, which is not there")
     _check_lives(nodes, load)
     _check_handled(nodes, load, stored[SHARED[0]])
-    pause, at = longest_pause(load.acknowledged(), nodes.with_majority())
-    say(f"the longest pause of all writes with a healthy majority: {pause:.1f} s")
-    if pause > pause_max_s:
-        raise Broken(f"no write for {pause:.1f} s, from {at:.1f} on, though two nodes ran")
     for store, events in stored.items():
         for stream in {event.stream for event in events}:
             check_order(
@@ -116,6 +114,10 @@ def _check(nodes: Nodes, load: Load, say: Callable[[str], None], pause_max_s: fl
                 [each for each in load.seen if (each.store, each.stream) == (store, stream)],
                 [event for event in events if event.stream == stream],
             )
+    pause, at = longest_pause(load.acknowledged(), nodes.with_majority())
+    say(f"the longest pause of all writes with a healthy majority: {pause:.1f} s")
+    if pause > pause_max_s:
+        raise Broken(f"no write for {pause:.1f} s, from {at:.1f} on, though two nodes ran")
 
 
 def _check_catalogs(nodes: Nodes, say: Callable[[str], None]) -> None:
