@@ -32,6 +32,8 @@ def matching_position(tx: Tx, condition: Condition) -> int | Refused | None:
     if after >= tx.state.position:
         return None
     clauses = [clause for clause in condition.clauses if _may_match(tx, clause, after)]
+    if not clauses:
+        return None
     if any(_may_match_buffered(tx, clause) for clause in clauses):
         tx.flush()
     budget = _Budget()
@@ -47,8 +49,11 @@ def matching_position(tx: Tx, condition: Condition) -> int | Refused | None:
 
 def _may_match(tx: Tx, clause: Clause, after: int) -> bool:
     """Whether every tag of a clause has an event after a position. Reads nothing."""
-    tags, newest = tx.tags, tx.newest
-    return all((id_ := tags.get(tag)) is not None and newest[id_] > after for tag in clause.tags)
+    for tag in clause.tags:
+        id_ = tx.tags.get(tag)
+        if id_ is None or tx.newest[id_] <= after:
+            return False
+    return True
 
 
 def _may_match_buffered(tx: Tx, clause: Clause) -> bool:

@@ -19,6 +19,8 @@ _PASSING = ("store_frozen", "store_removed")
 PRUNE_EVERY = 1000
 """After how many commands `prune` is due."""
 _PRUNE_ROWS = 2000
+_END = b"\xff" * 17, b""
+"""More than the id and the digest of any record."""
 
 
 def load(tx: Tx, ids: Sequence[bytes]) -> Known:
@@ -73,11 +75,9 @@ def add(tx: Tx, known: Known, command: Command, outcome: Outcome) -> bytes:
 def prune(tx: Tx) -> None:
     """Examine the next 2000 records in order of id, and delete the old ones."""
     cursor = tx.meta.get("prune_after", b"")
-    rows = tx.all("next_records", cursor, _PRUNE_ROWS)
+    last = tx.all("later_record", cursor, _PRUNE_ROWS - 1)
     oldest = tx.now - tx.settings.dedup_window
-    for id_, digest, time in rows:
-        if time < oldest:
-            tx.run("drop_record", id_, digest)
-    cursor = rows[-1][0] if len(rows) == _PRUNE_ROWS else b""
+    tx.run("drop_old_records", cursor, *(last[0] if last else _END), oldest)
+    cursor = last[0][0] if last else b""
     tx.run("set_meta", "prune_after", cursor)
     tx.meta["prune_after"] = cursor

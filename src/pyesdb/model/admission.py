@@ -125,15 +125,19 @@ def _expected(expected: int) -> None:
 
 def _append(command: c.AppendEvents) -> None:
     parts = command.appends
-    streams = {part.stream for part in parts}
+    streams: set[str] = set()
+    events = size = 0
+    for part in parts:
+        streams.add(part.stream)
+        events += len(part.events)
+        size += part.size
     if len(streams) < len(parts) or (len(parts) != 1 and not command.many):
         raise RequestError("an append must name each of its streams once")
-    events = max(len(parts), sum(len(part.events) for part in parts))
+    events = max(len(parts), events)
     if events > limits.APPEND_EVENTS_MAX:
         raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, events)
     for part in parts:
         _part(part)
-    size = sum(part.size for part in parts)
     if size > limits.APPEND_BYTES_MAX:
         raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, size)
     if command.condition is not None:

@@ -75,7 +75,7 @@ def encode(value: Any, what: str) -> bytes:
             given, value = value, with_omitted_fields(value)
             if value is not given:
                 encoded = _encoder.encode(value)
-        if b"null" in encoded:  # how msgspec writes NaN and Infinity
+        if encoded.find(b"null") >= 0:  # how msgspec writes NaN and Infinity; `in` is slower
             _check_numbers(msgspec.to_builtins(value, enc_hook=_hook))
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidEvent(f"{what} cannot be encoded: {error}") from error

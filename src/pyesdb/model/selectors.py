@@ -128,7 +128,7 @@ def _selector(clauses: Iterable[Clause]) -> Selector:
 
 def _named(names: Iterable[object], check: Callable[[object], str], what: str) -> tuple[str, ...]:
     try:
-        found = tuple(sorted({check(name) for name in names}))
+        found = tuple(sorted(set(map(check, names))))
     except InvalidSelector:
         raise
     except PyesdbError as error:
@@ -231,12 +231,12 @@ def QueryItem(*, types: Iterable[str] = (), tags: Iterable[str] = ()) -> Selecto
 def Query(items: Iterable[Selector] = ()) -> Selector:  # noqa: N802
     """A DCB query: any of the items; without items, everything (dcb.events specification)."""
     found = tuple(items)
+    clauses: list[Clause] = []
     for item in found:
         if not isinstance(item, Selector):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise InvalidSelector(f"Query takes QueryItem objects, not {type(item).__name__}")
-    if not found or any(EVERYTHING in item.clauses for item in found):
-        return select.everything
-    return _selector(clause for item in found for clause in item.clauses)
+        clauses += item.clauses
+    return select.everything if not found or EVERYTHING in clauses else _selector(clauses)
 
 
 def check_selector(selector: object, what: str = "select=") -> Selector:
@@ -262,11 +262,12 @@ class AppendCondition:
 
     def __init__(self, fail_if_events_match: Selector, *, after: int | None = None) -> None:
         selector = check_selector(fail_if_events_match, "a condition")
-        if any(c.payload or c.stream_patterns or c.type_patterns for c in selector.clauses):
-            raise InvalidSelector(
-                "a condition selects by types, tags and streams; patterns and payload fields "
-                "cannot be checked while an append holds the store"
-            )
+        for clause in selector.clauses:
+            if clause.payload or clause.stream_patterns or clause.type_patterns:
+                raise InvalidSelector(
+                    "a condition selects by types, tags and streams; patterns and payload fields "
+                    "cannot be checked while an append holds the store"
+                )
         if after is not None and (type(after) is not int or not 0 <= after < limits.POSITION_MAX):
             raise InvalidSelector(f"after must be a position (0, 1, 2, ...), not {after!r:.60}")
         self.fail_if_events_match = selector

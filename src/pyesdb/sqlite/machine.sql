@@ -1,5 +1,7 @@
 -- Statements of the machine, run inside the transaction of an entry. A row of question marks at the
 -- end of a statement is repeated for several rows (sqlite.statements.rows).
+-- Any error rolls back the whole entry. With OR FAIL, SQLite does not also copy each page that a
+-- statement changes, in order to undo that statement alone.
 
 -- name: meta
 SELECT key, value FROM meta ORDER BY key;
@@ -43,21 +45,21 @@ WHERE t.name IN (?);
 SELECT max(position) FROM event_tag WHERE tag = ?;
 
 -- name: add_streams
-INSERT INTO stream (id, name, created, touched, state, first, swept) VALUES (?, ?, ?, ?, ?, ?, ?);
+INSERT OR FAIL INTO stream (id, name, created, touched, state, first, swept) VALUES (?, ?, ?, ?, ?, ?, ?);
 
 -- name: add_types
-INSERT INTO type (id, name) VALUES (?, ?);
+INSERT OR FAIL INTO type (id, name) VALUES (?, ?);
 
 -- name: add_tags
-INSERT INTO tag (id, name) VALUES (?, ?);
+INSERT OR FAIL INTO tag (id, name) VALUES (?, ?);
 
 -- name: add_events
-INSERT INTO event (position, stream, version, type, id, created, time, content_type, data, metadata,
+INSERT OR FAIL INTO event (position, stream, version, type, id, created, time, content_type, data, metadata,
     tags, digest, entry)
 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?);
 
 -- name: add_event_tags
-INSERT INTO event_tag (tag, position) VALUES (?, ?);
+INSERT OR FAIL INTO event_tag (tag, position) VALUES (?, ?);
 
 -- name: add_event_payloads
 INSERT OR IGNORE INTO event_payload (path, value, position) VALUES (?, ?, ?);
@@ -71,11 +73,14 @@ INSERT OR REPLACE INTO command (id, digest, time, outcome) VALUES (?, ?, ?, ?);
 -- name: newest_record
 SELECT max(id) FROM command;
 
--- name: next_records
-SELECT id, digest, time FROM command WHERE id > ? ORDER BY id, digest LIMIT ?;
+-- name: later_record
+SELECT id, digest FROM command WHERE id > ? ORDER BY id, digest LIMIT 1 OFFSET ?;
 
 -- name: drop_record
 DELETE FROM command WHERE id = ? AND digest = ?;
+
+-- name: drop_old_records
+DELETE FROM command WHERE id > ? AND (id, digest) <= (?, ?) AND time < ?;
 
 -- name: stored_ids
 SELECT version, id, position FROM event WHERE stream = ? AND version BETWEEN ? AND ? ORDER BY version;
