@@ -62,6 +62,9 @@ _GRACE_S = 1.0
 """How long after its deadline a command that was sent may still be answered."""
 _CLOSE_S = 1.0
 """How long to wait for the server when the connection is closed."""
+_TOGETHER = 8
+"""So many calls of tasks are sent before the turn of their loop has ended. The server works on them
+while the other tasks make theirs."""
 _OFTEN_S = 5.0
 """A connection that is lost again within this time after the last report is not reported."""
 _PING_S = 5.0
@@ -247,10 +250,11 @@ class Link:
                     raise self.closed.with_traceback(None)
                 self._new.append(call)
                 self._made += 1
-                if self._waking:
-                    return
-                self._waking = True
-            if threading.get_ident() == self._thread:  # the loop need not be woken
+                was_waking, self._waking = self._waking, True
+            if was_waking:
+                if len(self._new) >= _TOGETHER and threading.get_ident() == self._thread:
+                    self._take_new()
+            elif threading.get_ident() == self._thread:  # the loop need not be woken
                 self._loop.call_soon(self._take_new)
             else:
                 self._loop.call_soon_threadsafe(self._take_new)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from pyesdb.client.calls import Value, call, call_async
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 JOB_S = 30 * 24 * 3600.0
 """Long work has no deadline of its own."""
+_position = itemgetter(3)
 
 
 class RemoteStore:
@@ -113,7 +115,7 @@ class RemoteStore:
         if isinstance(outcome, Refused):
             raise error_of(outcome)
         if isinstance(outcome, Appended):  # wakes followers of this process at once
-            self.changes.head.seen(max((last for *_, last in outcome.results), default=0))
+            self.changes.head.seen(max(map(_position, outcome.results), default=0))
         else:
             notify_consumers(self.changes.groups, [command])
         return outcome

@@ -37,7 +37,7 @@ class Identity(NamedTuple):
         """Whether it has a right on a store. On the whole database there is "admin" only."""
         if store_id == SYSTEM or right == "admin":
             return "admin" in self.rights
-        return right in self.rights and matches(store_id, self.stores)
+        return right in self.rights and ("*" in self.stores or matches(store_id, self.stores))
 
     def sees(self, store_id: str) -> bool:
         """Whether lists may show it a store."""

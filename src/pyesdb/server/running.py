@@ -119,6 +119,14 @@ def configured(application: App, listener: Listener) -> uvicorn.Config:
     )
 
 
+def _receive_on_the_heap() -> None:
+    """Keep glibc from mapping and unmapping the 256 KB that asyncio takes for each message.
+
+    It does that for large blocks until one was freed, which costs a small call a tenth of its time.
+    """
+    bytearray(1 << 20)
+
+
 def run(
     application: App,
     listener: Listener,
@@ -128,6 +136,7 @@ def run(
     """Serve until SIGTERM or SIGINT. Calls in flight are finished."""
     config = configured(application, listener)
     sys.setswitchinterval(SWITCH_S)
+    _receive_on_the_heap()
     # uvicorn finishes, and then raises the signal again, which must not end the process here
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
