@@ -104,13 +104,15 @@ class Context(ABC):
     def begins(self, store_id: str, data: dict[str, Any]) -> Control:
         """The settings and the freeze that the file of a new store begins with.
 
-        `data`: that of its StoreCreated. So every node makes the same file.
+        `data`: that of its StoreCreated. So every node makes the same file. Limits that are not
+        set are left out.
         """
         template = self.catalog.template(data["template"]) if "template" in data else None
         below = template.settings if template else {}
         config = table.effective(self.base, store_id, data["server"], below, data["settings"])
         revision = template.revision if template else 1
-        return Control(revision, table.for_machine(config), data.get("frozen", False))
+        given = {key: item for key, item in table.for_machine(config).items() if item is not None}
+        return Control(revision, given, data.get("frozen", False))
 
     def _layered(self, record: Record, template: Template | None) -> StoreConfig:
         settings = template.settings if template else {}
