@@ -80,11 +80,11 @@ demo-cluster: $(VENV)/.test $(VENV)/.demo ## the same flights in three nodes, on
 	$(BIN)/pyesdb demo --year --cluster
 
 test: $(VENV)/.test ## every test but those of `make slow` and `make stress`; at most 4 minutes on 2 cores
-	$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup
+	$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup -m 'not (longer or slow or stress)'
 
 slow: $(VENV)/.test ## the tests that `make test` leaves out: rarer kinds of stores, kills that take seconds
 	tools/other-pythons.sh --prepare $(PYTHONS)
-	TESTS_REPLAY=1 $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup -m slow --ignore tests/docs
+	TESTS_REPLAY=1 $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup -m 'slow or (longer and not stress)' --ignore tests/docs
 	TESTS_REPLICATED=1 TESTS_KINDS=default $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup tests/contract
 
 contract-cluster: $(VENV)/.test ## the contract against three nodes, ten minutes; needs nats-server; CONTRACT=files
@@ -155,7 +155,7 @@ lowest: .venv-lowest/.made ## what uses each library, with the oldest releases t
 # Those of one process each run two at a time.
 check: ## everything but `make lowest` that CI runs, about 25 minutes on 2 cores
 	tools/other-pythons.sh --prepare $(PYTHONS)
-	$(MAKE) test
+	TESTS_REPLAY=4 $(MAKE) test
 	$(MAKE) slow
 	$(MAKE) $(VENV)/.check $(VENV)/.demo
 	$(MAKE) -j2 --output-sync=target lint types imports generated docs wheel

@@ -57,6 +57,37 @@ QUICKLY_REMOTE = (
 )
 """Modules that every run tests through a server as well, on both halves of the client."""
 
+LONGER = (
+    "cli/test_demo",
+    "cluster/test_forwarding",
+    "cluster/test_log_server",
+    "cluster/test_misfits",
+    "cluster/test_overview",
+    "cluster/test_placement",
+    "crash/lab/",
+    "crash/test_power_failing",
+    "docs/",
+    "eventsourcing/test_library",
+    "eventsourcing/test_processes",
+    "machine/test_simulated",
+    "projections/test_cut_off",
+    "projections/test_forked",
+    "projections/test_kills",
+    "projections/test_lost_databases",
+    "property/",
+    "scale/",
+    "server/test_clients_that_end",
+    "server/test_limits",
+    "server/test_pages_through_a_server",
+    "server/test_protocol",
+    "server/test_serve.py",
+    "server/test_servers_that_end",
+    "stress/",
+    "testing/test_plugin",
+)
+"""Beginnings of the paths of tests that start many processes or try many cases. `make test` leaves
+them to `make slow`. Unlike slow tests, they also run on other interpreters and older libraries."""
+
 REPLICATED = os.environ.get("TESTS_REPLICATED") == "1"
 """Whether all databases of this run are replicated, `$system` included (`make slow`)."""
 
@@ -92,6 +123,8 @@ def mark(item: pytest.Item) -> None:
     rare = kind != OFTEN and not (kind == "replicated" and module in QUICKLY)
     if rare or (face in REMOTE and module not in QUICKLY_REMOTE):
         item.add_marker("slow")
+    if item.nodeid.removeprefix("tests/").startswith(LONGER):
+        item.add_marker("longer")
     target = "replicated" if REPLICATED else face
     stopped = "clock" in getattr(item, "fixturenames", ())
     if reason := inapplicable(target, module, getattr(item, "originalname", ""), stopped=stopped):

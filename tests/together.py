@@ -19,6 +19,8 @@ class Together(LoadScopeScheduling):
         file, _, test = nodeid.partition("::")
         if file == "tests/cli/test_demo.py":
             return "one worker loads the flights"
+        if file.startswith("tests/tidy/"):
+            return "one worker parses the sources"
         if file.startswith("tests/projections/") and ("psycopg" in test or "postgres" in test):
             return "one worker has a server of PostgreSQL"
         return nodeid

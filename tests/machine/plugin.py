@@ -8,7 +8,7 @@ page size, cache size, batch size, and no caches kept between entries. Chains an
 equal.
 
 TESTS_REPLAY=N: of N files that end one is replayed, another choice in each run (`make slow`: 1, all
-of them); 0: none.
+of them; `make test` in CI: 4); 0: none.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ BYTES_MAX = 256 << 20
 """What one worker records at most; beyond it nothing is added, and the replay says so."""
 
 LONGEST_REPLAY_S = 600
-OF = int(os.environ.get("TESTS_REPLAY", "4"))
+OF = int(os.environ.get("TESTS_REPLAY", "16"))
 """Of so many files one is replayed: all of them took a fifth of `make test`."""
 
 
@@ -194,7 +194,8 @@ def replayed() -> Iterator[Recorder]:
 
     Not for mutants (TESTS_REPLAY=0): each has a test of its own that must notice it.
     """
-    with tempfile.TemporaryDirectory(prefix="pyesdb-replay-") as name:
+    memory = os.environ.get("PYTEST_DEBUG_TEMPROOT")
+    with tempfile.TemporaryDirectory(prefix="pyesdb-replay-", dir=memory) as name:
         recorder = Recorder(Path(name), OF)
         with pytest.MonkeyPatch.context() as patch:
             recording(recorder, patch)

@@ -143,7 +143,7 @@ def main(recording: Path) -> int:
     runs = msgspec.msgpack.decode((recording / "runs").read_bytes())
     templates = list(otherwise().values())
     problems: list[str] = []
-    with tempfile.TemporaryDirectory() as name:
+    with tempfile.TemporaryDirectory(dir=recording) as name:
         for number, run in enumerate(runs):
             entries = [recorded[offset : offset + size] for offset, size in run["path"]]
             problem = check(run, entries, Path(name), templates[number % len(templates)])

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-import pyesdb
 from pyesdb.model.versions import ANY
 from pyesdb.sqlite.statements import names, rows, statement
 from tests.machine.lab import Lab, event
@@ -218,12 +216,3 @@ def test_walks_of_a_selector_seek_and_come_in_order(planned: Any, name: str, ord
 def test_filters_of_a_walk_are_looked_up(planned: Any, name: str) -> None:
     plan = planned(f"{statement('pick_any')} {statement(name)} ORDER BY d.position LIMIT 10")
     assert not scans(plan), plan
-
-
-def test_every_statement_is_used() -> None:
-    source = Path(pyesdb.__file__).parent
-    texts = [path.read_text("utf-8") for path in source.rglob("*.py")]
-    unused = [
-        name for name in names() if not any(re.search(rf"[\"']{name}[\"']", t) for t in texts)
-    ]
-    assert not unused
