@@ -82,6 +82,7 @@ LONGER = (
     "server/test_protocol",
     "server/test_serve.py",
     "server/test_servers_that_end",
+    "server/test_silent_nodes",
     "stress/",
     "testing/test_plugin",
 )

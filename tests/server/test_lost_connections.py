@@ -355,3 +355,21 @@ def test_a_backup_without_its_server_leaves_nothing(
         with pytest.raises(pyesdb.ConnectionLost):
             db.backup_store("default", tmp_path / "backup", on_progress=lose_the_server)
     assert [path.name for path in tmp_path.iterdir()] == ["data"]
+
+
+def test_calls_of_many_tasks_leave_in_order_before_the_last_one_is_made(
+    proxy: Proxy, database: Any
+) -> None:
+    async def append_all() -> None:
+        async with pyesdb.open_async(proxy.url) as db:
+            store = db.store()
+            await store.append("s", NewEvent("E", 0))
+
+            async def block_the_loop() -> None:
+                wait_for(lambda: len(numbers(database.store())) > 1)
+
+            appends = [store.append("s", NewEvent("E", number)) for number in range(1, 21)]
+            await asyncio.gather(*appends, block_the_loop())
+
+    asyncio.run(append_all())
+    assert numbers(database.store()) == list(range(21))

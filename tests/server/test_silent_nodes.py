@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+from websockets.protocol import State
 
 import pyesdb
 from pyesdb import NewEvent
@@ -42,18 +45,24 @@ def test_a_call_goes_on_with_the_next_host(
         store = db.store()
         store.append("s", NewEvent("E", 0))
         proxy.hold()
-        monkeypatch.setattr(websocket, "TICK_S", 0.1)
-        store.append("s", NewEvent("E", 1))
+        store.append("s", NewEvent("E", 1), timeout=30)
         proxy.release()
         assert numbers(store) == [0, 1]
 
 
 def test_opening_passes_over_a_silent_host(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", 0.5)
-    monkeypatch.setattr(reconnecting, "_CONNECT_S", SOON_S)
+    limits: list[float] = []
+    opened = reconnecting.Link._opened
+
+    async def noted(link: Any, host: str, port: int, connect_s: float) -> Any:
+        limits.append(connect_s)
+        return await opened(link, host, port, 0.05 if port == proxy.port else connect_s)
+
+    monkeypatch.setattr(reconnecting.Link, "_opened", noted)
     proxy.hold()
     with pyesdb.open(both(proxy)) as db:
         assert db.store().append("s", NewEvent("E")).version == 0
+    assert limits == [reconnecting._FIRST_CONNECT_S] * 2
 
 
 def test_hosts_that_are_all_slow_get_more_time(
@@ -83,3 +92,14 @@ def test_a_host_that_answers_pings_may_take_its_time(
         welcome = db._backend.connection.link.welcome
         assert list(db.store().read_all()) == []
         assert db._backend.connection.link.welcome is welcome
+
+
+@pytest.mark.parametrize(("unanswered", "ticks"), [(300, 8), (1 << 20, 72)])
+def test_a_ping_behind_large_calls_gets_more_time(
+    unanswered: int, ticks: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(websocket, "TICK_S", 0)
+    silent, is_awaited = Mock(_heard=False), Mock(return_value=True)
+    silent.protocol.state = State.OPEN
+    asyncio.run(websocket.WebSocket.end_when_silent(silent, is_awaited, lambda: unanswered))
+    assert (is_awaited.call_count, silent.transport.abort.call_count) == (ticks, 1)

@@ -252,7 +252,7 @@ class Link:
                 self._made += 1
                 was_waking, self._waking = self._waking, True
             if was_waking:
-                if len(self._new) >= _TOGETHER and threading.get_ident() == self._thread:
+                if len(self._new) >= _TOGETHER and self._is_called_by_a_task():
                     self._take_new()
             elif threading.get_ident() == self._thread:  # the loop need not be woken
                 self._loop.call_soon(self._take_new)
@@ -265,6 +265,12 @@ class Link:
             with suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._take_new)
             raise
+
+    def _is_called_by_a_task(self) -> bool:
+        """Whether this is a task of the link's loop, so that no step of the link is half done."""
+        if threading.get_ident() != self._thread:
+            return False
+        return asyncio.current_task(self._loop) not in (None, self._task)
 
     def after_sending(self, function: Callable[[], None]) -> None:
         """On the loop: call a function when the new calls are sent. On other threads: at once."""
@@ -516,11 +522,12 @@ class Link:
         socket = await self._opened(host, port, connect_s)
         guard = None
         if len(self._address.hosts) > 1 or self._caller is not None:
-            guard = asyncio.create_task(socket.end_when_silent(self._would_go_elsewhere))
+            ending = socket.end_when_silent(self._would_go_elsewhere, lambda: self._sent_bytes)
+            guard = asyncio.create_task(ending)
         try:
             hello = m.Hello(m.PROTOCOL, m.package_version(), self._caller)
             await socket.send(m.frame([m.encode(hello)]))
-            received = await asyncio.wait_for(socket.recv(decode=False), _CONNECT_S)
+            received = await asyncio.wait_for(socket.recv(decode=False), connect_s)
             first = m.from_server(received)[0]
             if isinstance(first, m.Failed):
                 raise codec.decode_error(first.code, first.message, first.fields)
@@ -551,7 +558,8 @@ class Link:
 
     def _would_go_elsewhere(self) -> bool:
         """Whether calls wait that another node can take. Long work ends with its connection."""
-        return self.lane_waits() or any(call.sent.kind != "job" for call in self._sent.values())
+        waits = self.lane_waits() or bool(self._sent)
+        return waits and all(call.sent.kind != "job" for call in self._sent.values())
 
     def _resend(self) -> None:
         """What was sent and not answered is sent again by the next connection."""

@@ -23,6 +23,8 @@ TICK_S = 0.5
 PING_TICKS, SILENT_TICKS = 2, 8
 """After so many ticks of silence a server gets a ping, and is given up. Ticks are counted instead
 of time, because a program that blocks its event loop receives nothing meanwhile."""
+TICK_BYTES = 16 << 10
+"""What a slow network carries in a tick. A ping waits behind the calls that were sent before it."""
 
 
 class WebSocket(ClientConnection):
@@ -75,15 +77,17 @@ class WebSocket(ClientConnection):
             for data in frames:
                 self.transport.write(binary(data, masked=True))
 
-    async def end_when_silent(self, is_awaited: Callable[[], bool]) -> None:
-        """End the connection if the server neither sends nor reads while an answer is awaited."""
-        silent = unsent = 0
-        while silent < SILENT_TICKS:
+    async def end_when_silent(
+        self, is_awaited: Callable[[], bool], unanswered_bytes: Callable[[], int]
+    ) -> None:
+        """End the connection if the server sends nothing while an answer is awaited."""
+        silent = ahead = 0
+        while silent < SILENT_TICKS + ahead // TICK_BYTES:
             await asyncio.sleep(TICK_S)
-            before, unsent = unsent, self.transport.get_write_buffer_size()
-            silent = 0 if self._heard or unsent < before or not is_awaited() else silent + 1
+            silent = 0 if self._heard or not is_awaited() else silent + 1
             self._heard = False
             if silent == PING_TICKS and self.protocol.state is State.OPEN:
+                ahead = unanswered_bytes()
                 self.protocol.send_ping(b"")
                 self.send_data()
         self.transport.abort()

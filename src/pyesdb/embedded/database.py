@@ -100,8 +100,7 @@ class EmbeddedDatabase:
 
     def administer(self, request: a.Request[T], on_progress: "OnProgress | None" = None) -> T:
         """The answer to a request about stores."""
-        # `exist_ok` must find a store also while the cluster has no majority
-        if request.CHANGES and not (isinstance(request, a.CreateStore) and request.exist_ok):
+        if a.needs_newest_catalog(request):
             system = self.node.system  # a late node would refuse the change, or find nothing to do
             system.catch_up(system.config.timeout)
         return cast(T, self._answer(request, on_progress))

@@ -313,3 +313,8 @@ class Scavenge(Job[ScavengeResult], frozen=True):
     CHANGES: ClassVar[bool] = True
 
     rewrite: bool | None
+
+
+def needs_newest_catalog(request: Request[Any]) -> bool:
+    """Whether a node catches up first. `exist_ok` must find a store also without a majority."""
+    return request.CHANGES and not (isinstance(request, CreateStore) and request.exist_ok)

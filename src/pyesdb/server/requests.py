@@ -39,7 +39,7 @@ def answer_again(
     database: EmbeddedDatabase, request: a.Request[Any], id_: bytes, carry_out: Callable[[], Any]
 ) -> Any:
     """The answer to a request that another node, or an earlier process, may have begun."""
-    if request.CHANGES and may_be_forwarded(request):
+    if a.needs_newest_catalog(request) and may_be_forwarded(request):
         database.node.system.catch_up(_FINISH_S)
     if done := recorded_answer(database, request, id_):
         return done[0]
