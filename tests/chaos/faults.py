@@ -11,8 +11,11 @@ from pathlib import Path
 from random import Random
 from signal import SIGCONT, SIGKILL, SIGSTOP
 
+from pyesdb import PyesdbError
+from pyesdb.sqlite import pages
+from tests.chaos.history import Broken
 from tests.chaos.load import SHARED
-from tests.chaos.nodes import Nodes
+from tests.chaos.nodes import START_S, Nodes
 from tests.machine.plugin import other_pythons
 
 Fault = Callable[[Nodes, Random], str]
@@ -111,14 +114,27 @@ def shorten_logs(nodes: Nodes, random: Random) -> str:
 
 
 def damage_store(nodes: Nodes, random: Random) -> str:
-    """A disk that returns something else than was written."""
+    """A disk that returns something else than was written. The node must find that by itself."""
     store = random.choice(("$system", *SHARED))
     files = {name: nodes.data(name) / "stores" / store / "store.db" for name in nodes.names}
     name = random.choice([name for name, file in files.items() if file.exists()])
     nodes.end(name)
     bit = flip(files[name], random)
     nodes.begin([name])
+    end = time.monotonic() + START_S
+    while not is_intact(files[name]):
+        if time.monotonic() > end:
+            raise Broken(f"{bit} of store {store} of {name} is still flipped")
+        time.sleep(0.5)
     return f"flipped {bit} of store {store} of {name}"
+
+
+def is_intact(path: Path) -> bool:
+    """Whether all pages of a file match their checksums. Its node does not notice this."""
+    try:
+        return not pages.damaged(path, lambda *_: None, 1)
+    except PyesdbError:  # it is being replaced
+        return False
 
 
 def damage_log(nodes: Nodes, random: Random) -> str:

@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
-from pyesdb import LimitExceeded, NewEvent, Unavailable
+from pyesdb import Corrupt, LimitExceeded, NewEvent, Unavailable
 from pyesdb.cluster import truncation
 from pyesdb.cluster.members import Member, cluster_of
+from pyesdb.cluster.scrubbing import Scrubbing
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
 from pyesdb.node import scavenging
@@ -281,6 +282,32 @@ def test_a_copy_that_was_damaged_while_its_node_was_away_is_replaced(
     fill(nodes, 1)
     wait_until(lambda: are_equal(nodes, "shop"))
     assert nodes.databases[2].store("shop").verify().ok
+
+
+@pytest.mark.parametrize("finder", ["scrubbing", "backup"])
+def test_damage_that_no_call_meets_is_found_and_repaired(
+    nodes: Nodes, data_dir: Path, tmp_path: Path, finder: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    fill(nodes, 20, 1000)
+    nodes.databases[0].store("shop").append("old", NewEvent("E", "Ada" * 300))
+    fill(nodes, 20, 1000)
+    wait_until(lambda: are_equal(nodes, "shop"))
+    nodes.close()
+    path = data_dir / "c" / "stores" / "shop" / "store.db"
+    path.write_bytes(path.read_bytes().replace(b"AdaAda", b"AdaEve"))
+    nodes.open()
+    wait_until(lambda: are_equal(nodes, "shop"))
+    damaged = node_of(nodes.databases[2]).runtime("shop")
+    assert f"{path} is damaged" not in caplog.text
+    if finder == "backup":
+        with pytest.raises(Corrupt):
+            nodes.databases[2].backup_store("shop", tmp_path / "backup")
+    else:
+        for database in nodes.databases:
+            Scrubbing(node_of(database)).scrub()
+    assert caplog.text.count(" is damaged") == caplog.text.count(f"{path} is damaged") == 1
+    wait_until(lambda: damaged.ended is not None and are_equal(nodes, "shop"))
+    assert [event.json() for event in nodes.databases[2].store("shop").read("old")] == ["Ada" * 300]
 
 
 def test_a_store_that_replaces_another_one_is_on_all_nodes(nodes: Nodes, tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import asyncio
 import threading
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Coroutine
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple, TypeVar
 
@@ -115,6 +115,8 @@ class Connection:
         except TimeoutError:
             found.cancel()
             raise Unavailable("the log's server does not answer: try again") from None
+        except CancelledError:
+            raise Unavailable("the node stops: use another one") from None
 
     def soon(self, function: Callable[..., None], *args: Any) -> None:
         """Call a function on the connection's thread. Does nothing after `close`."""

@@ -41,6 +41,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.private_files import write_private
 from pyesdb.cluster.recovery import REPORT_EVERY_S, Recovery
 from pyesdb.cluster.replication import Replication
+from pyesdb.cluster.scrubbing import Scrubbing
 from pyesdb.cluster.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
 from pyesdb.cluster.truncation import Truncation
 from pyesdb.embedded.database import node_of, open_directory
@@ -150,7 +151,7 @@ def join(
             ("catalog", catalog.check, CATALOG_EVERY_S),
         ):
             node.duties.add(name, duty, every_s)
-        with database, Truncation(*parts).running(), overview.running():
+        with database, Truncation(*parts).running(), Scrubbing(node).running(), overview.running():
             yield Joined(database, overview, peers, recovery)
         if catalog.is_old:
             raise Unavailable(

@@ -16,7 +16,7 @@ from pyesdb.machine.forgetting import CLEAN, FORGOTTEN
 from pyesdb.machine.state import newest_state
 from pyesdb.model.checks import check_progress
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.errors import Forked, RequestError, StoreRemoved, Unavailable
+from pyesdb.model.errors import Corrupt, Forked, RequestError, StoreRemoved, Unavailable
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.model.results import BackupInfo
 from pyesdb.node.catalog.catalog import READY, Record
@@ -94,7 +94,13 @@ def write_backup(node: Node, store_id: str, file: Path, on_progress: Progress | 
     Raises StoreElsewhere if only other nodes keep the store.
     """
     with snapshot_of(node, store_id) as moment:
-        manifest, digest = _write(node, store_id, moment, file, on_progress)
+        copy = node.running(store_id) if node.replication and store_id != SYSTEM else None
+        try:
+            manifest, digest = _write(node, store_id, moment, file, on_progress)
+        except Corrupt:
+            if copy is not None:
+                copy.give_up_copy("a backup cannot read all of its pages")
+            raise
         moment.check()
     return BackupInfo(
         str(file),

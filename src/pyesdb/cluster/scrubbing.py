@@ -1,0 +1,90 @@
+"""Reads all pages of this node's copies after its start and once a day, to find damage early.
+
+Damage in old events is met by no call. Without this it would stay until each copy has some, and
+then none could replace the others.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING
+
+from pyesdb.concurrency.background import in_background
+from pyesdb.model.errors import DatabaseClosed, PyesdbError
+from pyesdb.sqlite import pages
+from pyesdb.store.checking.verify import verify
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.node.node import Node
+    from pyesdb.store.runtime import StoreRuntime
+
+EVERY_S = 24 * 3600.0
+LOOK_S = 5.0
+"""How often to look for copies that are due."""
+PAUSE_S = 0.05
+"""After each MiB, so that calls have the disk and the interpreter."""
+
+
+class Scrubbing:
+    """A thread that checks one copy after the other. A damaged one is replaced by the node."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._stopped = threading.Event()
+        self._due: dict[int, float] = {}
+        """When to read the copies again that were read lately, by incarnation."""
+
+    def running(self) -> AbstractContextManager[None]:
+        """Check the copies for the duration of a block."""
+        return in_background(self._run, "pyesdb-scrubbing", self._stopped)
+
+    def _run(self) -> None:
+        while not self._stopped.wait(LOOK_S):
+            try:
+                self.scrub()
+            except PyesdbError as error:
+                logger.debug("the copies are not checked now: %s", error)
+            except Exception:  # noqa: BLE001  (this thread must go on)
+                logger.exception("checking the copies")
+
+    def scrub(self) -> None:
+        """Check all copies that are due."""
+        node, now = self._node, time.monotonic()
+        self._due = {incarnation: due for incarnation, due in self._due.items() if due > now}
+        for copy in [node.system, *map(node.running, node.catalog.records())]:
+            if copy is None or copy.needs_copy or copy.incarnation in self._due:
+                continue
+            self._due[copy.incarnation] = time.monotonic() + EVERY_S
+            try:
+                self._check(copy)
+            except DatabaseClosed:
+                raise
+            except PyesdbError as error:
+                if copy.ended is None and copy.path.exists():
+                    logger.warning("store %s cannot be checked: %s", copy.store_id, error)
+
+    def _check(self, copy: StoreRuntime) -> None:
+        def go_on(*_: int) -> None:
+            if self._stopped.is_set():
+                raise DatabaseClosed
+            if copy.ended is not None:
+                raise copy.ended
+
+        def pause(*_: int) -> None:
+            self._stopped.wait(PAUSE_S)
+            go_on()
+
+        if not pages.damaged(copy.path, pause, 1):
+            return
+        # the file may only have changed meanwhile; a verification reads one moment of it
+        result = copy.peek(lambda reader: verify(reader, copy.path, {}, go_on))
+        if result.ok:
+            return
+        what = f"{result.problems[0].where}: {result.problems[0].what}"
+        if copy is self._node.system:
+            logger.error("%s is damaged: %s: restart this node, which repairs it", copy.path, what)
+        else:
+            copy.give_up_copy(what)
