@@ -15,6 +15,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.operations import backups_in
 from tests.cluster.ports import free_ports
 from tests.cluster.serving import Cluster
 
@@ -56,11 +57,20 @@ def test_a_machine_is_replaced_by_one_with_another_address(
 
 
 def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path: Path) -> None:
-    with pyesdb.open(tmp_path / "local") as db:
+    backups, settings = str(tmp_path / "backups"), tmp_path / "pyesdb.toml"
+    settings.write_text(f'backup_to = "{backups}"\nbackup_every = "1d"\n')
+    nodes = cluster.start()
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
         db.store().append("s", NewEvent("InDefault"))
-        db.create_store("shop").append("s", NewEvent("First"))
-    backups = str(tmp_path / "backups")
-    assert run("store", "backup", "--all", "--dir", backups, "--data", str(tmp_path / "local")) == 0
+    append(cluster.url("a"), "First")
+    nodes["a"].stop()
+    cluster.begin("a", "--config", str(settings)).wait_until_ready()
+    while not all(backups_in(backups, store_id) for store_id in ("default", "shop")):
+        time.sleep(0.05)
+    cluster.stop()
+    for name in nodes:
+        shutil.rmtree(tmp_path / name)
+        cluster.members[name] = Member(name, LOOPBACK, *free_ports(2))
     cluster.start()
     assert run("store", "restore", "--from", backups, "--url", cluster.url("a")) == 0
     assert types(cluster.url("c")) == ["First"]
