@@ -11,9 +11,11 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.cluster.checks import Checks
+from pyesdb.cluster.log_configuration import configuration
 from pyesdb.cluster.log_monitoring import ask
 from pyesdb.cluster.log_server import LogServer
-from pyesdb.cluster.members import Member
+from pyesdb.cluster.members import Member, cluster_of
+from pyesdb.cluster.membership import join
 from pyesdb.cluster.ports import LOOPBACK
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.telemetry import clock
@@ -98,6 +100,22 @@ def test_an_old_nats_server_is_refused(tmp_path: Path, monkeypatch: pytest.Monke
     answer = run_here("serve", "--data", str(tmp_path / "data"), *options)
     assert answer.code == 2
     assert "is nats-server v2.11.4, which can lose acknowledged events: install" in answer.err
+
+
+@pytest.mark.usefixtures("program")
+def test_a_log_server_that_does_not_sync_is_refused_also_at_a_later_start(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    alone = cluster_of("shop", "a", three()[:1], SECRET)
+    with join(alone, data_dir):
+        pass
+
+    def careless(*given: Any) -> str:
+        return configuration(*given).replace("sync_interval: always", 'sync_interval: "2m"')
+
+    monkeypatch.setattr("pyesdb.cluster.log_server.configuration", careless)
+    with pytest.raises(InvalidConfig, match="before they are on the disk"), join(alone, data_dir):
+        pass
 
 
 @pytest.mark.slow

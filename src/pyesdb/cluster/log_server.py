@@ -185,6 +185,16 @@ class LogServer:
             self._start_again()
             return True
 
+    def check_sync(self) -> None:
+        """Raise InvalidConfig unless the server, which takes clients by now, syncs each entry."""
+        state = ask(self._monitor_port, "/jsz") or {}
+        settings: dict[str, Any] = state.get("config") or {}
+        if settings and not state.get("disabled") and not settings.get("sync_always"):
+            raise InvalidConfig(
+                "nats-server would acknowledge entries before they are on the disk, though "
+                f"{self._file} says sync_interval: always: use a release that knows it"
+            )
+
     def has_majority(self) -> bool:
         """Whether the group of the servers can decide anything, as far as this one knows."""
         if len(self.cluster.members) == 1:
@@ -210,6 +220,7 @@ class LogServer:
                 checked = time.monotonic()
             state = ask(self._monitor_port, "/jsz")
             if state is not None and self._formed(state):
+                self.check_sync()
                 return
             with self._changing:
                 stopped = self._pid() is None
@@ -424,14 +435,8 @@ class LogServer:
 
     def _formed(self, state: dict[str, Any]) -> bool:
         """Whether streams can be used, as far as this server knows."""
-        settings: dict[str, Any] = state.get("config") or {}
-        if state.get("disabled") or not settings:
+        if state.get("disabled") or not state.get("config"):
             return False
-        if not settings.get("sync_always"):
-            raise InvalidConfig(
-                "nats-server would acknowledge entries before they are on the disk, though "
-                f"{self._file} says sync_interval: always: use a release that knows it"
-            )
         if len(self.cluster.members) > 1:
             group: dict[str, Any] = state.get("meta_cluster") or {}
             if not group.get("leader"):

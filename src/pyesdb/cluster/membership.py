@@ -112,6 +112,7 @@ def join(
         connection = Connection(server.url, server.user, server.password)
         connection.open(_CONNECT_S)
         stack.callback(connection.close)
+        server.check_sync()
         answer_others(connection, cluster, base)
         if known is None or taken is not None or is_unfinished(base):
             logger.info("waiting for the other nodes of cluster %s", cluster.name)
