@@ -121,6 +121,8 @@ def _writer(path: Path, key: Key | None, durability: str) -> Connection:
             ):
                 connection.execute(f"PRAGMA {pragma}").fetchall()
             check_format(connection, path)
+            if key is None:
+                _require_checksums(connection, path)
         return connection
 
 
@@ -226,6 +228,8 @@ def _reader(path: Path, key: Key | None, mode: str, *, checked: bool = True) -> 
             for pragma in ("query_only=1", "cache_size=-1000", "temp_store=MEMORY"):
                 connection.execute(f"PRAGMA {pragma}").fetchall()
             check_format(connection, path)
+            if key is None and checked:
+                _require_checksums(connection, path)
         return connection
 
 
@@ -247,6 +251,12 @@ def check_format(connection: Connection, path: Path) -> None:
     if isinstance(found, int) and found > FORMAT:
         raise NewerFormat(f"{path} has format {found}, this pyesdb knows {FORMAT}: upgrade pyesdb")
     raise Corrupt(f"{path} is not a pyesdb store (format {found}): restore a backup")
+
+
+def _require_checksums(connection: Connection, path: Path) -> None:
+    """Refuse a file whose pages would not be checked: one byte of its header decides that."""
+    if connection.execute("PRAGMA checksum_verification").get != "1":
+        raise Corrupt(f"{path}: its header is damaged, so no page can be checked: restore a backup")
 
 
 def open_new(path: Path) -> Connection:

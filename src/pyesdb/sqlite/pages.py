@@ -13,9 +13,11 @@ import apsw
 
 from pyesdb.sqlite import cipher
 from pyesdb.sqlite.errors import typed_errors
-from pyesdb.sqlite.files import VFS, load_vfs
+from pyesdb.sqlite.files import CHECKSUM_BYTES, VFS, load_vfs
 from pyesdb.sqlite.forking import below, in_sqlite
 
+UNREADABLE = "it cannot be read"
+_MAGIC = b"SQLite format 3\0"
 _STEP = 256
 _TRIES = 3
 _PAUSE_S = 0.01
@@ -45,7 +47,9 @@ def damaged(
             size, total = sizes(file)
             suspects: list[int] = []
             for number in range(1, total + 1):
-                if len(suspects) < most and wrong(file, number, size):
+                if len(suspects) >= most:
+                    break
+                if wrong(file, number, size):
                     suspects.append(number)
                 if number % _STEP == 0:
                     on_pages(number, total)
@@ -61,9 +65,9 @@ def _again(
     size, total = sizes(file)
     if suspects or file.xFileSize() < total * size:
         settle()
-        size, total = sizes(file)
     for _ in range(_TRIES):
-        found = [(n, what) for n in suspects if (what := wrong(file, n, size))]
+        size, total = sizes(file)  # a scavenge may have shortened it
+        found = [(n, what) for n in suspects if n <= total and (what := wrong(file, n, size))]
         missing = total - file.xFileSize() // size
         if missing > 0:
             found = [(n, what) for n, what in found if n <= total - missing]
@@ -95,5 +99,9 @@ def wrong(file: apsw.VFSFile, number: int, size: int) -> str:
     except apsw.IOError as error:
         if getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_DATA:
             return "it does not match its checksum"
-        return f"it cannot be read ({error})"
-    return "" if len(got) == size else "it is cut off"
+        return f"{UNREADABLE} ({error})"
+    if len(got) != size:
+        return "it is cut off"
+    if number == 1 and not (got.startswith(_MAGIC) and got[20] == CHECKSUM_BYTES):
+        return "its header is damaged"  # then the VFS checks no page
+    return ""

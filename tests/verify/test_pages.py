@@ -1,0 +1,46 @@
+"""The check of all pages, in files whose header is damaged or that shrink meanwhile."""
+
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.sqlite import pages
+
+
+def with_flipped_header(data_dir: Path, place: int, bit: int) -> Path:
+    with pyesdb.open(data_dir, durability="os") as db:
+        db.create_store("shop").append("s", NewEvent("E", "AdaAda"))
+    path = data_dir / "stores" / "shop" / "store.db"
+    content = bytearray(path.read_bytes())
+    content[place] ^= bit
+    path.write_bytes(content)
+    return path
+
+
+@pytest.mark.parametrize(("place", "bit"), [(0, 1), (16, 1), (20, 8), (20, 1), (28, 128)])
+def test_a_damaged_header_is_found(data_dir: Path, place: int, bit: int) -> None:
+    path = with_flipped_header(data_dir, place, bit)
+    assert pages.damaged(path, lambda *_: None, 1)[0][0] == 1
+
+
+def test_a_damaged_header_hides_no_other_damage(data_dir: Path) -> None:
+    path = with_flipped_header(data_dir, 20, 8)
+    path.write_bytes(path.read_bytes().replace(b"AdaAda", b"AdaEve"))
+    with pyesdb.open(data_dir) as db:
+        with pytest.raises(pyesdb.Corrupt):
+            db.store("shop").read("s").to_list()
+        with pytest.raises(pyesdb.Corrupt):
+            db.store("shop").append("s", NewEvent("E"))
+
+
+def test_a_file_that_shrinks_meanwhile_is_not_damaged(data_dir: Path) -> None:
+    with pyesdb.open(data_dir, durability="os") as db:
+        db.store().append("s", [NewEvent("E", bytes(100_000)) for _ in range(30)])
+        db.store().delete_stream("s")
+    path = data_dir / "stores" / "default" / "store.db"
+    before = path.stat().st_size
+    with pyesdb.open(data_dir, durability="os") as db:
+        assert pages.damaged(path, lambda *_: db.store().scavenge(rewrite=True), 1) == []
+        assert path.stat().st_size < before // 4
