@@ -304,8 +304,9 @@ def test_damage_that_no_call_meets_is_found_and_repaired(
             nodes.databases[2].backup_store("shop", tmp_path / "backup")
     else:
         for database in nodes.databases:
-            Scrubbing(node_of(database)).scrub()
-    assert caplog.text.count(" is damaged") == caplog.text.count(f"{path} is damaged") == 1
+            Scrubbing(node_of(database), 3).scrub()
+    assert f"{path} is damaged" in caplog.text
+    assert not any(node_of(other).runtime("shop").damaged for other in nodes.databases[:2])
     wait_until(lambda: damaged.ended is not None and are_equal(nodes, "shop"))
     assert [event.json() for event in nodes.databases[2].store("shop").read("old")] == ["Ada" * 300]
 

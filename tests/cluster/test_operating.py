@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -13,6 +15,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.cluster.log_process import process_of
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.ports import LOOPBACK
 from pyesdb.operations import backups_in
@@ -78,3 +81,19 @@ def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path:
         default = db.store().read("s", consistency="linearizable")
         assert [event.type for event in default] == ["InDefault"]
     assert run("cluster", "verify", "--url", cluster.url("b")) == 0
+
+
+def test_clients_leave_a_node_whose_log_server_hangs(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.start()
+    hosts = ",".join(cluster.url(name).removeprefix("pyesdb://") for name in "abc")
+    pid = process_of(tmp_path / "a" / "log")
+    assert pid is not None
+    with pyesdb.open(f"pyesdb://{hosts}", timeout=60) as db:
+        store = db.create_store("shop")
+        store.append("s", NewEvent("First"))
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            store.append("s", NewEvent("Second"), timeout=60)
+        finally:
+            os.kill(pid, signal.SIGCONT)
+    assert types(cluster.url("b")) == ["First", "Second"]

@@ -1,10 +1,11 @@
-"""A client with several hosts leaves one that is silent, and stays with one that is only slow."""
+"""A client with several hosts leaves one that is silent or cut off, and stays with a slow one."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack
 from typing import Any
 from unittest.mock import Mock
 
@@ -16,7 +17,7 @@ from pyesdb import NewEvent
 from pyesdb.client import lane, reconnecting, websocket
 from pyesdb.server.session import Session
 from tests.server.proxy import Proxy, through_proxy
-from tests.server.test_lost_connections import SOON_S, numbers
+from tests.server.test_lost_connections import SOON_S, numbers, wait_for
 from tests.server.tools import serving
 
 NEVER_S = 3600.0
@@ -103,3 +104,21 @@ def test_a_ping_behind_large_calls_gets_more_time(
     silent.protocol.state = State.OPEN
     asyncio.run(websocket.WebSocket.end_when_silent(silent, is_awaited, lambda: unanswered))
     assert (is_awaited.call_count, silent.transport.abort.call_count) == (ticks, 1)
+
+
+def test_a_client_moves_to_a_node_that_hears_more(
+    database: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reconnecting, "_MOVE_S", 0.01)
+    monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", SOON_S)
+    with ExitStack() as stack:
+        servers = [stack.enter_context(serving(database, open_to_all=True)) for _ in range(3)]
+        hosts = ",".join(f"127.0.0.1:{server.port}" for server in servers)
+        db = stack.enter_context(pyesdb.open(f"pyesdb://{hosts}"))
+        link, places = db._backend.connection.link, []
+        link._on_connected = lambda: places.append(link._place[1])
+        for server, unheard in zip(servers[::-1], (1, 2, 2), strict=True):
+            server.app.service.tell_unheard(unheard)
+        wait_for(lambda: places)
+        assert db.store().append("s", NewEvent("E")).version == 0
+        assert places == [servers[2].port]

@@ -132,6 +132,8 @@ class Lane:
                         if again or message.n != self._n:
                             raise ConnectionError(str(error))
                         raise error
+                    case m.Welcome():  # the link gets it, too
+                        pass
                     case _:
                         raise ConnectionError(f"{message!r:.80}")
 

@@ -65,6 +65,9 @@ _CLOSE_S = 1.0
 _TOGETHER = 8
 """So many calls of tasks are sent before the turn of their loop has ended. The server works on them
 while the other tasks make theirs."""
+_MOVE_S, _MOVE_MAX_S = 1.5, 30.0
+"""The pause before asking other nodes whether they hear more; it doubles. If a node has ended, all
+others have noticed that after the first pause."""
 _OFTEN_S = 5.0
 """A connection that is lost again within this time after the last report is not reported."""
 _PING_S = 5.0
@@ -185,6 +188,11 @@ class Link:
         self._connected: asyncio.Future[None] = loop.create_future()
         self._place = ("", 0)
         """The host and the port of the present or last connection."""
+        self._turn = 0
+        """Which of the hosts is tried next."""
+        self._unheard = 0
+        """How many nodes of its cluster the server does not hear."""
+        self._moving: asyncio.Task[None] | None = None
         self._left_over = Secret("")
         """A local token that the server has refused: a killed one has left it."""
         self._made = self._answered_calls = 0
@@ -423,7 +431,8 @@ class Link:
         number = failures = 0
         attempts = len(hosts)  # of the first connection
         while self.closed is None:
-            host, port = self._place = hosts[number % len(hosts)]
+            host, port = self._place = hosts[self._turn]
+            self._turn = (self._turn + 1) % len(hosts)
             is_brief = len(hosts) > 1 and failures < len(hosts)
             number += 1
             failures += 1
@@ -514,6 +523,18 @@ class Link:
         assert isinstance(socket, WebSocket)
         return socket
 
+    async def _greeted(self, socket: WebSocket, url: str, connect_s: float) -> m.Welcome:
+        """What the server of a new connection says first."""
+        hello = m.Hello(m.PROTOCOL, m.package_version(), self._caller)
+        await socket.send(m.frame([m.encode(hello)]))
+        received = await asyncio.wait_for(socket.recv(decode=False), connect_s)
+        first = m.from_server(received)[0]
+        if isinstance(first, m.Failed):
+            raise codec.decode_error(first.code, first.message, first.fields)
+        if not isinstance(first, m.Welcome):
+            raise ConnectionLost(f"{url} is no server of pyesdb")
+        return first
+
     async def _connection(self, host: str, port: int, connect_s: float) -> None:
         """Use one connection until it ends."""
         from websockets.exceptions import ConnectionClosed
@@ -525,18 +546,12 @@ class Link:
             ending = socket.end_when_silent(self._would_go_elsewhere, lambda: self._sent_bytes)
             guard = asyncio.create_task(ending)
         try:
-            hello = m.Hello(m.PROTOCOL, m.package_version(), self._caller)
-            await socket.send(m.frame([m.encode(hello)]))
-            received = await asyncio.wait_for(socket.recv(decode=False), connect_s)
-            first = m.from_server(received)[0]
-            if isinstance(first, m.Failed):
-                raise codec.decode_error(first.code, first.message, first.fields)
-            if not isinstance(first, m.Welcome):
-                raise ConnectionLost(f"{url} is no server of pyesdb")
+            first = await self._greeted(socket, url, connect_s)
             self.welcome, self._socket, self._trouble = first, socket, None
             self._leaving = False
             self._out = []
             socket.on_message = self._received
+            self._note_unheard(first.unheard)
             self._on_connected()
             if not self._connected.done():
                 self._connected.set_result(None)
@@ -547,19 +562,53 @@ class Link:
         except ConnectionClosed as error:
             was_silent = guard is not None and guard.done()
             self._trouble = TimeoutError(f"{host} does not answer") if was_silent else error
+            if self._moving is not None and self._moving.done():
+                self._trouble = Unavailable(f"{host} is cut off from other nodes")
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
             raise ConnectionLost(f"{url} sent a message that means nothing: {error}") from None
         finally:
             if guard is not None:
                 guard.cancel()
+            self._note_unheard(0)
             self._socket = None
             self._resend()
             await socket.close()
 
     def _would_go_elsewhere(self) -> bool:
-        """Whether calls wait that another node can take. Long work ends with its connection."""
-        waits = self.lane_waits() or bool(self._sent)
-        return waits and all(call.sent.kind != "job" for call in self._sent.values())
+        """Whether calls wait that another node can take."""
+        return (self.lane_waits() or bool(self._sent)) and not self._has_long_work()
+
+    def _has_long_work(self) -> bool:
+        """Whether something runs that would end with this connection."""
+        return any(call.sent.kind == "job" for call in self._sent.values())
+
+    def _note_unheard(self, count: int) -> None:
+        if self._moving is not None:
+            self._moving.cancel()
+        self._unheard, self._moving = count, None
+        if count and self._socket is not None and len(self._address.hosts) > 1:
+            self._moving = self._loop.create_task(self._move_when_cut_off(self._socket))
+
+    async def _move_when_cut_off(self, socket: WebSocket) -> None:
+        """End the connection when another node hears more. Until then this one answers reads."""
+        pause = _MOVE_S
+        while True:
+            await asyncio.sleep(pause)
+            pause = min(_MOVE_MAX_S, 2 * pause)
+            for turn, place in enumerate(self._address.hosts):
+                other = None if place == self._place else await self._welcome_of(*place)
+                if other and other.unheard < self._unheard and not self._has_long_work():
+                    self._turn = turn
+                    socket.transport.abort()
+                    return
+
+    async def _welcome_of(self, host: str, port: int) -> m.Welcome | None:
+        """What another node says to a new connection; None if it takes none."""
+        try:
+            async with await self._opened(host, port, _FIRST_CONNECT_S) as socket:
+                return await self._greeted(socket, host, _FIRST_CONNECT_S)
+        except Exception:  # noqa: BLE001  (of the network, the library, or the server)
+            return None
 
     def _resend(self) -> None:
         """What was sent and not answered is sent again by the next connection."""
@@ -601,7 +650,7 @@ class Link:
                 case m.Changed():
                     self._on_changed(message)
                 case m.Welcome():
-                    pass
+                    self._note_unheard(message.unheard)
         self._send_waiting()
 
     def _answered(self, call: PendingCall, answer: m.Answer) -> None:

@@ -156,6 +156,14 @@ class Connection:
         except (nats.errors.Error, TimeoutError, OSError) as error:
             raise Unavailable(f"no answer of the log's server ({type(error).__name__})") from None
 
+    async def publish(self, subject: str, body: bytes, timeout_s: float) -> None:
+        """Send a message that has no answer; raises Unavailable."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._client.publish(subject, body)
+        except (nats.errors.Error, TimeoutError, OSError) as error:
+            raise Unavailable(f"the log's server takes nothing ({type(error).__name__})") from None
+
     async def ask(
         self, what: str, body: dict[str, Any] | None = None, timeout_s: float = API_S
     ) -> dict[str, Any]:

@@ -187,7 +187,10 @@ class LogServer:
 
     def check_sync(self) -> None:
         """Raise InvalidConfig unless the server, which takes clients by now, syncs each entry."""
-        state = ask(self._monitor_port, "/jsz") or {}
+        answers = (ask(self._monitor_port, "/jsz") for _ in range(3))
+        state = next(filter(None, answers), None)
+        if state is None:
+            raise Fault(f"nats-server does not tell its settings: see {self._log}, and start again")
         settings: dict[str, Any] = state.get("config") or {}
         if settings and not state.get("disabled") and not settings.get("sync_always"):
             raise InvalidConfig(

@@ -31,6 +31,7 @@ from pyesdb.cluster.catalog_log import (
 )
 from pyesdb.cluster.checks import EVERY_S, Checks
 from pyesdb.cluster.connection import Connection
+from pyesdb.cluster.heartbeats import Heartbeats
 from pyesdb.cluster.log_generation import LogGeneration
 from pyesdb.cluster.log_server import LogServer
 from pyesdb.cluster.moving_logs import EVERY_S as MOVE_EVERY_S
@@ -72,6 +73,7 @@ class Joined(NamedTuple):
     overview: Overview
     peers: Peers
     recovery: Recovery
+    heartbeats: Heartbeats
 
 
 class Identity(msgspec.Struct):
@@ -109,11 +111,10 @@ def join(
         stack.enter_context(generation.following())
         checks = Checks(server, generation.follow)
         checks.wait()
-        connection = Connection(server.url, server.user, server.password)
-        connection.open(_CONNECT_S)
-        stack.callback(connection.close)
-        server.check_sync()
+        connection = _connect(server, stack)
         answer_others(connection, cluster, base)
+        heartbeats = Heartbeats(connection, cluster)
+        heartbeats.start()
         if known is None or taken is not None or is_unfinished(base):
             logger.info("waiting for the other nodes of cluster %s", cluster.name)
             server.wait_until_formed(FORMING_S, checks.check)
@@ -152,8 +153,13 @@ def join(
             ("catalog", catalog.check, CATALOG_EVERY_S),
         ):
             node.duties.add(name, duty, every_s)
-        with database, Truncation(*parts).running(), Scrubbing(node).running(), overview.running():
-            yield Joined(database, overview, peers, recovery)
+        with (
+            database,
+            Truncation(*parts).running(),
+            Scrubbing(node, placement.replicas).running(),
+            overview.running(),
+        ):
+            yield Joined(database, overview, peers, recovery, heartbeats)
         if catalog.is_old:
             raise Unavailable(
                 "the catalog of this node is too old: start it again, and it is copied"
@@ -199,6 +205,15 @@ def _start(server: LogServer, base: Path, stack: ExitStack) -> None:
     stack.callback(server.stop)
     if not server.cluster.take_over:
         give_back(base)
+
+
+def _connect(server: LogServer, stack: ExitStack) -> Connection:
+    """Connect to the log server, which must sync each entry."""
+    connection = Connection(server.url, server.user, server.password)
+    connection.open(_CONNECT_S)
+    stack.callback(connection.close)
+    server.check_sync()
+    return connection
 
 
 def _find_logs(

@@ -22,16 +22,21 @@ if TYPE_CHECKING:
     from pyesdb.store.runtime import StoreRuntime
 
 EVERY_S = 24 * 3600.0
+AGAIN_S = 600.0
+"""When a check is repeated that could not be finished."""
 LOOK_S = 5.0
 """How often to look for copies that are due."""
 PAUSE_S = 0.05
 """After each MiB, so that calls have the disk and the interpreter."""
+_SUSPECTS = 1000
+"""How many pages are read again at most. Those that were being written look damaged at first."""
 
 
 class Scrubbing:
     """A thread that checks one copy after the other. A damaged one is replaced by the node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, replicas: int) -> None:
+        self._replicas = replicas
         self._node = node
         self._stopped = threading.Event()
         self._due: dict[int, float] = {}
@@ -57,9 +62,10 @@ class Scrubbing:
         for copy in [node.system, *map(node.running, node.catalog.records())]:
             if copy is None or copy.needs_copy or copy.incarnation in self._due:
                 continue
-            self._due[copy.incarnation] = time.monotonic() + EVERY_S
+            self._due[copy.incarnation] = time.monotonic() + AGAIN_S
             try:
                 self._check(copy)
+                self._due[copy.incarnation] = time.monotonic() + EVERY_S
             except DatabaseClosed:
                 raise
             except PyesdbError as error:
@@ -77,14 +83,17 @@ class Scrubbing:
             self._stopped.wait(PAUSE_S)
             go_on()
 
-        if not pages.damaged(copy.path, pause, 1):
+        found = pages.damaged(copy.path, pause, _SUSPECTS)
+        if not found:
             return
-        # the file may only have changed meanwhile; a verification reads one moment of it
-        result = copy.peek(lambda reader: verify(reader, copy.path, {}, go_on))
-        if result.ok:
+        what = "page {}: {}".format(*found[0])
+        # the write-ahead log may have the page whole, or only its checksum is missing
+        is_certain = pages.UNREADABLE in what
+        if not is_certain and copy.peek(lambda reader: verify(reader, copy.path, {}, go_on)).ok:
             return
-        what = f"{result.problems[0].where}: {result.problems[0].what}"
         if copy is self._node.system:
             logger.error("%s is damaged: %s: restart this node, which repairs it", copy.path, what)
+        elif self._replicas == 1:
+            logger.error("%s is damaged: %s: restore a backup", copy.path, what)
         else:
             copy.give_up_copy(what)

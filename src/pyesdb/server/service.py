@@ -57,10 +57,21 @@ class Service:
         """The cluster, if this is the server of one of its nodes."""
         self.forwarding: Forwarding | None = None
         """The other nodes, if this is one of a cluster."""
+        self.unheard = 0
+        """How many nodes of its cluster this one does not hear."""
+        self.on_unheard: set[Callable[[], None]] = set()
+        """What is called when that changes."""
         self.stopping = False
         """Whether no call is begun any more."""
         self.closed = False
         """Whether long work must end, too."""
+
+    def tell_unheard(self, count: int) -> None:
+        """Let the clients know how many nodes this one does not hear. Any thread may call this."""
+        if count != self.unheard:
+            self.unheard = count
+            for tell in list(self.on_unheard):
+                tell()
 
     def known(self, store_id: str, incarnation: int | None) -> EmbeddedStore | None:
         """A store that a client has used and that still runs; None if it must be found first."""

@@ -140,7 +140,7 @@ class Session:
         self._loop = asyncio.get_running_loop()
         self._address = address
         self._share = service.shares.join(identity)
-        self._version = ""
+        self._version, self._protocol = "", m.PROTOCOL
         self._connected = to_datetime(now_us())
         self._count = 0
         self._begun: dict[int, tuple[float, str, str, str, int]] = {}
@@ -335,21 +335,30 @@ class Session:
             self._speak_for(hello.caller)
         elif self.identity.speaks_for_others:  # it asks about the copies of this node
             self._forwarder = None
+        self._protocol = min(hello.protocol, m.PROTOCOL)
+        if not self.closed:
+            self._service.on_unheard.add(self._welcome_again)
+        self._put(self._welcome())
+
+    def _welcome(self) -> bytes:
         database = self._service.database
-        self._put(
-            m.encode(
-                m.Welcome(
-                    min(hello.protocol, m.PROTOCOL),
-                    m.package_version(),
-                    database.identity,
-                    visible.default_store(database, self.identity),
-                    CALLS_MAX,
-                    BYTES_MAX,
-                    shared=database.node.replication is not None,
-                    caller="" if hello.caller is None else self.identity.name,
-                )
+        return m.encode(
+            m.Welcome(
+                self._protocol,
+                m.package_version(),
+                database.identity,
+                visible.default_store(database, self.identity),
+                CALLS_MAX,
+                BYTES_MAX,
+                shared=database.node.replication is not None,
+                caller=self.identity.name if self.identity.is_forwarded else "",
+                unheard=self._service.unheard,
             )
         )
+
+    def _welcome_again(self) -> None:
+        """Any thread may call this."""
+        self._answer(lambda: [self._welcome()])
 
     def _speak_for(self, caller: m.Caller) -> None:
         """Take the calls of a client that is connected to another node."""
@@ -389,6 +398,7 @@ class Session:
         self._begun.clear()
         self._held.clear()
         self._service.meter.connected.discard(self)
+        self._service.on_unheard.discard(self._welcome_again)
         for watcher in self._watchers.values():
             watcher.stop()
         for call in list(self._calls.values()):

@@ -91,7 +91,7 @@ ToServer = Hello | Call | Cancel
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
-    """The answer to `Hello`."""
+    """The answer to `Hello`. It is sent again when `unheard` changes."""
 
     protocol: int
     version: str
@@ -107,6 +107,8 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
     """Whether other nodes have these stores, too."""
     caller: str = ""
     """The name of the client whose rights count, if a node has connected on its behalf."""
+    unheard: int = 0
+    """How many nodes of its cluster this one does not hear. Clients prefer one that hears more."""
 
 
 class Found(msgspec.Struct, frozen=True, array_like=True):

@@ -98,7 +98,7 @@ def write_backup(node: Node, store_id: str, file: Path, on_progress: Progress | 
         try:
             manifest, digest = _write(node, store_id, moment, file, on_progress)
         except Corrupt:
-            if copy is not None:
+            if copy is not None and not repaired(copy.path):  # else the backup is what is damaged
                 copy.give_up_copy("a backup cannot read all of its pages")
             raise
         moment.check()

@@ -1,0 +1,54 @@
+"""How many nodes this one does not hear through the log servers.
+
+A node whose log server hangs, or is cut off from others, still answers its clients, but cannot
+store their events. They are told this number, and move to a node that hears more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.connection import API_S, Connection
+from pyesdb.model.errors import Unavailable
+
+if TYPE_CHECKING:
+    from nats.aio.msg import Msg
+
+    from pyesdb.cluster.members import Cluster
+
+_SUBJECT = "pyesdb.heartbeat"
+BEAT_S = 1.0
+MISSED_MAX = 3
+"""Beats are counted instead of time, because a node that was paused has heard nothing meanwhile."""
+
+
+class Heartbeats:
+    """Sends the beats of this node, and counts the missed ones of all nodes, its own too."""
+
+    def __init__(self, connection: Connection, cluster: Cluster) -> None:
+        self._connection = connection
+        self._own = cluster.node.encode()
+        self._missed = {member.name.encode(): 0 for member in cluster.members}
+        self.on_counted: Callable[[int], None] = lambda _: None
+        """Gets the number of nodes that are not heard, at each beat, on the connection's thread."""
+
+    def start(self) -> None:
+        """Beat until the connection is closed."""
+        self._connection.call(self._connection.subscribe(_SUBJECT, self._heard), API_S)
+        self._connection.start(self._beat())
+
+    async def _heard(self, message: Msg) -> None:
+        if message.data in self._missed:
+            self._missed[message.data] = 0
+
+    async def _beat(self) -> None:
+        while True:
+            await asyncio.sleep(BEAT_S)
+            for name in self._missed:
+                self._missed[name] += 1
+            self.on_counted(sum(missed > MISSED_MAX for missed in self._missed.values()))
+            with suppress(Unavailable):
+                await self._connection.publish(_SUBJECT, self._own, BEAT_S / 10)
