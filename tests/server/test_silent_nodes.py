@@ -6,6 +6,7 @@ import asyncio
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -14,7 +15,7 @@ from websockets.protocol import State
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.client import lane, reconnecting, websocket
+from pyesdb.client import lane, moving, reconnecting, websocket
 from pyesdb.server.session import Session
 from tests.server.proxy import Proxy, through_proxy
 from tests.server.test_lost_connections import SOON_S, numbers, wait_for
@@ -109,7 +110,7 @@ def test_a_ping_behind_large_calls_gets_more_time(
 def test_a_client_moves_to_a_node_that_hears_more(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reconnecting, "_MOVE_S", 0.01)
+    monkeypatch.setattr(moving, "PAUSE_S", 0.01)
     monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", SOON_S)
     with ExitStack() as stack:
         servers = [stack.enter_context(serving(database, open_to_all=True)) for _ in range(3)]
@@ -122,3 +123,26 @@ def test_a_client_moves_to_a_node_that_hears_more(
         wait_for(lambda: places)
         assert db.store().append("s", NewEvent("E")).version == 0
         assert places == [servers[2].port]
+
+
+def test_a_client_moves_only_when_its_backup_has_arrived(
+    database: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(moving, "PAUSE_S", 0.01)
+    monkeypatch.setattr(moving, "PAUSE_MAX_S", 0.01)
+    monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", SOON_S)
+    with (
+        serving(database, open_to_all=True) as first,
+        serving(database, open_to_all=True) as second,
+        through_proxy(second.port) as other,
+        pyesdb.open(f"pyesdb://127.0.0.1:{first.port},127.0.0.1:{other.port}") as db,
+    ):
+        link = db._backend.connection.link
+
+        def cut_off(*_: int) -> None:
+            first.app.service.tell_unheard(1)
+            wait_for(lambda: other.connections >= 2)
+            assert link._place[1] == first.port
+
+        db.backup_store("default", tmp_path / "backup", on_progress=cut_off)
+        wait_for(lambda: link._place[1] == other.port and link.connected)

@@ -83,7 +83,8 @@ class RemoteDatabase:
 
             if request.CHANGES:
                 self.check_writable()
-            return cast(T, carry_out(self._administer, self._begin, request, on_progress))
+            with self.connection.link.moving.postponed():
+                return cast(T, carry_out(self._administer, self._begin, request, on_progress))
         with self._ending_handles(request):
             return self._answer(request, call(self.connection, self._request(request), on_progress))
 

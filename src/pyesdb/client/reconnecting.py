@@ -24,6 +24,7 @@ from uuid import UUID
 
 import msgspec
 
+from pyesdb.client.moving import Moving, Place
 from pyesdb.concurrency.threads import start_thread
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import (
@@ -65,9 +66,6 @@ _CLOSE_S = 1.0
 _TOGETHER = 8
 """So many calls of tasks are sent before the turn of their loop has ended. The server works on them
 while the other tasks make theirs."""
-_MOVE_S, _MOVE_MAX_S = 1.5, 30.0
-"""The pause before asking other nodes whether they hear more; it doubles. If a node has ended, all
-others have noticed that after the first pause."""
 _OFTEN_S = 5.0
 """A connection that is lost again within this time after the last report is not reported."""
 _PING_S = 5.0
@@ -190,9 +188,7 @@ class Link:
         """The host and the port of the present or last connection."""
         self._turn = 0
         """Which of the hosts is tried next."""
-        self._unheard = 0
-        """How many nodes of its cluster the server does not hear."""
-        self._moving: asyncio.Task[None] | None = None
+        self.moving = Moving(self._welcome_of, self._go_to)
         self._left_over = Secret("")
         """A local token that the server has refused: a killed one has left it."""
         self._made = self._answered_calls = 0
@@ -527,13 +523,14 @@ class Link:
         """What the server of a new connection says first."""
         hello = m.Hello(m.PROTOCOL, m.package_version(), self._caller)
         await socket.send(m.frame([m.encode(hello)]))
-        received = await asyncio.wait_for(socket.recv(decode=False), connect_s)
-        first = m.from_server(received)[0]
+        async with asyncio.timeout(connect_s):
+            received = await socket.recv(decode=False)
+        first, *later = m.from_server(received)
         if isinstance(first, m.Failed):
             raise codec.decode_error(first.code, first.message, first.fields)
         if not isinstance(first, m.Welcome):
             raise ConnectionLost(f"{url} is no server of pyesdb")
-        return first
+        return next((one for one in reversed(later) if isinstance(one, m.Welcome)), first)
 
     async def _connection(self, host: str, port: int, connect_s: float) -> None:
         """Use one connection until it ends."""
@@ -560,16 +557,16 @@ class Link:
             while True:
                 self._receive(await socket.recv(decode=False))
         except ConnectionClosed as error:
-            was_silent = guard is not None and guard.done()
-            self._trouble = TimeoutError(f"{host} does not answer") if was_silent else error
-            if self._moving is not None and self._moving.done():
-                self._trouble = Unavailable(f"{host} is cut off from other nodes")
+            if guard is not None and guard.done():
+                self._trouble = TimeoutError(f"{host} does not answer")
+            elif self._socket is None or self._trouble is None:  # else it was ended for a reason
+                self._trouble = error
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
             raise ConnectionLost(f"{url} sent a message that means nothing: {error}") from None
         finally:
             if guard is not None:
                 guard.cancel()
-            self._note_unheard(0)
+            self.moving.stop()
             self._socket = None
             self._resend()
             await socket.close()
@@ -583,30 +580,26 @@ class Link:
         return any(call.sent.kind == "job" for call in self._sent.values())
 
     def _note_unheard(self, count: int) -> None:
-        if self._moving is not None:
-            self._moving.cancel()
-        self._unheard, self._moving = count, None
-        if count and self._socket is not None and len(self._address.hosts) > 1:
-            self._moving = self._loop.create_task(self._move_when_cut_off(self._socket))
+        self.moving.consider(count, [one for one in self._address.hosts if one != self._place])
 
-    async def _move_when_cut_off(self, socket: WebSocket) -> None:
-        """End the connection when another node hears more. Until then this one answers reads."""
-        pause = _MOVE_S
-        while True:
-            await asyncio.sleep(pause)
-            pause = min(_MOVE_MAX_S, 2 * pause)
-            for turn, place in enumerate(self._address.hosts):
-                other = None if place == self._place else await self._welcome_of(*place)
-                if other and other.unheard < self._unheard and not self._has_long_work():
-                    self._turn = turn
-                    socket.transport.abort()
-                    return
+    def _go_to(self, place: Place) -> bool:
+        """End the connection, so that the next one is made to a host; returns whether it did."""
+        if self._socket is None or self._has_long_work():
+            return False
+        self._turn = self._address.hosts.index(place)
+        self._trouble = Unavailable(f"{self._place[0]} is cut off from other nodes")
+        self._socket.transport.abort()
+        return True
 
-    async def _welcome_of(self, host: str, port: int) -> m.Welcome | None:
+    async def _welcome_of(self, place: Place) -> m.Welcome | None:
         """What another node says to a new connection; None if it takes none."""
         try:
-            async with await self._opened(host, port, _FIRST_CONNECT_S) as socket:
-                return await self._greeted(socket, host, _FIRST_CONNECT_S)
+            socket = await self._opened(*place, _FIRST_CONNECT_S)
+            try:
+                return await self._greeted(socket, place[0], _FIRST_CONNECT_S)
+            finally:
+                socket.transport.abort()
+                await socket.wait_closed()
         except Exception:  # noqa: BLE001  (of the network, the library, or the server)
             return None
 
@@ -704,6 +697,7 @@ class Link:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
+        await self.moving.stopped()
 
     def _end(self, error: PyesdbError) -> None:
         self.closed = self.closed or error

@@ -31,24 +31,32 @@ class Heartbeats:
     def __init__(self, connection: Connection, cluster: Cluster) -> None:
         self._connection = connection
         self._own = cluster.node.encode()
-        self._missed = {member.name.encode(): 0 for member in cluster.members}
-        self.on_counted: Callable[[int], None] = lambda _: None
-        """Gets the number of nodes that are not heard, at each beat, on the connection's thread."""
+        self._missed = {member.name.encode(): MISSED_MAX + 1 for member in cluster.members}
+        self._tell: Callable[[int], None] = lambda _: None
 
     def start(self) -> None:
         """Beat until the connection is closed."""
         self._connection.call(self._connection.subscribe(_SUBJECT, self._heard), API_S)
         self._connection.start(self._beat())
 
+    def report_to(self, tell: Callable[[int], None]) -> None:
+        """Call a function with the number of nodes that are not heard, now and at each beat."""
+        self._tell = tell
+        self._connection.soon(self._report)
+
+    def _report(self) -> None:
+        self._tell(sum(missed > MISSED_MAX for missed in self._missed.values()))
+
     async def _heard(self, message: Msg) -> None:
         if message.data in self._missed:
             self._missed[message.data] = 0
+            self._report()
 
     async def _beat(self) -> None:
         while True:
-            await asyncio.sleep(BEAT_S)
             for name in self._missed:
                 self._missed[name] += 1
-            self.on_counted(sum(missed > MISSED_MAX for missed in self._missed.values()))
+            self._report()
             with suppress(Unavailable):
                 await self._connection.publish(_SUBJECT, self._own, BEAT_S / 10)
+            await asyncio.sleep(BEAT_S)

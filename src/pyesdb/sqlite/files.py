@@ -256,7 +256,10 @@ def check_format(connection: Connection, path: Path) -> None:
 def _require_checksums(connection: Connection, path: Path) -> None:
     """Refuse a file whose pages would not be checked: one byte of its header decides that."""
     if connection.execute("PRAGMA checksum_verification").get != "1":
-        raise Corrupt(f"{path}: its header is damaged, so no page can be checked: restore a backup")
+        raise Corrupt(
+            f"{path} has no page checksums, because its header is damaged or another program has "
+            "rebuilt it: restore a backup"
+        )
 
 
 def open_new(path: Path) -> Connection:

@@ -145,7 +145,7 @@ def _introduce(service: "Service", joined: "Joined | None") -> None:
 
         service.overview, service.recovery = joined.overview, joined.recovery
         service.forwarding = Forwarding(joined.peers.addresses)
-        joined.heartbeats.on_counted = service.tell_unheard
+        joined.heartbeats.report_to(service.tell_unheard)
 
 
 def _limit_space(space: "Space", settings: Loaded) -> None:

@@ -23,7 +23,7 @@ from pyesdb.node.catalog.catalog import READY, Record
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replication import StoreElsewhere
-from pyesdb.sqlite import archive, backup, cipher, files, new_file
+from pyesdb.sqlite import archive, backup, cipher, files, new_file, other_programs
 from pyesdb.sqlite.backup import FileSnapshot, Progress
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.store.checking.repair import repaired
@@ -98,7 +98,8 @@ def write_backup(node: Node, store_id: str, file: Path, on_progress: Progress | 
         try:
             manifest, digest = _write(node, store_id, moment, file, on_progress)
         except Corrupt:
-            if copy is not None and not repaired(copy.path):  # else the backup is what is damaged
+            # else the backup is what is damaged
+            if copy is not None and other_programs.misfits(copy.path):
                 copy.give_up_copy("a backup cannot read all of its pages")
             raise
         moment.check()
