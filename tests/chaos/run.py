@@ -47,9 +47,14 @@ def run(
         load.start()
         try:
             _inject(nodes, load, random, seconds, say, faults)
+            healthy = nodes.with_majority()  # until here, programs have tried to write
         finally:
             load.stop()
-        _check(nodes, load, say, pause_max_s)
+        _check(nodes, load, say)
+        pause, at = longest_pause(load.acknowledged(), healthy)
+        say(f"the longest pause of all writes with a healthy majority: {pause:.1f} s")
+        if pause > pause_max_s:
+            raise Broken(f"no write for {pause:.1f} s, from {at:.1f} on, though two nodes ran")
     finally:
         nodes.stop()
 
@@ -89,7 +94,7 @@ def _wait_for_writes(load: Load) -> None:
         time.sleep(0.1)
 
 
-def _check(nodes: Nodes, load: Load, say: Callable[[str], None], pause_max_s: float) -> None:
+def _check(nodes: Nodes, load: Load, say: Callable[[str], None]) -> None:
     if load.failures:
         raise Broken(load.failures[0])
     outcomes = Counter(write.outcome for write in load.writes)
@@ -114,10 +119,6 @@ def _check(nodes: Nodes, load: Load, say: Callable[[str], None], pause_max_s: fl
                 [each for each in load.seen if (each.store, each.stream) == (store, stream)],
                 [event for event in events if event.stream == stream],
             )
-    pause, at = longest_pause(load.acknowledged(), nodes.with_majority())
-    say(f"the longest pause of all writes with a healthy majority: {pause:.1f} s")
-    if pause > pause_max_s:
-        raise Broken(f"no write for {pause:.1f} s, from {at:.1f} on, though two nodes ran")
 
 
 def _check_catalogs(nodes: Nodes, say: Callable[[str], None]) -> None:
