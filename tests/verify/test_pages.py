@@ -35,6 +35,18 @@ def test_a_damaged_header_hides_no_other_damage(data_dir: Path) -> None:
             db.store("shop").append("s", NewEvent("E"))
 
 
+@pytest.mark.parametrize("read_only", [False, True])
+@pytest.mark.parametrize("content", [b"nothing of ours" * 5000, bytes(8192), b"short"], ids=len)
+def test_a_file_without_a_header_is_damaged_and_left_as_it_is(
+    data_dir: Path, content: bytes, *, read_only: bool
+) -> None:
+    path = with_flipped_header(data_dir, 0, 1)
+    path.write_bytes(content)
+    with pyesdb.open(data_dir, read_only=read_only) as db, pytest.raises(pyesdb.Corrupt):
+        db.store("shop").read("s").to_list()
+    assert path.read_bytes() == content
+
+
 def test_a_file_that_shrinks_meanwhile_is_not_damaged(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         db.store().append("s", [NewEvent("E", bytes(100_000)) for _ in range(30)])

@@ -32,6 +32,7 @@ _MODULUS = 1 << 32
 _READ = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_MAIN_DB
 _WRITE = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_MAIN_DB
 _LEAF_OF_TABLE = 13
+_SMALLEST_PAGE = 512
 _CHECKSUM = struct.Struct("<II")
 _WORDS = (4096 - CHECKSUM_BYTES) // 4
 
@@ -78,6 +79,12 @@ def misfits(path: Path) -> dict[int, Misfit]:
             for number in range(1, total + 1)
             if pages.wrong(checked, number, size)
         }
+
+
+def has_checksums(path: Path) -> bool:
+    """Whether the header reserves the end of each page for a checksum; no program changes that."""
+    with typed_errors(path), _opened(path, "", _READ) as file:
+        return pages.asks_for_checksums(_page(file, _SMALLEST_PAGE, 1))
 
 
 def fit(path: Path, found: Mapping[int, Misfit]) -> None:

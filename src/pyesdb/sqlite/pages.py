@@ -102,6 +102,11 @@ def wrong(file: apsw.VFSFile, number: int, size: int) -> str:
         return f"{UNREADABLE} ({error})"
     if len(got) != size:
         return "it is cut off"
-    if number == 1 and not (got.startswith(_MAGIC) and got[20] == CHECKSUM_BYTES):
-        return "its header is damaged"  # then the VFS checks no page
+    if number == 1 and not asks_for_checksums(got):
+        return "its header is damaged"
     return ""
+
+
+def asks_for_checksums(first_page: bytes) -> bool:
+    """Whether the header is SQLite's, with room for checksums. Else the VFS checks no page."""
+    return first_page.startswith(_MAGIC) and first_page[20] == CHECKSUM_BYTES

@@ -108,6 +108,8 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
         return Pages.FIT
     if all(page.byte_changed() for page in found.values()):
         return Pages.DAMAGED
+    if not other_programs.has_checksums(path):
+        return Pages.DAMAGED
     if read_only:
         raise Unavailable(
             f"{path} has pages without valid checksums, as another SQLite program or a power cut "
