@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.store.writing import queue
+from pyesdb.store.writing import group_commit
 from tests.contract.tools import output_of
 
 BEGIN = """
@@ -115,12 +115,12 @@ def test_where_no_thread_waits_for_a_held_store_its_callers_do(
         lock, holder = db._backend.node.lock_file("default"), object()
         monkeypatch.setattr(_thread, "start_new_thread", refuse)
         assert lock.try_acquire(holder)
-        monkeypatch.setattr(queue, "_LOCK_TIMEOUT_S", 60)
+        monkeypatch.setattr(group_commit, "_LOCK_TIMEOUT_S", 60)
         release = threading.Timer(0.01, lock.release, (holder,))
         release.start()
         assert store.append("s", NewEvent("E")).position == 2
         release.join()
-        monkeypatch.setattr(queue, "_LOCK_TIMEOUT_S", 0.01)
+        monkeypatch.setattr(group_commit, "_LOCK_TIMEOUT_S", 0.01)
         assert lock.try_acquire(holder)
         with pytest.raises(pyesdb.DeadlineExceeded, match="nothing was stored"):
             store.append("s", NewEvent("E"))

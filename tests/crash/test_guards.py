@@ -19,7 +19,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.node.lifecycle import stores
-from pyesdb.node.recovery import reconcile, trash
+from pyesdb.node.recovery import purging, reconcile
 from pyesdb.sqlite import files
 from pyesdb.sqlite.errors import MovedError
 from pyesdb.sqlite.locks import LockFile, command_of
@@ -202,7 +202,7 @@ def test_a_store_made_between_two_looks_is_not_replaced_by_a_recovery(
     db: Any, monkeypatch: pytest.MonkeyPatch, known: bool
 ) -> None:
     """An older incarnation in the trash has its id's version of now, whatever is there now."""
-    find = trash.find
+    find = purging.find
 
     def fill() -> None:
         for name in ("Oldest", "Older"):
@@ -220,7 +220,7 @@ def test_a_store_made_between_two_looks_is_not_replaced_by_a_recovery(
             assert go_on.wait(60)  # its directory is not there yet
 
     def late(*args: Any) -> Any:
-        monkeypatch.setattr(trash, "find", find)
+        monkeypatch.setattr(purging, "find", find)
         if not known:
             fill()
         monkeypatch.setattr(reconcile, "hook", hook)
@@ -228,7 +228,7 @@ def test_a_store_made_between_two_looks_is_not_replaced_by_a_recovery(
         assert noted.wait(60)
         return find(*args)
 
-    monkeypatch.setattr(trash, "find", late)
+    monkeypatch.setattr(purging, "find", late)
     making: list[Future[Any]] = []
     with ThreadPoolExecutor(1) as pool:
         try:

@@ -23,7 +23,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.sqlite import files
-from pyesdb.store.writing import applier, queue
+from pyesdb.store.writing import applier, group_commit
 from tests.contract.tools import output_of
 from tests.stress.tools import contents
 
@@ -202,7 +202,7 @@ def test_lesson_6_versions_survive_scavenging(plain: Any) -> None:
 def test_lesson_7_every_answer_lost_once(plain: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     store = plain.create_store("x")
     lose = [False]
-    real = queue.answer
+    real = group_commit.answer
 
     def answer(call: Any) -> Any:
         found = real(call)
@@ -212,13 +212,13 @@ def test_lesson_7_every_answer_lost_once(plain: Any, monkeypatch: pytest.MonkeyP
         return found
 
     store.append("warm", NewEvent("Warm"))
-    monkeypatch.setattr(queue, "answer", answer)
+    monkeypatch.setattr(group_commit, "answer", answer)
     for n in range(30):
         command, event = uuid4(), NewEvent("E", n)
         with pytest.raises(pyesdb.OutcomeUnknown):
             store.append(f"s{n % 3}", event, command_id=command)
         with pytest.MonkeyPatch.context() as between:  # somebody comes in between
-            between.setattr(queue, "answer", real)
+            between.setattr(group_commit, "answer", real)
             store.append(f"s{n % 3}", NewEvent("Other"))
         found = store.append(f"s{n % 3}", event, command_id=command)
         assert (found.duplicate, found.position) == (True, 2 * n + 2)

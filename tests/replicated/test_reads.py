@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.store.writing.queue import WaitingCalls
+from pyesdb.store.writing.group_commit import WaitingCalls
 from tests.replicated.nodes import replicate
 
 

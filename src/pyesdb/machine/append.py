@@ -8,7 +8,7 @@ from hashlib import blake2b
 from struct import Struct as Layout
 
 from pyesdb.machine.conditions import matching_position
-from pyesdb.machine.records import Known
+from pyesdb.machine.deduplication import Known
 from pyesdb.machine.refusals import (
     deleted,
     over_limit,

@@ -10,9 +10,9 @@ from typing import assert_never
 
 from pyesdb.machine import (
     control,
+    deduplication,
     deliveries,
     forgetting,
-    records,
     redacting,
     scavenge,
     snapshots,
@@ -46,7 +46,7 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
     prefetch(tx, entry.commands)
     newest = tx.newest_record  # ids start with their time, so a new id is usually larger
     old = [command.id for command in entry.commands if command.id <= newest]
-    known = records.load(tx, old) if old else {}
+    known = deduplication.load(tx, old) if old else {}
     outcomes: list[Outcome] = []
     parts: list[bytes] = []
     for command in entry.commands:
@@ -60,8 +60,8 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
         parts += (command.id, command.digest, encoded)
     before = tx.state.commands
     tx.state.commands += len(entry.commands)
-    if before // records.PRUNE_EVERY != tx.state.commands // records.PRUNE_EVERY:
-        records.prune(tx)
+    if before // deduplication.PRUNE_EVERY != tx.state.commands // deduplication.PRUNE_EVERY:
+        deduplication.prune(tx)
     tx.state.chain = chained(tx.state.chain, entry.seq, tx.now, parts)
     tx.finish()
     return outcomes
@@ -75,23 +75,23 @@ def chained(chain: bytes, seq: int, time: int, parts: list[bytes]) -> bytes:
     return blake2b(b"".join((chain, _ENTRY.pack(seq, time), *parts)), digest_size=16).digest()
 
 
-def _decided(tx: Tx, command: c.Command, known: records.Known) -> tuple[Outcome, bytes]:
+def _decided(tx: Tx, command: c.Command, known: deduplication.Known) -> tuple[Outcome, bytes]:
     """The outcome of a command, recorded or new, and the same encoded."""
     if command.id in known and not isinstance(command, _REQUIRED):
-        outcome = records.recall(known, command)
+        outcome = deduplication.recall(known, command)
         if outcome is not None:
             return outcome, encode_outcome(outcome)
     return _fresh(tx, command, known)
 
 
-def _fresh(tx: Tx, command: c.Command, known: records.Known) -> tuple[Outcome, bytes]:
+def _fresh(tx: Tx, command: c.Command, known: deduplication.Known) -> tuple[Outcome, bytes]:
     if tx.now > command.expires:
         expired = refuse("deadline_exceeded")
         return expired, encode_outcome(expired)
     outcome = _blocked(tx, command) if tx.sealed or tx.frozen else None
     if outcome is None:
         outcome = decide(tx, command)
-    return outcome, records.add(tx, known, command, outcome)
+    return outcome, deduplication.add(tx, known, command, outcome)
 
 
 def _blocked(tx: Tx, command: c.Command) -> Outcome | None:

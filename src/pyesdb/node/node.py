@@ -34,7 +34,7 @@ from pyesdb.node.directory import (
 )
 from pyesdb.node.duties import Duties
 from pyesdb.node.keyring import Keyring
-from pyesdb.node.recovery import reconcile, replicas, trash, upgrade
+from pyesdb.node.recovery import purging, reconcile, replicas, upgrade
 from pyesdb.node.recovery.catalog_copy import renew_catalog
 from pyesdb.node.recovery.startup import settle
 from pyesdb.node.recovery.system_store import lost, make_system
@@ -160,7 +160,7 @@ class Node(Context):
 
     def expire_trash(self) -> None:
         """Erase stores whose time in the trash is over, unless one is recovered first."""
-        trash.expire(self)
+        purging.expire(self)
 
     # -- runtimes
 

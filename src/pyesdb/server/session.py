@@ -53,8 +53,8 @@ from pyesdb.server.requests import Request, answer_again
 from pyesdb.server.shares import OWED_BY_ONE, SMALL_BYTES, TAKEN_BY_ONE, Work
 from pyesdb.server.transfers import Client
 from pyesdb.server.watching import Watcher
+from pyesdb.store.writing.group_commit import WriteQueue
 from pyesdb.store.writing.pending import LoopDeadlines, RemoteCall, outcome_unknown
-from pyesdb.store.writing.queue import WriteQueue
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 from pyesdb.wire import codec, files

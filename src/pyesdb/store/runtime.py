@@ -36,9 +36,9 @@ from pyesdb.store.reader import NameCache, Reader
 from pyesdb.store.reading import answers
 from pyesdb.store.reading.connections import ReaderPool
 from pyesdb.store.writing.applier import Applier, Control
+from pyesdb.store.writing.group_commit import WriteQueue
 from pyesdb.store.writing.pending import PostedCall, RemoteCall
 from pyesdb.store.writing.proposer import Proposer
-from pyesdb.store.writing.queue import WriteQueue
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 

@@ -28,7 +28,7 @@ from pyesdb.node.lifecycle.listing import missing
 from pyesdb.node.lifecycle.quota import append_new_store
 from pyesdb.node.lifecycle.settings import check_template
 from pyesdb.node.node import Node
-from pyesdb.node.recovery import reconcile, replicas, trash
+from pyesdb.node.recovery import purging, reconcile, replicas
 from pyesdb.sqlite import replace_directory
 from pyesdb.telemetry.clock import now_us
 
@@ -221,7 +221,7 @@ def remove_store(node: Node, store_id: str, *, default: str, missing_ok: bool, p
     with full_disk.using_reserve(node.layout):
         there = _remove(node, store_id, purge=purge)
         if purge:
-            there = trash.purge(node, store_id) or there
+            there = purging.purge(node, store_id) or there
     if not there and not missing_ok:
         raise missing(store_id, node.catalog.get(store_id))
 
@@ -291,7 +291,7 @@ def recover_store(
         taken_by = there if there is not None and there.exists else None
         if taken_by is not None and not _is_replaceable(node, taken_by, default):
             raise _id_taken(target, default)
-        trashed = trash.find(node, store_id)
+        trashed = purging.find(node, store_id)
         if trashed is not None and (record is None or trashed.version != record.version):
             continue  # the two reads differ: a store of this id may exist now
         if trashed is None:

@@ -7,7 +7,7 @@ import time
 
 from pyesdb.model.errors import PyesdbError
 from pyesdb.node.context import Context
-from pyesdb.node.recovery import drafts, reconcile, trash
+from pyesdb.node.recovery import drafts, purging, reconcile
 from pyesdb.sqlite import replace_directory
 from pyesdb.telemetry.log import logger
 
@@ -16,7 +16,7 @@ def settle(node: Context) -> None:
     """Reconcile every store id, and delete drafts that are no longer needed."""
     if not node.replication:  # else the follower does it: it may have to wait for the other nodes
         reconcile.sweep(node)
-    trash.expire(node)
+    purging.expire(node)
     for store_id in _unsettled(node):
         try:
             reconcile.reconcile(node, store_id, time.monotonic() + 1.0)

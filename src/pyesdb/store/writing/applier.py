@@ -461,11 +461,11 @@ class Applier:
                 self.rollback()
         if self._tx is None:
             raise Internal("the store's file is not open")
-        from pyesdb.machine import records
+        from pyesdb.machine import deduplication
 
         with typed_errors(self._path), in_sqlite():
-            known = records.load(self._tx, [command.id for command in commands])
-        return {command.id: records.recall(known, command) for command in commands}
+            known = deduplication.load(self._tx, [command.id for command in commands])
+        return {command.id: deduplication.recall(known, command) for command in commands}
 
     def close(self) -> None:
         """Close the file. The next transaction opens it again."""

@@ -1,7 +1,7 @@
 """The replicated path: queued calls become batches of a shared log, and its entries answer them.
 
-It shares the queue, the pending calls and the applier with the local path (`queue`). It has no
-thread: callers send batches, and the log's thread applies entries.
+It shares the queue, the pending calls and the applier with the local path (`group_commit`). It has
+no thread: callers send batches, and the log's thread applies entries.
 
 Invariants:
 - A call is answered when an entry with its command is applied here, whichever node proposed it. An
@@ -41,6 +41,7 @@ from pyesdb.sqlite.errors import MovedError
 from pyesdb.sqlite.forking import in_sqlite
 from pyesdb.store.writing.applier import Applier, CommitInDoubtError
 from pyesdb.store.writing.batch import internal
+from pyesdb.store.writing.group_commit import Pause, WaitingCalls
 from pyesdb.store.writing.pending import (
     DONE,
     GRACE_S,
@@ -55,7 +56,6 @@ from pyesdb.store.writing.pending import (
     outcome_unknown,
     wake_all,
 )
-from pyesdb.store.writing.queue import Pause, WaitingCalls
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
