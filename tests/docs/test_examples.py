@@ -16,6 +16,8 @@ from pyesdb import encryption
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
 BLOCK = re.compile(r"^```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+ADDRESS = "pyesdb://127.0.0.1:2115"
+"""The README's block with this address needs a server, so test_readme_server.py runs it."""
 
 
 def program(page: Path) -> str:
@@ -23,6 +25,8 @@ def program(page: Path) -> str:
     text = page.read_text("utf-8")
     lines = [""] * (text.count("\n") + 1)
     for block in BLOCK.finditer(text):
+        if page.name == "README.md" and ADDRESS in block[1]:
+            continue
         first = text.count("\n", 0, block.start(1))
         for offset, line in enumerate(block[1].splitlines()):
             lines[first + offset] = line
