@@ -56,11 +56,13 @@ def test_every_layer_wins_over_those_below(open_db: Any, data_dir: Path) -> None
 
 
 def test_every_setting_can_be_a_templates(db: Any) -> None:
-    db.save_template("t", **{name: stored(name) for name in BY_NAME})
+    settings = {name: stored(name) for name in BY_NAME}
+    settings["durability"] = "fsync"  # a cluster has no other
+    db.save_template("t", **settings)
     db.create_store("a", template="t")
     found = db.get_store_config("a")
     for name in BY_NAME:
-        assert getattr(found, name) == as_tuple(stored(name)), name
+        assert getattr(found, name) == as_tuple(settings[name]), name
         assert found.origin(name) == "template", name
 
 

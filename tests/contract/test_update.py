@@ -29,8 +29,9 @@ def test_every_setting_can_be_changed_and_taken_back(open_db: Any, data_dir: Pat
     db.create_store("a")
     before = db.get_store_config("a")
     for name in BY_NAME:
-        changed = db.update_store("a", **{name: stored(name)})
-        assert getattr(changed, name) == as_tuple(stored(name)), name
+        value = "fsync" if name == "durability" else stored(name)  # a cluster has no other
+        changed = db.update_store("a", **{name: value})
+        assert getattr(changed, name) == as_tuple(value), name
         assert changed.origin(name) == "store", name
     assert db.get_store_config("a") == changed
     db.close()

@@ -5,6 +5,7 @@ LEADER = "it holds the leader or the lock file of a local write queue"
 CLOCK = "the time of an entry comes from the shared log"
 RENEWED = "a lost copy is made again from the shared log"
 IDLE = "a replicated store follows its log"
+SYNCED = 'a replicated store has no durability "os"'
 
 MODULES = {
     "test_forks": OTHER_PROCESSES,
@@ -25,6 +26,12 @@ TESTS = {
     "test_files_that_are_no_backup": IDLE,
     "test_a_backup_of_pages_of_several_moments_is_none": IDLE,
     "test_durability_holds_from_the_next_commit": "the shared log is synced, not the file",
+    "test_every_setting_reaches_stores_that_are_created_and_no_other": SYNCED,
+    "test_parameters_win_over_config_and_config_over_variables": SYNCED,
+    "test_memory_is_durable_by_os_whatever_config_says": SYNCED,
+    "test_memory_is_always_durable_by_os": SYNCED,
+    "test_memory_stays_durable_by_os": SYNCED,
+    "test_defaults_of_open_are_written_into_created_stores": SYNCED,
     "test_four_processes_make_as_many_stores_as_max_stores_allows": OTHER_PROCESSES,
     "test_a_process_that_has_it_open_is_refused_at_once": OTHER_PROCESSES,
     "test_a_process_that_is_behind_undoes_nothing": OTHER_PROCESSES,

@@ -45,6 +45,7 @@ from pyesdb.cluster.replication import Replication
 from pyesdb.cluster.scrubbing import Scrubbing
 from pyesdb.cluster.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
 from pyesdb.cluster.truncation import Truncation
+from pyesdb.config.load import load
 from pyesdb.embedded.database import node_of, open_directory
 from pyesdb.model.errors import Corrupt, InvalidConfig, InvalidTarget, Unavailable
 from pyesdb.model.names import SYSTEM
@@ -93,6 +94,7 @@ def join(
     """
     base = Path(place)
     with ExitStack() as stack:
+        _check_settings(config)
         base.mkdir(mode=0o700, parents=True, exist_ok=True)
         known = directory.known(base)
         taken = _take_over(cluster, base, known, config)
@@ -183,6 +185,23 @@ class CatalogWatch:
             self.is_old = True
             logger.error("the catalog of this node is too old for its log, so the node ends")
             os.kill(os.getpid(), signal.SIGTERM)
+
+
+def _check_settings(config: Config | None) -> None:
+    """Refuse settings whose promise a cluster would not keep."""
+    settings = load(config, os.environ)
+    if settings.encryption is not None:
+        raise InvalidConfig(
+            "the settings have keys, and a cluster cannot have encrypted stores yet: its logs "
+            "would hold their events in clear. Remove [encryption] from the settings of this node, "
+            "and encrypt its disk instead. Keep encrypted stores on a single server"
+        )
+    durability = settings.effective("durability")
+    if durability.value != "fsync":
+        raise InvalidConfig(
+            f'{durability.origin}: a cluster has no durability "os", because it answers when a '
+            "majority of the nodes has the events on disk. Remove that setting"
+        )
 
 
 def _take_over(

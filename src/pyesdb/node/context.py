@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
 
+from msgspec.structs import replace
+
 from pyesdb.config import settings as table
-from pyesdb.model.config import StoreConfig
+from pyesdb.model.config import Origin, StoreConfig
 from pyesdb.model.errors import PyesdbError, StoreRemoved
 from pyesdb.node.catalog.catalog import Catalog, Record, Template
 from pyesdb.node.directory import Layout
@@ -116,4 +118,10 @@ class Context(ABC):
 
     def _layered(self, record: Record, template: Template | None) -> StoreConfig:
         settings = template.settings if template else {}
-        return table.effective(self.base, record.store_id, record.server, settings, record.settings)
+        layers = [record.server, settings, record.settings]
+        found = table.effective(self.base, record.store_id, *layers)
+        if self.replication is None or found.durability == "fsync":
+            return found
+        # "os" has come with a backup or a directory, but a shared log is always synced
+        origins: dict[str, Origin] = {**found.origins, "durability": "default"}
+        return replace(found, durability="fsync", origins=origins)

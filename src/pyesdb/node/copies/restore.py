@@ -9,6 +9,7 @@ from typing import Any
 
 from pyesdb.config import settings as table
 from pyesdb.model.checks import check_progress
+from pyesdb.model.errors import RequestError
 from pyesdb.model.keys import Key
 from pyesdb.model.names import check_store_id
 from pyesdb.node.lifecycle.stores import check_free, create_from_draft
@@ -64,6 +65,12 @@ def _key(node: Node, manifest: Manifest, store_id: str, source: Path) -> Key | N
     """The key of an encrypted backup, looked up under its own id and the new one."""
     if manifest.key is None:
         return None
+    if node.replication is not None:
+        raise RequestError(
+            f"the backup of store {manifest.store_id!r} is encrypted, and a cluster cannot have "
+            "encrypted stores yet. Nothing was restored. Restore it into a directory or a single "
+            "server that has its key. To have its events here in clear, export them there"
+        )
     return cipher.key_for(manifest.key, node.keys.of(store_id, manifest.store_id), source)
 
 

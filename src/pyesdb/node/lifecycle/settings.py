@@ -32,6 +32,7 @@ def update_store(node: Node, store_id: str, settings: Mapping[str, Any]) -> Stor
     templates = {"template": given.pop("template")} if "template" in given else {}
     check_template(node, templates.get("template"))
     wanted = table.checked(given, clearing=True)
+    check_durability(node, wanted)
 
     def change(record: c.Record) -> tuple[str, dict[str, Any]] | None:
         new = {k: v for k, v in wanted.items() if record.settings.get(k) != v}
@@ -88,6 +89,7 @@ def save_template(node: Node, name: str, settings: Mapping[str, Any]) -> None:
     node.writable()
     check_template_name(name)
     wanted = table.checked(settings)
+    check_durability(node, wanted)
 
     def change(found: c.Template | None) -> tuple[str, dict[str, Any]] | None:
         if found is not None and not found.removed and found.settings == wanted:
@@ -113,6 +115,15 @@ def remove_template(node: Node, name: str) -> None:
         return c.TEMPLATE_REMOVED, {}
 
     _change_template(node, name, change)
+
+
+def check_durability(node: Node, settings: Mapping[str, Any]) -> None:
+    """Raise InvalidConfig for a durability that a cluster does not have."""
+    if node.replication is not None and settings.get("durability") == "os":
+        raise InvalidConfig(
+            'a cluster has no durability "os": it answers when a majority of the nodes has the '
+            "events on disk. Nothing was changed. Leave the setting out"
+        )
 
 
 def check_template(node: Node, name: str | None) -> None:

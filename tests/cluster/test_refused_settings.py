@@ -1,0 +1,78 @@
+"""Encryption and durability="os", which a cluster does not have."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+import pyesdb
+from pyesdb import InvalidConfig, NewEvent, RequestError
+from pyesdb.cluster import membership
+from pyesdb.cluster.members import cluster_of
+from pyesdb.model.keys import Key
+from pyesdb.sqlite import archive, cipher
+from tests.cluster.conftest import SECRET, three
+from tests.cluster.nodes import Nodes
+
+KEY = b"k" * 32
+
+
+@pytest.mark.parametrize(
+    ("config", "said"),
+    [
+        ({"encryption": {"key": {"shop": KEY}.get}}, r"events in clear. Remove \[encryption\]"),
+        ({"durability": "os"}, 'no durability "os".*Remove that setting'),
+    ],
+    ids=["keys", "durability"],
+)
+def test_a_node_does_not_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, config: Any, said: str
+) -> None:
+    monkeypatch.setattr(membership, "LogServer", lambda *_: pytest.fail("the node starts"))
+    cluster = cluster_of("shop", "a", three(), SECRET)
+    with pytest.raises(InvalidConfig, match=said), membership.join(cluster, tmp_path / "a", config):
+        pass
+    assert not (tmp_path / "a").exists()
+
+
+@pytest.mark.slow
+def test_an_encrypted_backup_is_not_restored(
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    db = nodes.databases[0]
+    db.backup_store("default", tmp_path / "backup")
+    manifest = archive.read_manifest(tmp_path / "backup")
+    encrypted = replace(manifest, key=cipher.new_check(Key(KEY)))  # this needs no ciphers
+    monkeypatch.setattr(archive, "read_manifest", lambda _: encrypted)
+    with pytest.raises(RequestError, match=r"cluster cannot have encrypted.*Restore it into a dir"):
+        db.restore_backup(tmp_path / "backup", as_="shop")
+    assert "shop" not in db.list_stores()
+
+
+@pytest.mark.slow
+def test_durability_os_is_refused(nodes: Nodes) -> None:
+    db = nodes.databases[0]
+    for call, name in (db.create_store, "a"), (db.update_store, "default"), (db.save_template, "t"):
+        with pytest.raises(InvalidConfig, match=r'no durability "os".*Leave the setting out'):
+            call(name, durability="os")
+    assert (list(db.list_stores()), db.templates()) == (["default"], {})
+    assert db.create_store("a", durability="fsync").info().config.origin("durability") == "store"
+
+
+@pytest.mark.slow
+def test_a_store_that_comes_with_durability_os_is_synced_and_says_so(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    with pyesdb.open(tmp_path / "local") as local:
+        local.create_store("quick", durability="os").append("s", NewEvent("E"))
+        local.backup_store("quick", tmp_path / "backup")
+    db = nodes.databases[0]
+    db.restore_backup(tmp_path / "backup")
+    db.copy_store("quick", "copy")
+    for name in "quick", "copy":
+        db.store(name).append("s", NewEvent("E"), expected=0)
+        config = db.update_store(name, description="other settings can be changed")
+        assert (config.durability, config.origin("durability")) == ("fsync", "default")
