@@ -14,8 +14,9 @@ OLDEST = (2, 15, 1)
 """Earlier releases can lose acknowledged entries, by late fsyncs and in elections."""
 _VERSION = re.compile(r"v?(\d+)\.(\d+)\.(\d+)(-[\w.]+)?")
 _REMEDY = (
-    f"install {'.'.join(map(str, OLDEST))} or newer, from Debian's package nats-server or from the "
-    f"releases of github.com/nats-io/nats-server, and put it into PATH or its path into {VARIABLE}"
+    f"install {'.'.join(map(str, OLDEST))} or newer from "
+    "https://github.com/nats-io/nats-server/releases (the package of a Linux distribution may be "
+    f"too old), and put it into PATH or its path into {VARIABLE}"
 )
 
 
