@@ -18,6 +18,8 @@ CLUSTER = "cluster", "cluster-async", "cluster-elsewhere"
 stores. They run when TESTS_FACES names them."""
 
 FACES = tuple(os.environ.get("TESTS_FACES", "sync,async," + ",".join(REMOTE)).split(","))
+"""TESTS_FACES may also name "bytes" (tests/contract/bytes.py), as `make slow` does for a part."""
+
 LOCAL = tuple(face for face in FACES if face not in REMOTE + CLUSTER)
 KINDS: dict[str, tuple[str, ...]] = {
     "default": FACES,
@@ -69,6 +71,7 @@ LONGER = (
     "docs/",
     "eventsourcing/test_library",
     "eventsourcing/test_processes",
+    "eventsourcing/test_through_a_server",
     "machine/test_simulated",
     "projections/test_cut_off",
     "projections/test_forked",

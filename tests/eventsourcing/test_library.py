@@ -33,7 +33,7 @@ pytestmark = pytest.mark.filterwarnings("default")  # one of them counts a warni
 class InFolder:
     """A folder for each test, and datastores in it that are closed at its end."""
 
-    folder: Path
+    folder: Path | str
     originator_id_type = "uuid"
 
     @pytest.fixture(autouse=True)
@@ -180,7 +180,7 @@ class TestApplication(ByEnvironment, application.ApplicationTestCase):
 
     def test_save_returns_recording_event(self) -> None:
         super().test_save_returns_recording_event()
-        assert (self.folder / "stores" / "application").is_dir()
+        assert Path(self.folder, "stores", "application").is_dir()
 
 
 class TestExampleApplication(ByEnvironment, application.ExampleApplicationTestCase):

@@ -1,9 +1,9 @@
 """Persistence module for the `eventsourcing` library 9.5: its applications, stored by PyESDB.
 
     PERSISTENCE_MODULE=pyesdb.eventsourcing
-    PYESDB_DATA_DIR=shop-data
+    PYESDB_DATA_DIR=shop-data           # or a server: PYESDB_URL=pyesdb://host
 
-Each application has its own event store in that directory, named after the application. Each
+Each application has its own event store in that database, named after the application. Each
 aggregate is a stream of it. For the settings see docs/coming-from/eventsourcing.md.
 
 Invariants: a tracking record and its events are in one transaction. A notification id is always a

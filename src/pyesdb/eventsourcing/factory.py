@@ -5,6 +5,7 @@ BANKACCOUNTS_PYESDB_DATA_DIR overrides PYESDB_DATA_DIR. Invariant: no setting is
 """
 
 import os
+import re
 from typing import Any, TypeVar
 
 from eventsourcing.dcb.api import DCBRecorder
@@ -23,13 +24,16 @@ from eventsourcing.utils import Environment, EnvType, resolve_topic, strtobool
 from pyesdb import RequestError
 from pyesdb.eventsourcing.aggregates import PyesdbAggregateRecorder
 from pyesdb.eventsourcing.applications import PyesdbApplicationRecorder
-from pyesdb.eventsourcing.datastore import PyesdbDatastore
+from pyesdb.eventsourcing.datastore import PyesdbDatastore, store_id_of
 from pyesdb.eventsourcing.dcb import PyesdbDCBRecorder
 from pyesdb.eventsourcing.snapshots import PyesdbSnapshotRecorder
 from pyesdb.eventsourcing.streams import OriginatorIdType
 from pyesdb.eventsourcing.tracking import PyesdbProcessRecorder, PyesdbTrackingRecorder
 
 R = TypeVar("R")
+
+_STORE_OF_ADDRESS = re.compile(r"pyesdb://(?:.*@)?+[^/?]*/([^/?]+)", re.IGNORECASE)
+"""Everything before the last @ is the token, which may have any character."""
 
 
 class InOrder(EventStore[TAggregateID]):
@@ -74,7 +78,7 @@ class PyesdbFactory(
         try:
             self.datastore = PyesdbDatastore(
                 target,
-                self._store_id(),
+                self._store_id(target),
                 application=self.env.name,
                 originator_id_type=self._originator_id_type(),
                 create=self._flag(self.CREATE_TABLE, default="yes"),
@@ -143,7 +147,9 @@ class PyesdbFactory(
             for key in pair:
                 if target := self._given(key):
                     return target
-        raise OSError(f"no directory for pyesdb in the environment: set one of {self._keys()}")
+        raise OSError(
+            f"no directory or server for pyesdb in the environment: set one of {self._keys()}"
+        )
 
     def _keys(self) -> str:
         names = (self.PYESDB_URL, self.PYESDB_DATA_DIR)
@@ -158,7 +164,7 @@ class PyesdbFactory(
         found = self.env.get(key)
         return None if not found or found == os.environ.get(key) else found
 
-    def _store_id(self) -> str | None:
+    def _store_id(self, target: str) -> str | None:
         """The id that was set for this application, if any. Raises OSError."""
         if not self.env.name:
             return self._given(self.PYESDB_STORE_ID) or None
@@ -169,7 +175,15 @@ class PyesdbFactory(
                 f"{self.PYESDB_STORE_ID}={shared!r:.60} would put every application of this "
                 f"environment into one store: set {key}"
             )
-        return self._given(key) or None
+        if own := self._given(key):
+            return own
+        named, derived = _STORE_OF_ADDRESS.match(target), store_id_of(self.env.name)
+        if named and named[1] != derived:
+            raise OSError(
+                f"the address ends with a store, but the application {self.env.name!r} would use "
+                f"the store {derived!r}: set {key}, or give the address without a store"
+            )
+        return None
 
     def _options(self) -> dict[str, Any]:
         self._check_names()
