@@ -7,6 +7,9 @@ JOBS    ?= 3
 MINUTES ?= 10
 PYTHONS ?= 3.12 3.13
 CONTRACT ?= tests/contract
+# The modules of the contract with the most kinds of commands, queries and answers.
+AS_BYTES ?= $(patsubst %,tests/contract/test_%.py,append audit conditions consuming copy data_kinds delete events \
+        expected_version read read_all retention selectors snapshots streams subscriptions templates tokens tracking)
 VENV    := .venv
 BIN     := $(VENV)/bin
 PIP     := $(BIN)/python -m pip --disable-pip-version-check --no-input
@@ -86,6 +89,7 @@ slow: $(VENV)/.test ## the tests that `make test` leaves out: rarer kinds of sto
 	tools/other-pythons.sh --prepare $(PYTHONS)
 	TESTS_REPLAY=1 $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup -m 'slow or (longer and not stress)' --ignore tests/docs
 	TESTS_REPLICATED=1 TESTS_KINDS=default $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup tests/contract
+	TESTS_FACES=bytes TESTS_KINDS=default $(BIN)/python -m pytest -q $(AS_BYTES)
 
 contract-cluster: $(VENV)/.test ## the contract against three nodes, ten minutes; needs nats-server; CONTRACT=files
 	TESTS_FACES=cluster TESTS_KINDS=default $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup -m 'not stress' -k cluster $(CONTRACT)
