@@ -2,9 +2,13 @@
 
     .venv/bin/python -m benchmarks.neighbours [ROUNDS] [SECONDS]
 
-A quiet tenant appends single events with pauses. In every other phase a noisy one appends batches
-of 100 events from 32 tasks. Prints the quiet tenant's median and 99th percentile of each phase, and
-how many times as long they are with the noisy one. Each client has a process of its own.
+The server has 50 stores in use, each with a token and a connection of its own. A quiet tenant
+appends single events with pauses, and 48 others append and read once a second. In every other phase
+a noisy one appends batches of 100 events from 32 tasks. The quiet tenant, the noisy one and the
+others are three processes.
+
+Prints the quiet tenant's median and 99th percentile, and how many times as long they are with the
+noisy one. Exits with 1 if the 99th percentile is more than three times as long.
 """
 
 import asyncio
@@ -23,6 +27,9 @@ from benchmarks.served import serving
 from pyesdb import NewEvent, operations
 
 TASKS, BATCH, PAUSE_S = 32, 100, 0.002
+STORES, OTHERS_PAUSE_S = 50, 1.0
+GOAL = 3.0
+"""How many times as long the 99th percentile may be beside the noisy tenant."""
 
 
 async def make_noise(url: str) -> None:
@@ -45,6 +52,21 @@ async def make_noise(url: str) -> None:
         await asyncio.gather(report(), *(append(f"s{n}") for n in range(TASKS)))
 
 
+async def use_others(urls: list[str]) -> None:
+    """Append to the default store of each address and read it, until this process is ended."""
+
+    async def use(number: int, url: str) -> None:
+        await asyncio.sleep(OTHERS_PAUSE_S * number / len(urls))  # not all at the same moment
+        async with pyesdb.open_async(url) as db:
+            store = db.store()
+            while True:
+                await store.append("s", NewEvent("Read", {"n": 1}))
+                await store.read("s", backwards=True, limit=10).to_list()
+                await asyncio.sleep(OTHERS_PAUSE_S)
+
+    await asyncio.gather(*(use(number, url) for number, url in enumerate(urls)))
+
+
 def append_quietly(url: str) -> None:
     """For each line of stdin, append for so many seconds; print both percentiles in ms."""
     with pyesdb.open(url) as db:
@@ -62,9 +84,9 @@ def append_quietly(url: str) -> None:
 
 
 @contextmanager
-def client(role: str, url: str) -> Iterator[subprocess.Popen[str]]:
+def client(role: str, *urls: str) -> Iterator[subprocess.Popen[str]]:
     """One of the functions above, in a process of its own."""
-    command = [sys.executable, "-m", "benchmarks.neighbours", role, url]
+    command = [sys.executable, "-m", "benchmarks.neighbours", role, *urls]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:
         try:
@@ -73,17 +95,19 @@ def client(role: str, url: str) -> Iterator[subprocess.Popen[str]]:
             process.kill()
 
 
-def main(rounds: int = 10, seconds: float = 2) -> None:
-    """Alternate both phases, and print the medians of all rounds."""
+def main(rounds: int = 10, seconds: float = 2) -> int:
+    """Alternate both phases, and print the medians of all rounds. Returns the exit code."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         url = stack.enter_context(serving(folder))
-        tokens: dict[str, str] = {}
-        with pyesdb.open(url) as db:
-            for name in ("quiet", "noisy"):
-                db.create_store(name)
-                tokens[name] = operations.add_token(db, name, stores=[name], may=["read", "write"])
-        at = {name: url.replace("://", f"://{token}@") for name, token in tokens.items()}
+        db = stack.enter_context(pyesdb.open(url))
+        others = [f"tenant-{number}" for number in range(STORES - 2)]
+        at: dict[str, str] = {}
+        for name in ("quiet", "noisy", *others):
+            db.create_store(name)
+            token = operations.add_token(db, name, stores=[name], may=["read", "write"])
+            at[name] = url.replace("://", f"://{token}@")
+        background = stack.enter_context(client("others", *(at[name] for name in others)))
         quiet = stack.enter_context(client("quiet", at["quiet"]))
         assert quiet.stdin is not None
         assert quiet.stdout is not None
@@ -92,7 +116,13 @@ def main(rounds: int = 10, seconds: float = 2) -> None:
             print(seconds, file=quiet.stdin, flush=True)
             return list(json.loads(quiet.stdout.readline()))
 
+        def events() -> dict[str, int]:
+            return {name: db.store_stats(name).events for name in at}
+
+        while background.poll() is None and not all(db.store_stats(name).events for name in others):
+            phase()
         phase()
+        at_first = events()
         alone: list[list[float]] = []
         beside: list[list[float]] = []
         for _ in range(rounds):
@@ -101,11 +131,25 @@ def main(rounds: int = 10, seconds: float = 2) -> None:
                 assert noisy.stdout is not None
                 noisy.stdout.readline()  # it appends
                 beside.append(phase())
-        for number, name in enumerate(("median", "99th percentile")):
-            before, after = (median(found[number] for found in each) for each in (alone, beside))
-            print(
-                f"{name:<16} {before:6.2f} ms alone, {after:6.2f} ms beside: {after / before:.1f}"
-            )
+                assert noisy.poll() is None, "the noisy tenant has failed"
+        assert background.poll() is None, "the other tenants have failed"
+        used = sum(count > at_first[name] for name, count in events().items())
+    return report(alone, beside, used)
+
+
+def report(alone: list[list[float]], beside: list[list[float]], used: int) -> int:
+    """Print the figures and the verdict. `used`: how many stores got events meanwhile."""
+    ratio = 0.0
+    for number, name in enumerate(("median", "99th percentile")):
+        before, after = (median(found[number] for found in each) for each in (alone, beside))
+        ratio = after / before
+        print(f"{name:<16} {before:6.2f} ms alone, {after:6.2f} ms beside: {ratio:.2f}")
+    met = ratio <= GOAL and used >= STORES
+    print(
+        f"{'met' if met else 'SHORT'}: with {used} stores in use the 99th percentile is "
+        f"{ratio:.2f} times as long; the goal is at most {GOAL:g} with {STORES}"
+    )
+    return 0 if met else 1
 
 
 if __name__ == "__main__":
@@ -114,5 +158,7 @@ if __name__ == "__main__":
             asyncio.run(make_noise(url))
         case ["quiet", url]:
             append_quietly(url)
+        case ["others", *urls]:
+            asyncio.run(use_others(urls))
         case arguments:
-            main(*map(int, arguments))
+            sys.exit(main(*map(int, arguments)))
