@@ -96,6 +96,20 @@ def test_two_batches_are_in_flight_and_the_rest_shares_the_next(cluster: Cluster
     assert [call.answer.results[0][3] for call in calls] == list(range(1, 31))
 
 
+@pytest.mark.parametrize(("again", "sizes"), [(30, [1, 14, 15]), (4, [1, 3])])
+def test_a_second_batch_waits_for_half_of_the_callers_or_for_the_first(
+    cluster: Cluster, again: int, sizes: list[int]
+) -> None:
+    member = cluster.members[0]
+    for number in range(1, 31):
+        member.post(appending(number))
+    cluster.log.settle()
+    calls = [member.post(appending(31 + number)) for number in range(again)]
+    cluster.log.settle()
+    assert batches(cluster)[3:] == sizes
+    assert [call.answer.results[0][3] for call in calls] == list(range(31, 31 + again))
+
+
 def test_a_batch_has_half_a_megabyte_and_a_larger_command_travels_alone(cluster: Cluster) -> None:
     member = cluster.members[0]
     sizes = [1] * 2 + [200_000] * 5 + [900_000] + [10] * 3

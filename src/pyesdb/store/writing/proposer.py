@@ -64,7 +64,7 @@ if TYPE_CHECKING:
 BATCHES_MAX = 2
 """Batches in flight: one is synced while the next one gathers commands. Each entry costs every node
 a sync and some work, so fewer and larger ones are quicker: for 64 callers and three nodes on one
-busy machine, 2 gave 1.5 times the rate of 8."""
+busy machine, 2 gave 1.5 times the rate of 8. See also `Proposer._is_worth_an_entry`."""
 BATCH_BYTES_MAX = 512 << 10
 """A larger command travels alone."""
 _LEADER_PATIENCE_S = 15.0
@@ -112,6 +112,8 @@ class Proposer(WaitingCalls):
         self._flights: list[Flight] = []
         self._in_flight: dict[bytes, list[tuple[PendingCall, Flight]]] = {}
         """The calls that wait for an entry, by command id."""
+        self._callers = 0
+        """How many calls were queued or in flight when the last entry came."""
         self._barrier: Command | None = None
         """The queued barrier that reads may still share."""
         self._user: Pause | None = None
@@ -301,6 +303,8 @@ class Proposer(WaitingCalls):
             most = BATCHES_MAX if self._log.standing.state is State.OPEN else 1
             if fresh >= most or not (self._follows and self._applier.loaded):
                 return None
+            if fresh and not self._is_worth_an_entry():
+                return None
             calls = self._choose()
             if not calls and self._flights and not fresh:  # an entry will end the doubt about them
                 calls.append(PostedCall(with_digest(Barrier, uuid7_bytes()), lambda _: None))
@@ -322,6 +326,13 @@ class Proposer(WaitingCalls):
                 run_despite_signals(partial(self._take, flight))
                 raise
             return flight
+
+    def _is_worth_an_entry(self) -> bool:
+        """Whether the queued calls leave although a batch is in flight, instead of after it.
+
+        The first callers that come back would else take both places, and all others would wait.
+        """
+        return 2 * len(self._queued) >= self._callers or self._queued_bytes >= BATCH_BYTES_MAX
 
     def _choose(self) -> list[PendingCall]:
         """The queued calls that fit into one batch. Changes nothing."""
@@ -388,6 +399,7 @@ class Proposer(WaitingCalls):
         """Answer the calls of commands that were applied, and those that have expired."""
         answered: list[PendingCall] = []
         with self._mutex:
+            self._callers = len(self._queued) + len(self._in_flight)
             for command, outcome in zip(commands, outcomes, strict=True):
                 if command.id in self._in_flight:
                     answered += self._answered(command, outcome)
