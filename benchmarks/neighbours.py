@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
@@ -84,7 +84,7 @@ def append_quietly(url: str) -> None:
 
 
 @contextmanager
-def client(role: str, *urls: str) -> Iterator[subprocess.Popen[str]]:
+def client(role: str, *urls: str) -> Generator[subprocess.Popen[str]]:
     """One of the functions above, in a process of its own."""
     command = [sys.executable, "-m", "benchmarks.neighbours", role, *urls]
     pipe = subprocess.PIPE
@@ -110,9 +110,9 @@ def main(rounds: int = 10, seconds: float = 2) -> int:
         background = stack.enter_context(client("others", *(at[name] for name in others)))
         quiet = stack.enter_context(client("quiet", at["quiet"]))
         assert quiet.stdin is not None
-        assert quiet.stdout is not None
 
         def phase() -> list[float]:
+            assert quiet.stdout is not None
             print(seconds, file=quiet.stdin, flush=True)
             return list(json.loads(quiet.stdout.readline()))
 

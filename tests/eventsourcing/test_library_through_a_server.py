@@ -15,6 +15,10 @@ from tests.server.tools import serving
 pytestmark = local.pytestmark
 
 
+def anybody(_: object) -> Identity:
+    return Identity("test")
+
+
 class Served(local.InFolder):
     """A server for each test. The applications have its address where they had a folder."""
 
@@ -22,7 +26,7 @@ class Served(local.InFolder):
     def _folder(self, data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         with (
             pyesdb.open(data_dir, durability="os") as database,
-            serving(database, authenticate=lambda _: Identity("test")) as server,
+            serving(database, authenticate=anybody) as server,
         ):
             self.folder, self.opened = server.url(), []
             monkeypatch.setenv("PYESDB_URL", self.folder)

@@ -14,6 +14,7 @@ from eventsourcing.system import MultiThreadedRunner, System
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.eventsourcing import Factory
 from tests.eventsourcing.models import MODULE, Account, Accounts, Mirror, Source
 from tests.server.tools import Serving, serving
 
@@ -57,7 +58,8 @@ def test_clients_share_events_snapshots_and_conflicts(
         stale.credit(Decimal(2))
         with pytest.raises(IntegrityError):
             other.save(stale)
-        assert token not in repr(one.recorder.datastore)
+        assert isinstance(one.factory, Factory)
+        assert token not in repr(one.factory.datastore)
     assert database.store_stats("accounts").events == 13
 
 
@@ -80,7 +82,7 @@ def test_a_system_processes_each_notification_once(
     database: Any, server: Serving, token: str
 ) -> None:
     for count in (1, 2):
-        with MultiThreadedRunner(System([[Source, Mirror]]), at(server.url(token))) as runner:
+        with MultiThreadedRunner[Any](System([[Source, Mirror]]), at(server.url(token))) as runner:
             runner.get(Source).save(Account("Ada"))
             runner.get(Mirror).recorder.wait("Source", count, timeout=60)
     assert database.store_stats("mirror").events == 2
@@ -98,7 +100,8 @@ def test_read_and_write_are_enough_for_a_store_that_exists(
         account = Account("Ada")
         app.save(account)
         app.take_snapshot(account.id)
-        assert app.repository.get(account.id).owner == "Ada"
+        again: Account = app.repository.get(account.id)
+        assert again.owner == "Ada"
 
 
 def test_a_token_that_is_not_known(server: Serving) -> None:

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -125,7 +125,7 @@ class Crowd:
         return "welcome"
 
     @contextmanager
-    def _appending(self) -> Iterator[None]:
+    def _appending(self) -> Generator[None]:
         command, pipe = [sys.executable, "-c", APPEND, self._quiet], subprocess.PIPE
         with (
             subprocess.Popen(command, stdin=pipe, stdout=pipe) as process,
