@@ -66,6 +66,7 @@ def test_every_metric_exists(tmp_path: Path) -> None:
         application.service.find("default")
         meter.count("append", "default", 0.1, "disk_full")
         meter.backups = {"default": 1.0}
+        meter.unheard = 0  # as on a node of a cluster
         _, answer = asyncio.run(get(application, "/metrics"))
         application.close()
     assert named
