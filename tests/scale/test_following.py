@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -804,16 +805,54 @@ def test_the_poller_looks_less_often_at_a_store_at_rest(told: Told) -> None:
     assert watched.due - now == pytest.approx(poller.BUSY_POLL_S)
 
 
-def test_thousands_of_stores_at_rest_share_the_looks_of_a_second(told: Told) -> None:
+def settled(told: Told, count: int) -> tuple[poller.Poller, list[poller.Watched]]:
+    """A poller without a thread, and its idle stores."""
     found = poller.Poller(needed=True)
-    stores = [poller.Watched(told, 0.0) for _ in range(3000)]  # type: ignore[arg-type]
+    stores = [poller.Watched(told, 0.0) for _ in range(count)]  # type: ignore[arg-type]
     found._watched = dict(enumerate(stores))  # type: ignore[arg-type]
     for watched in stores:
         watched.unchanged = poller.IDLE_AFTER
         watched.stamp = (poller._stamp(str(log_of(told))), poller._stamp(str(told.path)))
+    return found, stores
+
+
+def test_thousands_of_stores_at_rest_share_the_looks_of_a_second(
+    told: Told, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(poller.Notices, "_open", lambda _: False)
+    found, stores = settled(told, 3000)
     wait = found.poll(10.0)
     assert {watched.due for watched in stores} == {10.5}
     assert wait == pytest.approx(0.5)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux gives notices")
+@pytest.mark.parametrize("change", ["write", "delete", "move"])
+def test_many_idle_stores_are_polled_when_the_system_reports_a_change(
+    told: Told, tmp_path_factory: pytest.TempPathFactory, change: str
+) -> None:
+    log_of(told).write_bytes(b"a")
+    found, stores = settled(told, 501)
+    with closing(found._notices):
+        for now in (10.0, 10.25):
+            assert found.poll(now) == pytest.approx(poller.IDLE_POLL_S)
+        assert ({watched.due for watched in stores}, told.looks) == ({poller.NOTIFIED_POLL_S}, 0)
+        if change == "write":
+            log_of(told).write_bytes(b"ab")
+        elif change == "delete":
+            log_of(told).unlink()
+        else:
+            told.path.parent.rename(tmp_path_factory.mktemp("trash") / "store")
+        assert found.poll(10.5) == pytest.approx(poller.BUSY_POLL_S)
+        assert told.looks == len(stores)
+
+
+def test_a_store_whose_last_commit_may_not_be_visible_waits_for_no_notice(told: Told) -> None:
+    found, stores = settled(told, 501)
+    stores[0].last_query = 100.0
+    with closing(found._notices):
+        found.poll(10.0)
+    assert stores[0].due < 11.0
 
 
 def test_the_poller_forgets_a_store_for_which_nobody_waits(told: Told) -> None:

@@ -21,7 +21,7 @@ from tests.stress.tools import Child, children, stress_seconds
 
 STORES = int(os.environ.get("FLEET_STORES", "3000"))
 WRITERS, EVENTS = 4, 50
-IDLE_S, WINDOWS, CORE_MOST = 15.0, 20, 0.03
+IDLE_S, WINDOWS, CORE_MOST = 15.0, 20, 0.01
 """Processor time is measured in windows; an idle store is closed after a minute."""
 
 

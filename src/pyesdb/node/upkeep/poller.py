@@ -5,7 +5,8 @@ queries the store's position, and so do later polls at growing intervals, for tw
 is visible only after its write and its sync, and the time stamps of files may be that coarse. After
 that an idle store costs two calls of `stat` per poll, unless another process is still committing.
 
-A busy store is polled every 20 ms, an idle one every 250 ms (less often if there are thousands).
+A busy store is polled every 20 ms, an idle one every 250 ms. If there are too many for that, Linux
+is asked to report changes of the idle ones; without such notices they are polled less often.
 Stores that no call waits for are not polled, nor are those of a node that has its directory
 exclusively.
 
@@ -22,6 +23,7 @@ import time
 from dataclasses import dataclass
 
 from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.node.upkeep.inotify import Notices
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
@@ -29,6 +31,8 @@ from pyesdb.telemetry.log import logger
 BUSY_POLL_S, IDLE_POLL_S = 0.02, 0.25
 IDLE_POLLS_PER_S = 2000
 """Polls of idle stores per second, however many there are: 1 or 2 % of a core."""
+NOTIFIED_POLL_S = 60.0
+"""For a store whose changes the system reports. Some file systems leave out notices."""
 IDLE_AFTER = 50
 """A store is idle after this many polls without a change."""
 EARLY_S = 0.005
@@ -109,6 +113,12 @@ class Watched:
             self.runtime.changes.check_failed()
 
     @property
+    def settled(self) -> bool:
+        """Whether a call waits, and only a change of the files makes another query necessary."""
+        idle = self.unchanged >= IDLE_AFTER and self.last_query == math.inf
+        return idle and not self.unwatched
+
+    @property
     def finished(self) -> bool:
         """Whether the store need not be polled any more."""
         return self.runtime.ended is not None or self.unwatched >= IDLE_AFTER
@@ -134,6 +144,7 @@ class Poller:
     def __init__(self, *, needed: bool) -> None:
         self._needed = needed
         self._watched: dict[StoreRuntime, Watched] = {}
+        self._notices = Notices[Watched]()
         self._mutex = threading.Lock()
         self._changed = threading.Condition(self._mutex)
         self._stopped = False
@@ -168,15 +179,24 @@ class Poller:
 
     def poll(self, now: float) -> float:
         """Poll what is due; returns the seconds until the next poll, or `LINGER_S`."""
-        idle_poll_s = max(IDLE_POLL_S, len(self._watched) / IDLE_POLLS_PER_S)
+        notices = self._notices
+        for watched in notices.take():
+            watched.due = now
+        are_many = len(self._watched) > IDLE_POLLS_PER_S * IDLE_POLL_S
+        idle_poll_s = max(IDLE_POLL_S, (len(self._watched) - len(notices)) / IDLE_POLLS_PER_S)
         for watched in list(self._watched.values()):
             if watched.due <= now + EARLY_S and not self._stopped:
-                watched.poll(now, idle_poll_s)
+                # before the poll, so that no change falls between the two
+                is_notified = are_many and watched.settled
+                is_notified = is_notified and notices.add(watched, watched.runtime.path.parent)
+                watched.poll(now, NOTIFIED_POLL_S if is_notified else idle_poll_s)
                 if watched.finished:
                     self._forget(watched)
-        return min((w.due for w in list(self._watched.values())), default=now + LINGER_S) - now
+        due = min([w.due for w in list(self._watched.values())], default=now + LINGER_S)
+        return min(due - now, IDLE_POLL_S) if notices else due - now
 
     def _forget(self, watched: Watched) -> None:
+        self._notices.discard(watched)
         with self._mutex:
             self._watched.pop(watched.runtime, None)
         if (
@@ -193,6 +213,7 @@ class Poller:
             while self._poll_and_wait():
                 pass
         except BaseException:
+            self._notices.close()
             self._running = False  # the next call that waits starts a new thread
             raise
 
@@ -205,8 +226,11 @@ class Poller:
                 self._changed.wait(max(0.0, wait))
             # after the main thread has ended, no new thread may be startable for a later call
             wanted = self._watched or not threading.main_thread().is_alive()
-            self._running = bool(wanted) and not self._stopped
-            return self._running
+            goes_on = bool(wanted) and not self._stopped
+            if not goes_on:
+                self._notices.close()
+            self._running = goes_on
+            return goes_on
 
     def stop(self) -> None:
         """End the thread; a poll in progress has five seconds to finish."""

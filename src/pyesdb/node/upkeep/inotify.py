@@ -1,0 +1,99 @@
+"""Notices of Linux that a directory, or a file in it, has changed (inotify).
+
+Other systems give none, and Linux limits how many directories a user may watch. So a caller must be
+able to do without them. Only one thread may use an object.
+"""
+
+import os
+import sys
+from collections.abc import Hashable
+from pathlib import Path
+from struct import Struct
+from typing import Any, Generic, TypeVar
+
+T = TypeVar("T", bound=Hashable)
+
+_MODIFY, _ATTRIBUTES, _MOVE, _CREATE, _DELETE = 0x2, 0x4, 0xC0, 0x100, 0x200
+_DELETE_SELF, _MOVE_SELF, _ONCE = 0x400, 0x800, 0x80000000
+_CHANGES = _MODIFY | _ATTRIBUTES | _MOVE | _CREATE | _DELETE | _DELETE_SELF | _MOVE_SELF
+_OVERFLOW = -1
+"""Stands for the number of a watch when notices were dropped."""
+_NOTICE = Struct("iIII")
+"""The number of the watch, what happened, a cookie, and the size of the name that follows."""
+
+
+class Notices(Generic[T]):
+    """Directories that are watched until their next change, each on behalf of some keys."""
+
+    def __init__(self) -> None:
+        self._library: Any = None
+        self._descriptor = -1
+        self._keys: dict[int, set[T]] = {}
+        self._numbers: dict[T, int] = {}
+
+    def __len__(self) -> int:
+        return len(self._numbers)
+
+    def add(self, key: T, directory: Path) -> bool:
+        """Let `take` return the key after the next change; returns False if that is impossible."""
+        if not self._open():
+            return False
+        path = os.fsencode(directory)
+        number: int = self._library.inotify_add_watch(self._descriptor, path, _CHANGES | _ONCE)
+        if self._numbers.get(key) != number:
+            self.discard(key)
+        if number < 0:
+            return False
+        self._numbers[key] = number
+        self._keys.setdefault(number, set()).add(key)
+        return True
+
+    def _open(self) -> bool:
+        if self._descriptor < 0 and sys.platform == "linux":
+            try:
+                import ctypes  # a program with few stores does not load it
+            except ImportError:
+                return False
+            self._library = self._library or ctypes.CDLL(None)
+            self._descriptor = self._library.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
+        return self._descriptor >= 0
+
+    def discard(self, key: T) -> None:
+        """Watch nothing for a key any more."""
+        number = self._numbers.pop(key, None)
+        if number is not None:
+            self._keys[number].discard(key)
+            if not self._keys[number]:
+                del self._keys[number]
+                self._library.inotify_rm_watch(self._descriptor, number)
+
+    def take(self) -> list[T]:
+        """The keys whose directories have changed, which are watched no more. Does not wait."""
+        numbers = self._read()
+        if _OVERFLOW in numbers:
+            numbers = set(self._keys)
+        keys = [key for number in numbers for key in self._keys.pop(number, ())]
+        for key in keys:
+            del self._numbers[key]
+        return keys
+
+    def _read(self) -> set[int]:
+        numbers: set[int] = set()
+        while self._descriptor >= 0:
+            try:
+                data = os.read(self._descriptor, 1 << 16)
+            except BlockingIOError:
+                break
+            at = 0
+            while at < len(data):
+                number, _, _, size = _NOTICE.unpack_from(data, at)
+                numbers.add(number)
+                at += _NOTICE.size + size
+        return numbers
+
+    def close(self) -> None:
+        """Watch nothing any more. The object can be used again."""
+        descriptor, self._descriptor = self._descriptor, -1
+        self._keys, self._numbers = {}, {}
+        if descriptor >= 0:
+            os.close(descriptor)
