@@ -37,11 +37,24 @@ def kill_log(nodes: Nodes, random: Random) -> str:
     return f"killed the nats-server of {name}"
 
 
-def kill_both(nodes: Nodes, random: Random) -> str:
+def kill_leader(nodes: Nodes, random: Random) -> str:
+    """The node whose server leads the log of a busy store."""
+    store = random.choice(SHARED)
+    return f"{kill_both(nodes, random, nodes.leader(store))}, the leader of {store}"
+
+
+def kill_follower(nodes: Nodes, random: Random) -> str:
+    """Another one."""
+    store = random.choice(SHARED)
+    leader = nodes.leader(store)
+    name = random.choice([name for name in nodes.names if name != leader])
+    return f"{kill_both(nodes, random, name)}, not the leader of {store}"
+
+
+def kill_both(nodes: Nodes, random: Random, name: str) -> str:
     """As if the machine had gone, though not its caches."""
-    name = random.choice(nodes.names)
     nodes.signal(name, SIGKILL, node=True, log=True)
-    time.sleep(random.uniform(0, 10))
+    time.sleep(random.uniform(0, 15))
     nodes.begin([name])
     return f"killed {name} with its nats-server"
 
@@ -207,7 +220,7 @@ def fill_disk(nodes: Nodes, random: Random) -> str:
 
 APART = cut_off, separate, fill_disk
 """They need a network and disks for the nodes (machines.py)."""
-KILLS = kill_node, kill_log, kill_both, kill_two, kill_all, kill_copying
+KILLS = kill_node, kill_log, kill_leader, kill_follower, kill_two, kill_all, kill_copying
 RESTARTS = restart_all, change_python, shorten_logs
 DAMAGES = damage_store, damage_log, cut_log, delete_log
 FAULTS: dict[str, Fault] = {

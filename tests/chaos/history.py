@@ -40,6 +40,14 @@ class Seen(NamedTuple):
     end: float
 
 
+class Wait(NamedTuple):
+    """The time in which a program tried to append to a store, until that was acknowledged."""
+
+    store: str
+    begin: float
+    end: float
+
+
 class Event(NamedTuple):
     """An event as a node has it."""
 
@@ -125,3 +133,16 @@ def longest_pause(
         for before, after in pairwise(inside):
             longest = max(longest, (after - before, before))
     return longest
+
+
+def longest_wait(
+    waits: Iterable[Wait], healthy: Sequence[tuple[float, float]]
+) -> tuple[float, str]:
+    """The longest wait for one store while a majority was healthy, and that store."""
+    parts = [
+        (min(wait.end, end) - max(wait.begin, begin), wait.store)
+        for wait in waits
+        for begin, end in healthy
+        if wait.begin < end and begin < wait.end
+    ]
+    return max(parts, default=(0.0, ""))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 import traceback
@@ -12,7 +13,6 @@ from random import Random
 
 import pyesdb
 from pyesdb import (
-    Corrupt,
     Database,
     NewEvent,
     OutcomeUnknown,
@@ -22,16 +22,17 @@ from pyesdb import (
     select,
 )
 from tests.chaos.history import Event, Seen, Write
+from tests.chaos.tenants import Tenants
 
 SHARED = "orders", "payments"
 """The stores that all use."""
 STREAMS = "s0", "s1", "s2"
 CONSUMED = "consumed"
 """A subscription to the first of them."""
-OUTAGES = Unavailable, OutcomeUnknown, Corrupt
-"""What callers may be told. `Corrupt`: the node has met damage, and copies the store."""
-STORES = 50
-"""How many recovered stores stay. The limit for pauses of writes is promised for this number."""
+OUTAGES = Unavailable, OutcomeUnknown
+"""What callers may be told. Damage is none of it: another node answers then."""
+RECOVERED = 5
+"""How many recovered stores stay."""
 PAUSE_S = 0.01
 """Between two calls of one program, so that the machine has time for the nodes."""
 
@@ -39,7 +40,7 @@ PAUSE_S = 0.01
 class Load:
     """Starts the programs, stops them, and has what they saw. `address(n)` is where to connect."""
 
-    def __init__(self, address: Callable[[int], str], seed: int) -> None:
+    def __init__(self, address: Callable[[int], str], seed: int, tenants: int) -> None:
         self._address = address
         self._seed = seed
         self.writes: list[Write] = []
@@ -55,12 +56,13 @@ class Load:
         self.failures: list[str] = []
         """What no caller should see."""
         self._stopped = threading.Event()
+        self.tenants = Tenants(tenants, self.writes, self._stopped)
         self._threads: list[threading.Thread] = []
 
     def start(self) -> None:
         """Start the programs."""
         programs = [self._write, self._write, self._decide, self._decide, self._read]
-        programs += [self._live, self._consume]
+        programs += [self._live, self._consume, self._use_tenants]
         for number, program in enumerate(programs):
             name = f"{program.__name__.strip('_')}-{number}"
             thread = threading.Thread(target=self._run, args=(program, number), name=name)
@@ -74,8 +76,9 @@ class Load:
             thread.join()
 
     def acknowledged(self) -> list[float]:
-        """When writes were acknowledged."""
-        return [write.end for write in list(self.writes) if write.outcome == "stored"]
+        """When writes to the shared stores were acknowledged."""
+        writes = list(self.writes)
+        return [one.end for one in writes if one.outcome == "stored" and one.store in SHARED]
 
     # -- programs
 
@@ -134,7 +137,7 @@ class Load:
     def _erase_oldest(self, db: Database) -> None:
         """Check the oldest store and erase it, if there are enough."""
         kept = [id_ for id_, events in self.lives.items() if events is not None]
-        for id_ in kept[:-STORES]:
+        for id_ in kept[:-RECOVERED]:
             events = db.store(id_).read_all(consistency="linearizable")
             found, wanted = [event.json()["id"] for event in events], self.lives.pop(id_)
             assert found == wanted, f"store {id_} has {found}, not {wanted}"
@@ -155,6 +158,11 @@ class Load:
                             self.handled.append(as_event(event))
         except OUTAGES as error:
             self.errors[f"consumer: {type(error).__name__}"] += 1
+
+    def _use_tenants(self, db: Database, random: Random, name: str) -> None:
+        """Append to many stores, through clients that begin with different nodes."""
+        del db, name
+        asyncio.run(self.tenants.run([self._address(number) for number in range(3)], random))
 
     # -- calls
 

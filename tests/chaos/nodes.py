@@ -23,6 +23,7 @@ from pyesdb.cluster.members import Cluster, Member, check_members
 from pyesdb.cluster.ports import LOOPBACK
 from pyesdb.model.administration import ListCopies, Request, VerifyCatalog
 from pyesdb.model.results import CopyState, Problem
+from pyesdb.operations.cluster import describe
 from tests.chaos.history import Broken
 from tests.chaos.machines import Machines
 
@@ -137,6 +138,16 @@ class Nodes:
                         current = [each["current"] for each in others]
                         complete[stream["name"]] = current == [True, True]
         return [name for name, done in complete.items() if not done]
+
+    def leader(self, store: str) -> str:
+        """The node whose server leads the log of a store. It has one after `wait_for_logs`."""
+        end = time.monotonic() + START_S
+        with pyesdb.open(self.address()) as db:
+            while time.monotonic() < end:
+                for found in describe(db).stores:
+                    if found.store_id == store and found.leader:
+                        return found.leader
+        raise Broken(f"the log of {store} has no leader though all nodes run")
 
     def _log_state(self, name: str, port: int) -> dict[str, Any]:
         """What a nats-server says on its monitoring port, which is on the loopback of its node."""

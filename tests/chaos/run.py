@@ -12,15 +12,23 @@ import pyesdb
 from pyesdb.model.errors import Corrupt, Unavailable
 from pyesdb.model.results import CopyState
 from tests.chaos.faults import FAULTS
-from tests.chaos.history import Broken, Event, check_events, check_order, longest_pause
+from tests.chaos.history import (
+    Broken,
+    Event,
+    check_events,
+    check_order,
+    longest_pause,
+    longest_wait,
+)
 from tests.chaos.load import CONSUMED, SHARED, Load, as_event
 from tests.chaos.machines import Machines
 from tests.chaos.nodes import Nodes
+from tests.chaos.tenants import STORES
 
 SETTLE_S = 60.0
 """How long the nodes may take to have the same entries after the last fault."""
 PAUSE_MAX_S = 10.0
-"""How long nobody may be able to write while a majority is healthy."""
+"""How long a store may take no writes while a majority is healthy."""
 
 
 def run(
@@ -32,17 +40,18 @@ def run(
     pause_max_s: float = PAUSE_MAX_S,
     count: int = 3,
     machines: Machines | None = None,
+    tenants: int = STORES,
 ) -> None:
     """Raises Broken if a rule does not hold. `faults`: their names; `count`: that of the nodes."""
     random = Random(seed)
     nodes = Nodes(folder, count, machines)
-    load = Load(nodes.address, seed)
+    load = Load(nodes.address, seed, tenants)
     try:
         began = time.monotonic()
         nodes.start()
         say(f"{count} nodes run after {time.monotonic() - began:.1f} s")
         with pyesdb.open(nodes.address()) as db:
-            for store in SHARED:
+            for store in (*SHARED, *load.tenants.stores):
                 db.create_store(store)
         load.start()
         try:
@@ -55,6 +64,10 @@ def run(
         say(f"the longest pause of all writes with a healthy majority: {pause:.1f} s")
         if pause > pause_max_s:
             raise Broken(f"no write for {pause:.1f} s, from {at:.1f} on, though two nodes ran")
+        wait, store = longest_wait(load.tenants.waits, healthy)
+        say(f"the longest pause of one of {tenants} stores: {wait:.1f} s")
+        if wait > pause_max_s:
+            raise Broken(f"{store} took no write for {wait:.1f} s, though two nodes ran")
     finally:
         nodes.stop()
 
@@ -81,16 +94,24 @@ def _inject(
         say(f"{at - begin:5.1f} s: {done}; all nodes run after {time.monotonic() - at:.1f} s")
         _wait_for_writes(load)
         since = [(max(at, start), end) for start, end in nodes.with_majority() if end > at]
-        say(f"         writes paused for {longest_pause(load.acknowledged(), since)[0]:.1f} s")
+        pause = longest_pause(load.acknowledged(), since)[0]
+        wait, store = longest_wait(list(load.tenants.waits), since)
+        say(f"         all writes paused for {pause:.1f} s; those of {store} for {wait:.1f} s")
 
 
 def _wait_for_writes(load: Load) -> None:
+    """Wait until the shared stores have taken some more, and each of the others one."""
     count, end = len(load.acknowledged()), time.monotonic() + SETTLE_S
-    while len(load.acknowledged()) < count + 20:
+    tenants, before = load.tenants, len(load.tenants.waits)
+    while True:
+        waiting = set(tenants.stores) - {wait.store for wait in tenants.waits[before:]}
+        if not waiting and len(load.acknowledged()) >= count + 20:
+            return
         if load.failures:
             raise Broken(load.failures[0])
         if time.monotonic() > end:
-            raise Broken(f"no writes within {SETTLE_S:.0f} s though all nodes run")
+            stores = ", ".join(sorted(waiting) or SHARED)
+            raise Broken(f"no writes to {stores} within {SETTLE_S:.0f} s though all nodes run")
         time.sleep(0.1)
 
 
@@ -105,7 +126,7 @@ def _check(nodes: Nodes, load: Load, say: Callable[[str], None]) -> None:
     _wait_for_equal_copies(nodes)
     say(f"all copies are equal after {time.monotonic() - began:.1f} s")
     _check_catalogs(nodes, say)
-    stored = {store: _equal_events(nodes, store) for store in SHARED}
+    stored = {store: _equal_events(nodes, store) for store in (*SHARED, *load.tenants.stores)}
     for store, events in stored.items():
         check_events(store, load.writes, events)
         if gone := {event for where, event in load.read if where == store} - set(events):

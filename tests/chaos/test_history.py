@@ -8,10 +8,12 @@ from tests.chaos.history import (
     Broken,
     Event,
     Seen,
+    Wait,
     Write,
     check_events,
     check_order,
     longest_pause,
+    longest_wait,
 )
 
 A = Write("shop", "s", "a", 1, 2, "stored", 0, 1)
@@ -91,3 +93,9 @@ def test_pauses_count_only_while_a_majority_is_healthy() -> None:
     assert longest_pause([1, 2, 8, 9], [(0, 3), (7.5, 10)]) == (1, 9)
     assert longest_pause([1, 2], [(0, 3), (4, 10)]) == (6, 4)
     assert longest_pause([], []) == (0, 0)
+
+
+def test_one_store_that_waits_is_noticed_while_others_go_on() -> None:
+    waits = [Wait("a", 1, 2), Wait("b", 2, 20), Wait("a", 15, 16)]
+    assert longest_wait(waits, [(0, 3), (8, 30)]) == (12, "b")
+    assert longest_wait(waits, [(21, 30)]) == (0, "")

@@ -18,10 +18,10 @@ def test_no_event_is_lost_or_doubled_when_nodes_are_killed(program: Path, tmp_pa
     How long nobody could write is measured by `make chaos` only: a busy machine may pause.
     """
     assert program.exists()
-    faults = ["kill_log", "kill_node", "kill_both", "damage_store"]
+    faults = ["kill_log", "kill_node", "kill_leader", "damage_store"]
     if missing():
-        run(tmp_path, 1, 1, print, faults, pause_max_s=600)
+        run(tmp_path, 1, 1, print, faults, pause_max_s=600, tenants=3)
     else:
         with Machines("abc") as machines:
             faults += ["cut_off", "fill_disk"]
-            run(tmp_path, 1, 1, print, faults, pause_max_s=600, machines=machines)
+            run(tmp_path, 1, 1, print, faults, pause_max_s=600, tenants=3, machines=machines)
