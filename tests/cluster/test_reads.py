@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Any, cast
+from uuid import UUID
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.stream_log import StreamLog
+from pyesdb.embedded.database import node_of
 from pyesdb.server.access import Identity
 from tests.cluster.nodes import Nodes
 from tests.server import tools
@@ -47,6 +50,55 @@ def test_a_linearizable_read_sees_what_was_acknowledged_on_another_node(urls: li
             written.append("s", NewEvent("E", number))
             found = list(read.read("s", consistency="linearizable"))
             assert [event.json() for event in found] == [*range(number + 1)]
+
+
+def test_a_read_that_gets_no_confirmation_has_no_unknown_outcome(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = nodes.databases[0].store()
+    store.append("s", NewEvent("E"))
+    queue: Any = node_of(nodes.databases[0]).runtime(store.id).queue
+
+    def unanswered(command: Any, _timeout_s: float) -> None:
+        raise pyesdb.OutcomeUnknown("the log has no leader", command_id=UUID(bytes=command.id))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(queue, "submit", unanswered)
+        with pytest.raises(pyesdb.LeaderUnavailable, match="cannot confirm"):
+            store.read("s", consistency="linearizable")
+
+
+def test_an_address_makes_all_reads_linearizable(urls: list[str]) -> None:
+    address = f"{urls[1]}?consistency=linearizable"
+    with pyesdb.open(urls[0]) as here, pyesdb.open(address) as there:
+        written = here.create_store("shop")
+        assert "shop" in there.list_stores()
+        read = there.store("shop")
+        counts: list[Callable[[], object]] = [
+            lambda: len(list(read.read("s"))),
+            lambda: len(list(read.read_all())),
+            lambda: read.version("s") + 1,
+            lambda: read.stats().events,
+        ]
+        for number, count in enumerate(counts, 1):
+            written.append("s", NewEvent("E"))
+            assert count() == number
+        here.update_store("shop", description="new")
+        assert read.info().config.description == "new"
+
+        async def as_a_task() -> object:
+            async with pyesdb.open_async(address) as db:
+                store = db.store("shop")
+                await store.version("s")
+                await asyncio.to_thread(written.append, "s", NewEvent("E"))
+                return await store.version("s")
+
+        assert asyncio.run(as_a_task()) == len(counts)
+
+
+def test_an_address_with_another_consistency_is_refused() -> None:
+    with pytest.raises(pyesdb.InvalidTarget, match="local or linearizable, not 'strong'"):
+        pyesdb.open("pyesdb://127.0.0.1:1?consistency=strong")
 
 
 def test_a_client_that_changes_the_node_sees_what_it_has_seen(urls: list[str]) -> None:

@@ -15,7 +15,7 @@ from pyesdb.wire.local import find_local_token
 SCHEME = "pyesdb"
 PORT = 2115
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
-_OPTIONS = ("tls", "tls_ca")
+_OPTIONS = ("tls", "tls_ca", "consistency")
 
 
 class Address(NamedTuple):
@@ -29,6 +29,8 @@ class Address(NamedTuple):
     tls: bool
     tls_ca: str | None
     """A file with the certificate of the authority that signed the server's."""
+    linearizable: bool = False
+    """Whether every read has all that was stored before it, on any node."""
 
     def __str__(self) -> str:
         """The address without its secret."""
@@ -89,6 +91,9 @@ def parse(target: str) -> Address:
     tls = options.get("tls", "off" if all(host in _LOOPBACK for host, _ in hosts) else "on")
     if tls not in ("on", "off"):
         raise InvalidTarget(f"tls is on or off, not {tls!r}")
+    consistency = options.get("consistency", "local")
+    if consistency not in ("local", "linearizable"):
+        raise InvalidTarget(f"consistency is local or linearizable, not {consistency!r}")
     default = unquote(parts.path.strip("/")) or None
     return Address(
         hosts,
@@ -96,6 +101,7 @@ def parse(target: str) -> Address:
         None if default is None else check_store_id(default),
         tls == "on",
         options.get("tls_ca"),
+        consistency == "linearizable",
     )
 
 

@@ -101,6 +101,13 @@ class Connection:
         self.link.call(call)
         return lambda: self.link.cancel(call)
 
+    def reads_latest(self) -> bool:
+        """Whether a node must catch up before each read. A single server has everything anyway."""
+        if not self.address.linearizable:
+            return False
+        welcome = self.link.welcome
+        return welcome is None or welcome.shared
+
     def check_writable(self) -> None:
         """Raise AccessDenied if the database was opened read-only."""
         if self.read_only:

@@ -20,7 +20,15 @@ from pyesdb.client.lane import Lane
 from pyesdb.client.reconnecting import Call
 from pyesdb.client.store import AsyncRemoteStore, SyncRemoteStore
 from pyesdb.concurrency.loops import Loop
-from pyesdb.model.administration import BackUpStore, RemoveStore
+from pyesdb.model.administration import (
+    Audit,
+    BackUpStore,
+    DescribeStore,
+    ListStores,
+    ListTemplates,
+    ListTrash,
+    RemoveStore,
+)
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import DatabaseClosed, StoreRemoved
 from pyesdb.model.events import Origin
@@ -41,6 +49,8 @@ T = TypeVar("T")
 _FIND_S = 15.0
 _LONG_S = 24 * 3600.0
 _found = msgspec.msgpack.Decoder(m.Found)
+_READS = Audit, DescribeStore, ListStores, ListTemplates, ListTrash
+"""Reads of the catalog. What an operator asks about nodes must work without a majority."""
 
 
 class RemoteDatabase:
@@ -74,7 +84,9 @@ class RemoteDatabase:
         limit = timeout_s or (_LONG_S if request.LONG else self._timeout_s)
         id_ = urandom(16) if request.CHANGES else b""
         body = codec.encode_request(request)
-        return Call("request", "", None, body, limit, id_, self.connection.catalog)
+        latest = self.connection.reads_latest() and isinstance(request, _READS)
+        applied = m.LATEST if latest else self.connection.catalog
+        return Call("request", "", None, body, limit, id_, applied)
 
     def _administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """The answer to a request, for a thread that waits."""

@@ -30,6 +30,9 @@ T = TypeVar("T")
 JOB_S = 30 * 24 * 3600.0
 """Long work has no deadline of its own."""
 _position = itemgetter(3)
+_FROM_ANY_COPY = q.ContinueRead, q.Progress, q.Head, q.Examine, q.EventsAt, q.Poll
+"""Queries that need not be linearizable. The end of a read is fixed by its first page; followers
+and consumers get every event in order, however late their node is."""
 
 
 class RemoteStore:
@@ -80,7 +83,9 @@ class RemoteStore:
 
     def _query(self, query: q.Query[Any], timeout_s: float | None) -> Call:
         limit = self.timeout_s if timeout_s is None else timeout_s
-        return self._call("query", codec.encode_query(query), limit, applied=self.known.newest)
+        latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_COPY)
+        applied = m.LATEST if latest else self.known.newest
+        return self._call("query", codec.encode_query(query), limit, applied=applied)
 
     def read_ahead(self, read: q.ReadStream | q.ReadAll) -> ReadAhead:
         """What asks for the pages of a long read."""

@@ -18,7 +18,9 @@ from pyesdb.model.commands import Command, Entry, Expire, Scavenge, Tidy, with_d
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.errors import (
     Corrupt,
+    LeaderUnavailable,
     NewerFormat,
+    OutcomeUnknown,
     PyesdbError,
     StoreFailed,
     StoreFrozen,
@@ -179,7 +181,13 @@ class StoreRuntime:
         The file of a local store has it already.
         """
         if isinstance(self.queue, Proposer):
-            self.queue.submit(self.queue.barrier(), timeout_s)
+            try:
+                self.queue.submit(self.queue.barrier(), timeout_s)
+            except OutcomeUnknown as error:  # of the barrier: the caller has sent nothing
+                raise LeaderUnavailable(
+                    f"This node cannot confirm that it has all of store {self.store_id!r}, because "
+                    "its log does not answer. Nothing was stored. Try again later."
+                ) from error
 
     def barrier(self) -> None:
         """Commit an empty command. The catalog's settings are then recorded in the file, too.
