@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import time
 from pathlib import Path
 from typing import Any
@@ -10,19 +11,21 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.cluster.checks import Checks
+from pyesdb.cluster.checks import Checks, is_outvoted
 from pyesdb.cluster.log_configuration import configuration
 from pyesdb.cluster.log_monitoring import ask
 from pyesdb.cluster.log_server import LogServer
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.membership import join
 from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.embedded.database import node_of
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.telemetry import clock
 from tests.cli.conftest import run_here
 from tests.cluster.conftest import SECRET, Make, three
 from tests.cluster.ports import free_ports
 from tests.cluster.serving import Cluster
+from tests.cluster.test_copies import wait_until
 from tests.cluster.test_log_server import fake
 
 OTHER = "another secret of these tests"
@@ -71,6 +74,39 @@ def test_a_node_whose_clock_is_wrong(make: Make, seconds: int, said: str) -> Non
         clock.set_source(before)
 
 
+def test_a_clock_is_wrong_only_if_a_majority_agrees_on_another_time() -> None:
+    assert all(map(is_outvoted, [[60, 62], [-60, -60], [60, 60, 60, 0]]))
+    assert not any(map(is_outvoted, [[], [4, 4], [60, 0], [60, 120], [60, -60], [60, 60, 0, 0]]))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Node a runs in this process, whose clock can be moved."""
+    monkeypatch.setattr("pyesdb.cluster.membership.CLOCK_EVERY_S", 0.2)
+    others = [cluster.begin(name) for name in "bc"]
+    own = cluster_of("shop", "a", cluster.members.values(), SECRET)
+    with join(own, tmp_path / "a") as joined:
+        for node in others:
+            node.wait_until_ready()
+        logs: Any = node_of(joined.database).replication
+        told = [-1]
+        joined.heartbeats.report_to(told.append)
+        wait_until(lambda: told[-1] == 0)
+        while "a" not in {log.leader for log in logs.sizes()}:
+            joined.database.create_store(f"shop-{len(logs.sizes())}")
+        before = clock.set_source(None)
+        clock.set_source(lambda: before() - 300 * 10**9)
+        try:
+            wait_until(lambda: {log.leader for log in logs.sizes()} <= {"b", "c"})
+            wait_until(lambda: told[-1] == 1)  # clients move to a node that tells less
+        finally:
+            clock.set_source(before)
+        wait_until(lambda: told[-1] == 0)
+
+
 @pytest.mark.slow
 def test_two_nodes_of_one_name(make: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyesdb.cluster.log_server.TIDY_S", 0)
@@ -117,6 +153,24 @@ def test_a_log_server_that_does_not_sync_is_refused_also_at_a_later_start(
     monkeypatch.setattr("pyesdb.cluster.log_server.configuration", careless)
     with pytest.raises(InvalidConfig, match="before they are on the disk"), join(alone, data_dir):
         pass
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("program")
+def test_the_directory_of_another_cluster_of_the_same_name_is_refused(tmp_path: Path) -> None:
+    """Its stores would go on with the logs of other stores. Name, node and secret are equal."""
+    alone = cluster_of("shop", "a", three()[:1], SECRET)
+    for name in "earlier", "present":
+        with join(alone, tmp_path / name) as joined:
+            joined.database.store().append("s", NewEvent(name))
+    shutil.rmtree(tmp_path / "earlier" / "log")
+    shutil.copytree(tmp_path / "present" / "log", tmp_path / "earlier" / "log")
+    file = tmp_path / "earlier" / "stores" / "default" / "store.db"
+    before = file.read_bytes()
+    refused = pytest.raises(InvalidConfig, match="another cluster of the same name: give an empty")
+    with refused, join(alone, tmp_path / "earlier"):
+        pass
+    assert file.read_bytes() == before
 
 
 @pytest.mark.slow

@@ -1,8 +1,8 @@
 """Compares a node with the others: its secret, its name and its clock.
 
 A node that does not fit would serve only old copies, or disturb the others, so it does not start.
-Later differences are logged. If only a few of the others differ from this node, it is they who do
-not fit.
+Later differences are logged, and a node with a wrong clock leaves its work to the others. If only a
+few of the others differ from this node, it is they who do not fit.
 """
 
 from __future__ import annotations
@@ -24,11 +24,13 @@ if TYPE_CHECKING:
     from pyesdb.cluster.members import Member
 
 CLOCK_S = 5.0
-"""How much clocks may differ. The time of an event is that of the node that has received it."""
+"""How much clocks may differ. The time of an event is that of the node that leads its log."""
 CONNECTED_S = 15.0
 """How long the server of another node may take to connect, if it can be reached."""
 EVERY_S = 60.0
 """How often to compare after the start."""
+CLOCK_EVERY_S = 10.0
+"""How often to compare the clocks only."""
 _REACHED_S = 1.0
 _POLL_S = 0.1
 
@@ -84,11 +86,7 @@ class Checks:
 
     def check_clock(self) -> None:
         """Raise InvalidConfig if the clock of this node differs from those of most others."""
-        found = clocks(
-            self.server.url, self.server.system_user, self.server.system_password,
-            len(self.server.connected()) + 1,
-        )  # fmt: skip
-        ahead = {node_of(name): seconds for name, seconds in found.items()}
+        ahead = self._clocks()
         differing = [each for each in self._others if abs(ahead.get(each.name, 0)) > CLOCK_S]
         if differing:
             seconds = ahead[differing[0].name]
@@ -98,6 +96,19 @@ class Checks:
                 f"{'behind' if seconds > 0 else 'ahead of'} that of {_names(differing)}",
                 "synchronize the clocks of all machines, for example with chrony",
             )
+
+    def is_clock_wrong(self) -> bool:
+        """Whether a majority of all nodes agrees on another time than this one has."""
+        ahead = self._clocks()
+        return is_outvoted([ahead.get(each.name, 0.0) for each in self._others])
+
+    def _clocks(self) -> dict[str, float]:
+        """How many seconds the clock of each node that answers is ahead."""
+        found = clocks(
+            self.server.url, self.server.system_user, self.server.system_password,
+            len(self.server.connected()) + 1,
+        )  # fmt: skip
+        return {node_of(name): seconds for name, seconds in found.items()}
 
     def report(self) -> None:
         """Log what would keep this node from starting."""
@@ -111,6 +122,16 @@ class Checks:
         if 2 * len(nodes) > len(self._others):
             raise InvalidConfig(f"{what}: {remedy}")
         logger.warning("%s: %s", what, remedy)
+
+
+def is_outvoted(ahead: list[float]) -> bool:
+    """Whether a majority agrees on another time. `ahead`: the seconds of each other node.
+
+    If all clocks differ, no node is better than this one, and they would pass their work around.
+    """
+    differing = [seconds for seconds in ahead if abs(seconds) > CLOCK_S]
+    agreeing = (sum(0 <= other - one <= CLOCK_S for other in differing) for one in differing)
+    return 2 * max(agreeing, default=0) > len(ahead) + 1
 
 
 def _is_reached(member: Member) -> bool:

@@ -1,7 +1,8 @@
 """How many nodes this one does not hear through the log servers.
 
 A node whose log server hangs, or is cut off from others, still answers its clients, but cannot
-store their events. They are told this number, and move to a node that hears more.
+store their events. They are told this number, and move to a node that hears more. A node whose
+clock is wrong counts one more, so that its clients move, too.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ class Heartbeats:
         self._own = cluster.node.encode()
         self._missed = {member.name.encode(): MISSED_MAX + 1 for member in cluster.members}
         self._tell: Callable[[int], None] = lambda _: None
+        self.is_clock_wrong = False
+        """Whether other nodes are better for clients. It counts from the next beat on."""
 
     def start(self) -> None:
         """Beat until the connection is closed."""
@@ -45,7 +48,8 @@ class Heartbeats:
         self._connection.soon(self._report)
 
     def _report(self) -> None:
-        self._tell(sum(missed > MISSED_MAX for missed in self._missed.values()))
+        unheard = sum(missed > MISSED_MAX for missed in self._missed.values())
+        self._tell(unheard + self.is_clock_wrong)
 
     async def _heard(self, message: Msg) -> None:
         if message.data in self._missed:

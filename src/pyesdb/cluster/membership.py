@@ -29,7 +29,7 @@ from pyesdb.cluster.catalog_log import (
     find_or_make_catalog,
     others_with_stores,
 )
-from pyesdb.cluster.checks import EVERY_S, Checks
+from pyesdb.cluster.checks import CLOCK_EVERY_S, EVERY_S, Checks
 from pyesdb.cluster.connection import Connection
 from pyesdb.cluster.heartbeats import Heartbeats
 from pyesdb.cluster.log_generation import LogGeneration
@@ -149,6 +149,7 @@ def join(
         moving = MovingLogs(server, connection, replication, node)
         for name, duty, every_s in (
             ("compare nodes", checks.report, EVERY_S),
+            ("clock", partial(_watch_clock, checks, heartbeats, moving), CLOCK_EVERY_S),
             ("move logs", moving.move, MOVE_EVERY_S),
             ("clean copies", partial(clean_copies, node), CLEAN_EVERY_S),
             ("lost logs", recovery.report, REPORT_EVERY_S),
@@ -185,6 +186,21 @@ class CatalogWatch:
             self.is_old = True
             logger.error("the catalog of this node is too old for its log, so the node ends")
             os.kill(os.getpid(), signal.SIGTERM)
+
+
+def _watch_clock(checks: Checks, heartbeats: Heartbeats, moving: MovingLogs) -> None:
+    """While the clock of this node is wrong, leave clients and logs to the others."""
+    is_wrong = checks.is_clock_wrong()
+    if is_wrong and not heartbeats.is_clock_wrong:
+        logger.error(
+            "the clock of this node is wrong, so its clients move to other nodes, and it leads no "
+            "logs: synchronize it, for example with chrony"
+        )
+    elif heartbeats.is_clock_wrong and not is_wrong:
+        logger.info("the clock of this node no longer differs from a majority")
+    heartbeats.is_clock_wrong = is_wrong
+    if is_wrong:
+        moving.step_down()
 
 
 def _check_settings(config: Config | None) -> None:

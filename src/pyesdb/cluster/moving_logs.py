@@ -58,6 +58,16 @@ class MovingLogs:
         except Unavailable as error:
             logger.debug("the logs are not moved now: %s", error)
 
+    def step_down(self) -> None:
+        """Let other servers lead the logs that this node's server leads."""
+        try:
+            for stream in self._replication.streams():
+                group = stream.get("cluster", {})
+                if group.get("leader") == self._server.server_name and group.get("replicas"):
+                    self._ask(f"STREAM.LEADER.STEPDOWN.{stream['config']['name']}", {})
+        except Unavailable as error:
+            logger.debug("the logs get no other leader now: %s", error)
+
     def _has_its_replicas(self, stream: dict[str, Any]) -> bool:
         config = stream["config"]
         return config["num_replicas"] == self._replication.replicas_of(config["name"])
