@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -309,6 +309,14 @@ class Shop:
         with pyesdb.open(self.cluster.url(name), timeout=60) as db:
             db.create_store("shop", exist_ok=True).append("s", NewEvent("E", data))
 
+    def append_in_vain(self) -> list[str]:
+        """Append without a majority; returns the data if the error says that it may be stored."""
+        data = str(uuid4())
+        errors = pyesdb.LeaderUnavailable, pyesdb.DeadlineExceeded, pyesdb.OutcomeUnknown
+        with pyesdb.open(self.cluster.url("a")) as db, pytest.raises(errors) as raised:
+            db.store("shop").append("s", NewEvent("E", data), timeout=1)
+        return [data] if raised.errisinstance(pyesdb.OutcomeUnknown) else []
+
     def read(self, name: str) -> list[Any]:
         with pyesdb.open(self.cluster.url(name), timeout=60) as db:
             found = db.store("shop").read("s", consistency="linearizable")
@@ -325,12 +333,13 @@ class Shop:
         for name in names:
             self.nodes[name] = self.cluster.begin(name)
 
-    def check(self, expected: list[Any]) -> None:
+    def check(self, expected: list[Any], doubtful: Collection[str] = ()) -> None:
         """Every node takes events again, and all have the same ones."""
         for name in "abc":
             self.append(name, name)
         for name in "abc":
-            assert self.read(name) == [*expected, *"abc"]
+            found = [data for data in self.read(name) if data not in doubtful]
+            assert found == [*expected, *"abc"]
         with pyesdb.open(self.cluster.url("a")) as db:
             assert "shop" in db.list_stores()
 
@@ -347,16 +356,23 @@ def test_two_of_three_nodes_have_lost_their_logs(cluster: Cluster, how: str) -> 
         for name in "cb":  # the log server of c has not got its logs yet when b loses its own
             shop.lose(name, "log")
             shop.start(name)
-    time.sleep(5)
+    doubtful = shop.append_in_vain()
+    time.sleep(3)
     code, planned = recover(cluster.url("a"))
     assert code == 1
     assert planned["shop"]["node"] == "a"
     assert not planned["shop"]["made"]
+    with pyesdb.open(cluster.url("a")) as db:
+        assert [event.json() for event in db.store("shop").read("s")] == [*range(5)]
+        if how == "two directories":  # once is enough, because it takes long
+            wait_until(lambda: db.store("shop").info().stale_since is not None)
     assert recover(cluster.url("a"), "--yes")[0] == 0
     for name in "bc":
         shop.nodes[name].wait_until_ready()
-    shop.check([*range(5)])
+    shop.check([*range(5)], doubtful)
     assert recover(cluster.url("b")) == (0, {})
+    with pyesdb.open(cluster.url("a")) as db:
+        wait_until(lambda: db.store("shop").info().stale_since is None)
 
 
 @pytest.mark.slow

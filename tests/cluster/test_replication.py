@@ -6,12 +6,14 @@ import asyncio
 import threading
 import time
 from collections.abc import Coroutine
+from contextlib import closing
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from pyesdb.cluster import replication, truncation
+from pyesdb.cluster.comparison import compared
 from pyesdb.cluster.connection import NO_STREAM, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.replication import Replication
@@ -38,6 +40,18 @@ class Answers:
         if isinstance(answer, Exception):
             raise answer
         return answer
+
+
+def test_a_log_says_how_many_replicas_it_lacks() -> None:
+    """Until it has them, the status of the cluster must not say that all is well."""
+    rest: Any = None
+    config = {"name": "pyesdb-3", "num_replicas": 3, "metadata": {"store": "shop"}}
+    state = {"messages": 0, "first_seq": 0, "last_seq": 0, "bytes": 0}
+    stream = {"config": config, "state": state, "cluster": {"leader": "a-1"}}
+    for replicas, said in (1, ""), (3, ""), (5, "its log has fewer replicas than --replicas says"):
+        with closing(Replication(rest, Placement("abcde", "a", replicas), rest)) as logs:
+            (log,) = logs.sizes([stream])
+        assert compared(("shop", 3), {}, [], log, "").problem.partition(":")[0] == said
 
 
 def test_a_log_is_found_though_the_leader_does_not_answer_at_first() -> None:

@@ -42,6 +42,9 @@ class Replicated:
     def is_kept(self, copy: Any) -> bool:
         return False
 
+    def stale_since(self, incarnation: int) -> int | None:
+        return None
+
     def first_entry(self, incarnation: int) -> int:
         return self.logs[incarnation].after + 1
 

@@ -35,9 +35,17 @@ def compared(
         last,
         log.bytes if log else 0,
         tuple([_compared(node, copies, last) for node in nodes]),
-        problem if log is None else "" if log.leader else "its log has no leader at the moment",
+        problem if log is None else _problem_of(log),
         hosts,
     )
+
+
+def _problem_of(log: LogSize) -> str:
+    if not log.leader:
+        return "its log has no leader at the moment"
+    if log.lacking:
+        return "its log has fewer replicas than --replicas says: give all nodes the same number"
+    return ""
 
 
 def _compared(node: str, copies: Mapping[str, CopyState], last: int) -> NodeCopy:

@@ -37,6 +37,10 @@ _CHECK_S = 2.0
 """How often to compare the last entries of all logs with what has arrived."""
 _CHECKED_PER_S = 25
 """With more logs that is done less often, unless a leader or the connection has changed."""
+STALE_S = 10.0
+"""How long a log may be without a majority before its copy is called stale: an election is over."""
+_ANSWERED_NS = 3 * 10**9
+"""A replica answers its leader each second."""
 _ELECTED = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*"
 
 
@@ -54,6 +58,19 @@ class LogSize(NamedTuple):
     """The node that takes new entries; "" if there is none at the moment."""
     nodes: frozenset[str] = frozenset()
     """The nodes whose servers have it."""
+    lacking: int = 0
+    """How many more replicas it is to get, because `--replicas` was raised."""
+
+
+class _Outage(NamedTuple):
+    """The time in which this node has found no majority of a log."""
+
+    since: int
+    """When it last found one (us)."""
+    noticed: float
+    """When it first found none (monotonic seconds)."""
+    is_long: bool = False
+    """Whether it has found none again after STALE_S."""
 
 
 class CopySource(Protocol):
@@ -97,6 +114,10 @@ class Replication:
         """The logs in use, by the name of the stream."""
         self._check_at = 0.0
         """When the logs are compared next (monotonic seconds)."""
+        self._checked = now_us()
+        """When the last comparison began."""
+        self._outages: dict[str, _Outage] = {}
+        """The logs for which it found no majority, by the name of the stream."""
 
     def start(self) -> None:
         """Take the entries that the servers send on."""
@@ -159,6 +180,11 @@ class Replication:
         """See `node.replication.Replication`."""
         found = self._connection.call(self._info(incarnation), 2 * API_S)
         return max(1, found["state"]["first_seq"])
+
+    def stale_since(self, incarnation: int) -> int | None:
+        """See `node.replication.Replication`. The settings of a store are in the catalog's log."""
+        found = [self._outages.get(self._stream_of(each)) for each in (0, incarnation)]
+        return min((one.since for one in found if one and one.is_long), default=None)
 
     async def _info(self, incarnation: int) -> dict[str, Any]:
         return await self._connection.ask(f"STREAM.INFO.{self._stream_of(incarnation)}")
@@ -231,19 +257,20 @@ class Replication:
         """How large the logs of all stores are, as `streams` says or now; raises Unavailable."""
         found: list[LogSize] = []
         for stream in self.streams() if streams is None else streams:
-            state, group = stream["state"], stream.get("cluster", {})
+            config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
             began = microseconds(state["first_ts"]) if state["messages"] else now_us()
             leader = group.get("leader", "")
             others: list[dict[str, Any]] = group.get("replicas") or []
             size = LogSize(
-                stream["config"]["metadata"]["store"],
-                int(stream["config"]["name"].rpartition("-")[2]),
+                config["metadata"]["store"],
+                int(config["name"].rpartition("-")[2]),
                 state["first_seq"],
                 state["last_seq"],
                 state["bytes"],
                 began,
                 node_of(leader),
                 frozenset(map(node_of, [leader, *[str(each["name"]) for each in others]])),
+                max(0, self.replicas_of(config["name"]) - config["num_replicas"]),
             )
             found.append(size)
         return found
@@ -306,16 +333,33 @@ class Replication:
         """Let each log read what it has missed."""
         self._check_at = time.monotonic() + len(self._logs) / _CHECKED_PER_S
         unchecked = dict(self._logs)
+        without_majority = set(unchecked)
+        outage, began = _Outage(self._checked, time.monotonic()), now_us()
         try:
             for stream in await self._list():
-                log = unchecked.pop(stream["config"]["name"], None)
+                name = stream["config"]["name"]
+                if has_majority(stream):
+                    without_majority.discard(name)
+                else:
+                    without_majority.add(name)
+                log = unchecked.pop(name, None)
                 if log is not None:
                     log.seen(stream["state"]["last_seq"])
                     if "cluster" not in stream or stream["cluster"].get("leader"):
                         log.works()
         finally:
-            if unchecked:
+            self._note(without_majority, outage)
+            self._checked = began
+            if unchecked or without_majority:
                 self._check_at = 0.0
+
+    def _note(self, without_majority: Iterable[str], new: _Outage) -> None:
+        """Go on with the outages of these logs, or begin them. All others are over."""
+        found = {name: self._outages.get(name, new) for name in without_majority}
+        self._outages = {
+            name: one._replace(is_long=one.is_long or new.noticed - one.noticed >= STALE_S)
+            for name, one in found.items()
+        }
 
     async def _list(self, *, whole: bool = False) -> list[dict[str, Any]]:
         """What JetStream says of all streams."""
@@ -329,3 +373,16 @@ class Replication:
             offset += found["limit"]  # a page lacks the streams that have not answered
             if offset >= found["total"]:
                 return streams
+
+
+def has_majority(stream: Mapping[str, Any]) -> bool:
+    """Whether a log has a leader that hears most of its replicas.
+
+    A leader that is cut off goes on calling itself so for up to 20 s.
+    """
+    group = stream.get("cluster")
+    if group is None:  # one node alone
+        return True
+    replicas: list[dict[str, Any]] = group.get("replicas") or []
+    heard = sum(0 < each.get("active", 0) < _ANSWERED_NS for each in replicas)
+    return bool(group.get("leader")) and 2 * (1 + heard) > 1 + len(replicas)

@@ -300,6 +300,8 @@ class StoreInfo(msgspec.Struct, frozen=True):
     template: str | None
     created: datetime
     stale_since: datetime | None = None
+    """In a cluster: since when the node that answers has found no majority for the store's log, so
+    that its reads may miss newer events. None while it finds one."""
 
 
 class TrashedStore(msgspec.Struct, frozen=True):

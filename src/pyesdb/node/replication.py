@@ -47,6 +47,13 @@ class Replication(Protocol):
         """
         ...
 
+    def stale_since(self, incarnation: int) -> int | None:
+        """Since when (us) this node may lack entries of a store, because no majority answers.
+
+        None while one does. It does not block.
+        """
+        ...
+
     def first_entry(self, incarnation: int) -> int:
         """The number of the first entry that the log of a store still has, or will have."""
         ...

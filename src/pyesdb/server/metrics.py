@@ -78,6 +78,8 @@ class Meter:
         self.calls: dict[str, _Calls] = {}
         self.backups: Mapping[str, float] | None = None
         """When the newest backup of each store was begun; None: this server makes none."""
+        self.unheard: int | None = None
+        """How many nodes of its cluster this one does not hear; None: it has no cluster."""
         self.errors: Counter[str] = Counter()
         """By code: refusals by the rules of a store, too."""
 
@@ -260,6 +262,9 @@ def _of_server(
     yield CounterMetricFamily(
         "pyesdb_connections_opened", "Connections of clients.", meter.connections
     )
+    if meter.unheard is not None:
+        about = "Nodes of the cluster that this one does not hear; one more if its clock is wrong."
+        yield GaugeMetricFamily("pyesdb_nodes_unheard", about, meter.unheard)
     latency = HistogramMetricFamily(
         "pyesdb_call_seconds", "How long calls of clients took.", labels=["operation"]
     )

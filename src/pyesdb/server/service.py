@@ -68,6 +68,7 @@ class Service:
 
     def tell_unheard(self, count: int) -> None:
         """Let the clients know how many nodes this one does not hear. Any thread may call this."""
+        self.meter.unheard = count
         if count != self.unheard:
             self.unheard = count
             for tell in list(self.on_unheard):

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable, Iterable
 from copy import deepcopy
+from datetime import datetime
 from pathlib import Path
 from typing import cast
 
@@ -88,7 +89,13 @@ def _info(node: Node, record: c.Record) -> StoreInfo:
         config=node.config_of(record),
         template=record.template,
         created=to_datetime(record.created),
+        stale_since=_stale_since(node, record.incarnation),
     )
+
+
+def _stale_since(node: Node, incarnation: int) -> datetime | None:
+    since = node.replication.stale_since(incarnation) if node.replication else None
+    return None if since is None else to_datetime(since)
 
 
 def _system_info(node: Node) -> StoreInfo:
@@ -103,6 +110,7 @@ def _system_info(node: Node) -> StoreInfo:
         config=node.system.config,
         template=None,
         created=first[0].created if first else to_datetime(0),
+        stale_since=_stale_since(node, 0),
     )
 
 

@@ -1,0 +1,42 @@
+"""`--replicas 5` on five real nodes."""
+
+from __future__ import annotations
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.cluster.members import Member
+from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.operations.cluster import describe
+from tests.cluster.ports import free_ports
+from tests.cluster.serving import Cluster
+from tests.cluster.test_changing_nodes import Writer, until_well
+from tests.cluster.test_copies import wait_until
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+def test_three_copies_become_five_and_survive_the_loss_of_two_nodes(cluster: Cluster) -> None:
+    ports = free_ports(10)
+    cluster.members = {name: Member(name, LOOPBACK, ports.pop(), ports.pop()) for name in "abcde"}
+    nodes = cluster.start()
+    places = [cluster.url(name).removeprefix("pyesdb://") for name in "abc"]
+    writer = Writer(f"pyesdb://{','.join(places)}")
+    try:
+        wait_until(lambda: all(writer.stored.values()))
+        for name in "abcde":
+            nodes[name].stop()
+            nodes[name] = cluster.begin(name, "--replicas", "5")
+            nodes[name].wait_until_ready()
+            until_well(cluster.url("e"))  # it has the smaller number until it is the last one
+    finally:
+        writer.stop()
+    with pyesdb.open(cluster.url("e"), timeout=60) as db:
+        assert {store.hosts for store in describe(db).stores} == {tuple("abcde")}
+        db.create_store("new").append("s", NewEvent("E", 0))
+        for name in "ab":
+            nodes[name].stop()
+        for name, stored in (writer.stored | {"new": [0]}).items():
+            db.store(name).append("s", NewEvent("E", "last"), timeout=60)
+            assert [event.json() for event in db.store(name).read("s")] == [*stored, "last"]

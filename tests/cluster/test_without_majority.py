@@ -1,0 +1,69 @@
+"""What clients see of real nodes while no majority has the logs."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Any
+from urllib.request import ProxyHandler, Request, build_opener
+
+import pytest
+
+import pyesdb
+from pyesdb import DeadlineExceeded, LeaderUnavailable
+from pyesdb.cluster.replication import has_majority
+from tests.cluster.conftest import SECRET
+from tests.cluster.serving import Cluster
+from tests.cluster.test_copies import wait_until
+from tests.cluster.test_recovery import Shop
+
+
+def unheard(cluster: Cluster, name: str) -> float:
+    """What the metrics of a node say."""
+    url = cluster.url(name).replace("pyesdb:", "http:") + "/metrics"
+    request = Request(url, headers={"Authorization": f"Bearer {SECRET}"})
+    with build_opener(ProxyHandler({})).open(request, timeout=60) as answer:
+        lines: list[str] = answer.read().decode().splitlines()
+    (line,) = [line for line in lines if line.startswith("pyesdb_nodes_unheard ")]
+    return float(line.split()[1])
+
+
+def test_a_leader_that_is_cut_off_has_no_majority() -> None:
+    def log(*seconds: float, leader: str = "a") -> dict[str, Any]:
+        """`seconds`: since each other replica answered; 0 for never."""
+        return {"cluster": {"leader": leader, "replicas": [{"active": s * 1e9} for s in seconds]}}
+
+    assert all(map(has_majority, [{}, log(), log(0.5, 60), log(1, 1, 0, 60)]))
+    assert not any(map(has_majority, [log(6, 6), log(0, 0), log(1, 6, 6, 6), log(1, 1, leader="")]))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_two_of_three_nodes_are_down(cluster: Cluster) -> None:
+    shop = Shop(cluster)
+    address = cluster.url("a")
+    with pyesdb.open(address) as db, pyesdb.open(f"{address}?consistency=linearizable") as strict:
+        store = db.store("shop")
+        began = datetime.now(UTC)
+        assert store.info().stale_since is None
+        wait_until(lambda: unheard(cluster, "a") == 0)
+        for name in "bc":
+            shop.nodes[name].stop()
+
+        doubtful = shop.append_in_vain()
+        with pytest.raises((DeadlineExceeded, LeaderUnavailable)):
+            strict.store("shop").version("s")
+        assert [event.json() for event in store.read("s")] == [*range(5)]
+        wait_until(lambda: store.info().stale_since is not None)
+        since = store.info().stale_since
+        assert since is not None
+        assert began - timedelta(minutes=1) < since < datetime.now(UTC)
+        assert all(info.stale_since for info in db.list_stores(system=True).values())
+        wait_until(lambda: unheard(cluster, "a") == 2)
+        doubtful += shop.append_in_vain()
+
+        shop.start("b")
+        shop.nodes["b"].wait_until_ready()
+        wait_until(lambda: store.info().stale_since is None)
+        shop.append("a", "back")
+        assert [data for data in shop.read("b") if data not in doubtful] == [*range(5), "back"]
+        wait_until(lambda: unheard(cluster, "a") == 1)
