@@ -144,6 +144,9 @@ class Poller:
     def __init__(self, *, needed: bool) -> None:
         self._needed = needed
         self._watched: dict[StoreRuntime, Watched] = {}
+        self._due = 0.0
+        """When the next store is due, unless one was `_added` since."""
+        self._added = False
         self._notices = Notices[Watched]()
         self._mutex = threading.Lock()
         self._changed = threading.Condition(self._mutex)
@@ -163,6 +166,7 @@ class Poller:
             if self._stopped:
                 return
             self._watched.setdefault(runtime, Watched(runtime, time.monotonic()))
+            self._added = True
             self._changed.notify()
             if not self._running:
                 self._start()
@@ -181,7 +185,14 @@ class Poller:
         """Poll what is due; returns the seconds until the next poll, or `LINGER_S`."""
         notices = self._notices
         for watched in notices.take():
-            watched.due = now
+            watched.due = self._due = now
+        if self._added or self._due <= now + EARLY_S:
+            self._added = False  # first: the pass sees what was added before
+            self._poll_all(now)
+        return min(self._due - now, IDLE_POLL_S) if notices else self._due - now
+
+    def _poll_all(self, now: float) -> None:
+        notices = self._notices
         are_many = len(self._watched) > IDLE_POLLS_PER_S * IDLE_POLL_S
         idle_poll_s = max(IDLE_POLL_S, (len(self._watched) - len(notices)) / IDLE_POLLS_PER_S)
         for watched in list(self._watched.values()):
@@ -192,8 +203,7 @@ class Poller:
                 watched.poll(now, NOTIFIED_POLL_S if is_notified else idle_poll_s)
                 if watched.finished:
                     self._forget(watched)
-        due = min([w.due for w in list(self._watched.values())], default=now + LINGER_S)
-        return min(due - now, IDLE_POLL_S) if notices else due - now
+        self._due = min([w.due for w in list(self._watched.values())], default=now + LINGER_S)
 
     def _forget(self, watched: Watched) -> None:
         self._notices.discard(watched)
@@ -220,9 +230,7 @@ class Poller:
     def _poll_and_wait(self) -> bool:
         wait = self.poll(time.monotonic())
         with self._mutex:
-            if not self._stopped and not any(
-                w.due <= time.monotonic() for w in self._watched.values()
-            ):
+            if not self._stopped and not self._added:
                 self._changed.wait(max(0.0, wait))
             # after the main thread has ended, no new thread may be startable for a later call
             wanted = self._watched or not threading.main_thread().is_alive()
