@@ -49,7 +49,7 @@ def system_errno(connection: apsw.Connection) -> int:
         return 0
 
 
-def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> PyesdbError:
+def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> PyesdbError:  # noqa: PLR0911 (one closed match)
     """The library's error for one of SQLite or the system; it names the file.
 
     `system_errno`: that of the connection which failed. SQLite's own code reports only a full disk,
@@ -67,6 +67,11 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
             return Corrupt(f"{path} is damaged ({error}): restore a backup of this store")
         case apsw.IOError() if getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_DATA:
             return Corrupt(f"{path}: a page does not match its checksum: restore a backup")
+        case apsw.ReadOnlyError() if index_is_not_ready(error):
+            return Unavailable(
+                f"{path} is being opened for writing by another process: try again. If this "
+                "lasts, open the database once without read_only"
+            )
         case apsw.ReadOnlyError() | apsw.PermissionsError() | apsw.AuthError() | PermissionError():
             return AccessDenied(f"{path} cannot be written: check its owner and mode ({error})")
         case apsw.CantOpenError() if other := _out_of_reach(path):
@@ -79,6 +84,12 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
             return Unavailable(f"{_hindrance(error, path)}, then try again")
         case _:
             return Fault(f"{path}: {type(error).__name__}: {error}")
+
+
+def index_is_not_ready(error: BaseException | None) -> bool:
+    """Whether a read-only connection has met an index of the log that a writer has yet to fill."""
+    codes = apsw.SQLITE_READONLY_RECOVERY, apsw.SQLITE_READONLY_CANTINIT
+    return getattr(error, "extendedresult", 0) in codes
 
 
 def _out_of_reach(path: Path | str) -> str:

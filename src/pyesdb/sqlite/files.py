@@ -10,6 +10,7 @@ another file by its path (so: persistent WAL).
 import ctypes
 import os
 import threading
+import time
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from functools import lru_cache
@@ -29,7 +30,7 @@ from pyesdb.model.errors import (
 from pyesdb.model.keys import Key
 from pyesdb.sqlite import cipher
 from pyesdb.sqlite.connection import Connection
-from pyesdb.sqlite.errors import typed_errors
+from pyesdb.sqlite.errors import index_is_not_ready, typed_errors
 from pyesdb.sqlite.flushing import flush
 from pyesdb.sqlite.forking import in_sqlite
 from pyesdb.sqlite.statements import statement
@@ -47,6 +48,8 @@ VFS = "cksmvfs"
 CHECKSUM_BYTES = 8
 STATEMENTS = 400
 _LOG_HEADER = 32
+_INDEX_S, _INDEX_POLL_S = 2.0, 0.005
+"""How long a read-only connection waits while a writer fills the index of the log."""
 _WRITE, _ALONE = "mode=rw", "immutable=1"
 
 _vfs_lock = threading.Lock()
@@ -168,7 +171,16 @@ def never_written(path: Path) -> bool:
 
 def reader_with(path: Path, key: Key | None, *, read_only: bool) -> Connection:
     """A connection for reading with the key that fits; None for a plain file."""
-    return _reader(path, key, _mode(path) if read_only else _WRITE)
+    if not read_only:
+        return _reader(path, key, _WRITE)
+    end = time.monotonic() + _INDEX_S
+    while True:  # SQLite's busy timeout does not wait for this
+        try:
+            return _reader(path, key, _mode(path))
+        except Unavailable as error:
+            if not index_is_not_ready(error.__cause__) or time.monotonic() > end:
+                raise
+        time.sleep(_INDEX_POLL_S)
 
 
 def open_without_checkpoint(

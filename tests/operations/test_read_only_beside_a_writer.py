@@ -1,0 +1,68 @@
+"""A read-only process meets another one that is just opening a store for writing."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.operations import back_up
+from pyesdb.sqlite import files
+
+OPENING = """
+import fcntl, sys
+index = open(sys.argv[1], "r+b")
+index.truncate(0)
+index.truncate(32768)
+fcntl.lockf(index, fcntl.LOCK_SH, 1, 128)  # SQLite's sign that the index is in use
+print("opened", flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.fixture
+def opening(data_dir: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """A process that has emptied the index of the store's log, and has not filled it yet."""
+    with pyesdb.open(data_dir) as db:
+        db.create_store("shop").append("s", NewEvent("E"))
+    index = data_dir / "stores" / "shop" / "store.db-shm"
+    command = [sys.executable, "-c", OPENING, str(index)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        assert process.stdout.readline() == b"opened\n"
+        yield process
+
+
+def test_a_read_waits_for_it(
+    data_dir: Path, opening: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    time = SimpleNamespace(monotonic=lambda: 0.0, sleep=lambda _: opening.communicate())
+    monkeypatch.setattr(files, "time", time)
+    with pyesdb.open(data_dir, read_only=True) as db:
+        assert db.store("shop").version("s") == 0
+    assert opening.returncode == 0
+
+
+def test_a_backup_tries_again(
+    data_dir: Path,
+    tmp_path: Path,
+    opening: subprocess.Popen[bytes],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(files, "_INDEX_S", 0.0)
+
+    def go_on(*_: int) -> None:
+        if opening.returncode is None:
+            opening.communicate()
+
+    with pyesdb.open(data_dir, read_only=True) as db:
+        with pytest.raises(pyesdb.Unavailable, match="being opened for writing"):
+            db.store("shop").version("s")
+        [row] = back_up(db, tmp_path / "backups", stores=["shop"], on_progress=go_on)
+    assert row.info is not None
