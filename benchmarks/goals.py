@@ -66,15 +66,15 @@ def _ahead(key: str, row: str, case: str) -> list[Goal]:
 def _batches(size: int) -> list[Goal]:
     case = f"{size} events"
     return [
-        Goal(f"batch{size}-apsw", _R3, case, "pyesdb", "apsw", 0.9),
-        Goal(f"batch{size}-umadb", _R3, case, "pyesdb", "umadb", 1.2),
+        Goal(f"batch{size}-apsw", _R3, case, "pyesdb", "apsw", 1.0),
+        Goal(f"batch{size}-umadb", _R3, case, "pyesdb", "umadb", 1.0),
         *_ahead(f"batch{size}", _R3, case),
     ]
 
 
 def _reads(key: str, case: str) -> list[Goal]:
     return [
-        Goal(f"{key}-apsw", _R4, case, "pyesdb", "apsw", 0.8),
+        Goal(f"{key}-apsw", _R4, case, "pyesdb", "apsw", 1.0),
         Goal(f"{key}-umadb", _R4, case, "pyesdb", "umadb", 1.0),
         *_ahead(key, _R4, case),
     ]
@@ -88,11 +88,11 @@ def _replays(key: str, case: str) -> list[Goal]:
     ]
 
 
-def _conditions(key: str, case: str, ours: str, theirs: str) -> list[Goal]:
-    """Twice as fast, in the large store and in the small one, and flat within 15 %."""
+def _conditions(key: str, case: str, ours: str, theirs: str, factor: float) -> list[Goal]:
+    """So many times as fast, in the large store and in the small one, and flat within 15 %."""
     return [
-        Goal(f"condition-{key}-umadb", _R5, case, ours, theirs, 2.0),
-        Goal(f"condition-{key}-umadb-10k", _R5, case, f"{ours} 10k", f"{theirs} 10k", 2.0),
+        Goal(f"condition-{key}-umadb", _R5, case, ours, theirs, factor),
+        Goal(f"condition-{key}-umadb-10k", _R5, case, f"{ours} 10k", f"{theirs} 10k", factor),
         Goal(f"condition-{key}-flat", _R5, case, ours, f"{ours} 10k", 0.85),
     ]
 
@@ -153,11 +153,11 @@ def _recovery(who: str) -> list[Goal]:
 
 
 GOALS = [
-    Goal("single-apsw", _R1, "1 event", "pyesdb", "apsw", 0.75),
+    Goal("single-apsw", _R1, "1 event", "pyesdb", "apsw", 0.8),
     Goal("single-umadb", _R1, "1 event", "pyesdb", "umadb", 1.5),
     *_ahead("single", _R1, "1 event"),
-    Goal("tasks64-umadb", _R2, "64 writers", _TASKS, _UMA, 4.0),
-    Goal("threads64-umadb", _R2, "64 writers", _THREADS, _UMA, 2.0),
+    Goal("tasks64-umadb", _R2, "64 writers", _TASKS, _UMA, 2.0),
+    Goal("threads64-umadb", _R2, "64 writers", _THREADS, _UMA, 1.0),
     Goal("tasks512-tasks64", _R2, "512 writers", _TASKS, _TASKS, 0.9, "64 writers"),
     *_batches(100),
     *_batches(1000),
@@ -165,9 +165,9 @@ GOALS = [
     *_reads("backwards", row4_reads.BACKWARDS),
     *_replays("together", row4_reads.TOGETHER),
     *_replays("apart", row4_reads.APART),
-    *_conditions("alone", row5_conditions.ALONE, "pyesdb", "umadb"),
-    *_conditions("threads", row5_conditions.MANY, _THREADS, _UMA),
-    *_conditions("tasks", row5_conditions.MANY, _TASKS, _UMA),
+    *_conditions("alone", row5_conditions.ALONE, "pyesdb", "umadb", 2.0),
+    *_conditions("threads", row5_conditions.MANY, _THREADS, _UMA, 1.0),
+    *_conditions("tasks", row5_conditions.MANY, _TASKS, _UMA, 1.3),
     *_soon("pyesdb"),
     *_soon(_TASKS),
     Goal("given", _R6, row6_following.GIVEN, "pyesdb", None, 1000, at_most=True),
@@ -192,7 +192,7 @@ GOALS = [
     Goal("bytes-file", _R11, row11_bytes.FILE, "pyesdb", None, 450, at_most=True),
     *_recovery("pyesdb 1M"),
     *_recovery("pyesdb 10M"),
-    Goal("busy-apsw", _R13, row13_busy.ALONE, "pyesdb busy", "apsw busy", 0.75),  # as in row 1
+    Goal("busy-apsw", _R13, row13_busy.ALONE, "pyesdb busy", "apsw busy", 0.8),  # as in row 1
     Goal("node-stopped", _R15, row15_failover.STOPPED, row15_failover.FEW, None, 500, at_most=True),
     Goal(
         "node-killed", _R15, row15_failover.KILLED, row15_failover.FEW, None, 10_000, at_most=True

@@ -85,7 +85,7 @@ case has a scale of its own. Blue is PyESDB, grey what the machine can do at all
 
 @dataclass(frozen=True)
 class Note:
-    """Why a goal is not met, as a person wrote it. `since`: when the run of which it tells was."""
+    """Why a goal is not met, as found by profiling. `since`: when the run of which it tells was."""
 
     since: str
     text: str
