@@ -197,7 +197,9 @@ class Connection:
             subject, cb=arrived, pending_msgs_limit=-1, pending_bytes_limit=-1
         )
 
-    async def read(self, stream: str, first: int, count: int, size: int) -> list[Stored]:
+    async def read(
+        self, stream: str, first: int, count: int = 256, size: int = 1 << 20
+    ) -> list[Stored]:
         """Messages from `first` on, as far as one of the stream's replicas has them.
 
         At most `count` of them, and about `size` bytes.

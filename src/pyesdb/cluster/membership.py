@@ -33,6 +33,7 @@ from pyesdb.cluster.checks import CLOCK_EVERY_S, EVERY_S, Checks
 from pyesdb.cluster.connection import Connection
 from pyesdb.cluster.heartbeats import Heartbeats
 from pyesdb.cluster.log_generation import LogGeneration
+from pyesdb.cluster.log_scrubbing import LogScrubbing
 from pyesdb.cluster.log_server import LogServer
 from pyesdb.cluster.moving_logs import EVERY_S as MOVE_EVERY_S
 from pyesdb.cluster.moving_logs import MovingLogs
@@ -143,7 +144,7 @@ def join(
         )
         node = node_of(database)
         parts = cluster, replication, peers, database
-        overview = Overview(*parts)
+        overview, truncation = Overview(*parts), Truncation(*parts)
         recovery = Recovery(cluster, server, connection, replication, peers, database)
         catalog = CatalogWatch(node)
         moving = MovingLogs(server, connection, replication, node)
@@ -158,7 +159,8 @@ def join(
             node.duties.add(name, duty, every_s)
         with (
             database,
-            Truncation(*parts).running(),
+            truncation.running(),
+            LogScrubbing(replication, truncation).running(),
             Scrubbing(node, placement.replicas).running(),
             overview.running(),
         ):

@@ -290,6 +290,11 @@ class Replication:
             2 * API_S,
         )
 
+    def numbers_from(self, incarnation: int, first: int) -> list[int]:
+        """The numbers of the next entries of a log, as one of its replicas has them."""
+        reading = self._connection.read(self._stream_of(incarnation), first)
+        return [message.number for message in self._connection.call(reading, 4 * API_S)]
+
     def _stream_of(self, incarnation: int) -> str:
         return f"{self._prefix}-{incarnation}"
 

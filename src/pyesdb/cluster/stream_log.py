@@ -36,7 +36,6 @@ _AGAIN_S, _AGAIN_MAX_S = 0.05, 0.5
 _LATE_S = 0.05
 """How long an acknowledged entry may take to arrive before it is read from the stream."""
 _OLD_ANSWERS_S = 30.0
-_READ_ENTRIES, _READ_BYTES = 256, 1 << 20
 _WAITING_MAX = 2048
 """Entries kept in memory for a store that applies slower than others write."""
 
@@ -230,9 +229,7 @@ class StreamLog:
             if len(self._ready) >= _WAITING_MAX:
                 return  # `_called` goes on
             before = self._next
-            for message in await self._connection.read(
-                self.stream, before, _READ_ENTRIES, _READ_BYTES
-            ):
+            for message in await self._connection.read(self.stream, before):
                 self._early.setdefault(message.number, message)
             self._early = {n: found for n, found in self._early.items() if n >= self._next}
             self._advance()

@@ -97,9 +97,20 @@ class Truncation:
             kept = 0 if now_us() - log.began > AGE_US else KEPT
             first = needed_from(log, hosts, applied) - kept
             if first > log.first:
-                self._replication.truncate(log.incarnation, first)
+                self._begin_with(log, first)
                 del self._later[log.incarnation]
-                logger.info("the log of store %s begins with entry %d now", log.store_id, first)
+
+    def remove_up_to(self, log: LogSize, entry: int) -> bool:
+        """Shorten a log past an entry, if no node needs that any more; returns whether it did."""
+        hosts = self._replication.placement.hosts(log.incarnation)
+        if needed_from(log, hosts, self._applied()) <= entry:
+            return False
+        self._begin_with(log, entry + 1)
+        return True
+
+    def _begin_with(self, log: LogSize, first: int) -> None:
+        self._replication.truncate(log.incarnation, first)
+        logger.info("the log of store %s begins with entry %d now", log.store_id, first)
 
     def _is_mine(self, log: LogSize) -> bool:
         """Whether this node shortens a log. Nodes take turns, so none has to run for it."""

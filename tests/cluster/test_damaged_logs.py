@@ -1,0 +1,108 @@
+"""A replica of a log whose file has a flipped bit, or has lost its end."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from pyesdb import NewEvent
+from pyesdb.cluster import log_scrubbing
+from pyesdb.cluster.log_scrubbing import LogScrubbing, last_gap
+from pyesdb.cluster.members import Member
+from pyesdb.cluster.truncation import Truncation
+from tests.cluster.nodes import Nodes, log_servers
+from tests.cluster.test_copies import are_equal, firsts, wait_until
+
+MARKS = [f"mark-{number:02}" for number in range(20)]
+DAMAGED = b"mark-10"
+
+
+def flipped(content: bytes) -> bytes:
+    return content.replace(DAMAGED, b"lark-10")
+
+
+def cut(content: bytes) -> bytes:
+    return content[: content.index(DAMAGED)]
+
+
+def damage_a_replica(nodes: Nodes, damage: Callable[[bytes], bytes]) -> None:
+    """Fill a store, and change its log on one server while that is stopped. Closes the nodes."""
+    store = nodes.databases[0].create_store("shop")
+    for mark in MARKS:
+        store.append("s", NewEvent("E", {"mark": mark}))
+    server = log_servers()[1]
+    blocks = f"streams/jetstream/*/streams/{nodes.prefix}-*/msgs/*.blk"
+
+    def having(text: bytes) -> list[Path]:
+        return [path for path in server.folder.glob(blocks) if text in path.read_bytes()]
+
+    wait_until(lambda: are_equal(nodes, "shop") and bool(having(MARKS[-1].encode())))
+    nodes.close()
+    server.stop()
+    [block] = having(DAMAGED)
+    block.write_bytes(damage(block.read_bytes()))
+    server.start()
+    server.wait_until_formed(60)
+
+
+def scrubbing_of(nodes: Nodes) -> LogScrubbing:
+    logs, peers = nodes.replications[0], nodes
+    parts: Any = log_servers()[0].cluster, logs, peers, nodes.databases[0]
+    return LogScrubbing(logs, Truncation(*parts))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("damage", [flipped, cut])
+def test_it_is_never_served_and_is_reported_and_removed(
+    nodes: Nodes,
+    data_dir: Path,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    damage: Callable[[bytes], bytes],
+) -> None:
+    monkeypatch.setattr(log_scrubbing, "PAUSE_S", 0.0)
+    damage_a_replica(nodes, damage)
+    shutil.rmtree(data_dir / "b" / "stores" / "shop")  # it is made again from the log
+    nodes.open()
+    nodes.databases[0].store("shop").append("s", NewEvent("E", {"mark": "later"}), timeout=60)
+    wait_until(lambda: are_equal(nodes, "shop"))
+    for database in nodes.databases:
+        events = database.store("shop").read("s")
+        assert [event.json()["mark"] for event in events] == [*MARKS, "later"]
+
+    scrubbing = scrubbing_of(nodes)
+
+    def is_reported() -> bool:
+        scrubbing.scrub()
+        return "the log of store shop has lost entry" in caplog.text
+
+    wait_until(is_reported)
+    real = nodes.copies
+
+    def late(member: Member, *, durable: bool) -> list[Any]:
+        return [replace(copy, entry=5) for copy in real(member, durable=durable)]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(nodes, "copies", late)
+        scrubbing.repair()
+    assert firsts(nodes)["shop"] == 1  # other replicas have what these nodes need
+    scrubbing.repair()
+    assert firsts(nodes)["shop"] > 10
+    assert firsts(nodes)["$system"] == 1
+    caplog.clear()
+    assert not is_reported()
+    nodes.databases[1].store("shop").append("s", NewEvent("E"))
+    wait_until(lambda: are_equal(nodes, "shop"))
+
+
+@pytest.mark.parametrize(
+    ("numbers", "gap"),
+    [([], 0), ([5, 6, 7], 0), ([6, 7], 5), ([5, 7, 8], 6), ([5, 7, 11, 12], 10)],
+)
+def test_a_gap_is_what_a_later_entry_shows(numbers: list[int], gap: int) -> None:
+    assert last_gap(5, numbers) == gap
