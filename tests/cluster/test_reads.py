@@ -15,8 +15,10 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.stream_log import StreamLog
 from pyesdb.embedded.database import node_of
+from pyesdb.server import shares
 from pyesdb.server.access import Identity
 from tests.cluster.nodes import Nodes
+from tests.cluster.test_copies import wait_until
 from tests.server import tools
 
 pytestmark = pytest.mark.slow
@@ -66,6 +68,35 @@ def test_a_read_that_gets_no_confirmation_has_no_unknown_outcome(
         patch.setattr(queue, "submit", unanswered)
         with pytest.raises(pyesdb.LeaderUnavailable, match="cannot confirm"):
             store.read("s", consistency="linearizable")
+
+
+def test_reads_that_wait_for_the_log_delay_no_others(
+    urls: list[str], nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count = 2 * shares.THREADS
+    nodes.databases[0].store().append("s", NewEvent("E"))
+    queue: Any = node_of(nodes.databases[0]).runtime("default").queue
+
+    async def read() -> None:
+        async with pyesdb.open_async(urls[0]) as db:
+            store = db.store()
+            assert await store.version("s") == 0
+            with monkeypatch.context() as patch:
+                patch.setattr(queue, "_next_flight", lambda: None)
+                reads = [
+                    asyncio.create_task(
+                        store.read("s", consistency="linearizable", timeout=100).to_list()
+                    )
+                    for _ in range(count)
+                ]
+                await asyncio.to_thread(wait_until, lambda: len(queue._queued) == count)
+                assert await store.version("s") == 0
+            before = queue._applier.applied
+            queue.follow()
+            assert [len(events) for events in await asyncio.gather(*reads)] == [1] * count
+            assert queue._applier.applied == before + 1
+
+    asyncio.run(read())
 
 
 def test_an_address_makes_all_reads_linearizable(urls: list[str]) -> None:

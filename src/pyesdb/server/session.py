@@ -134,7 +134,7 @@ class Job(threading.Event):
 class Session:
     """The calls of one connection. Methods run on the event loop, unless they say otherwise."""
 
-    def __init__(self, service: Service, identity: Identity, address: str = "") -> None:
+    def __init__(self, service: Service, identity: Identity, address: str = "") -> None:  # noqa: PLR0915 (fields)
         self._service = service
         self.identity = identity
         self._loop = asyncio.get_running_loop()
@@ -168,6 +168,8 @@ class Session:
         """What can be cancelled, by number: a queued command, long work, a call on its way."""
         self._opening: dict[EmbeddedStore, list[tuple[m.Call, Command]]] = {}
         """Commands, in order, of stores whose files are about to be opened."""
+        self._catching_up: set[asyncio.Task[None]] = set()
+        """A task for each query that waits for entries of its store's log."""
         self._left: set[int] = set()
         """Calls that were cancelled while they waited for a thread."""
         self._deadlines: LoopDeadlines[int] = LoopDeadlines(self._loop, self._cancel)
@@ -401,6 +403,8 @@ class Session:
         self._service.on_unheard.discard(self._welcome_again)
         for watcher in self._watchers.values():
             watcher.stop()
+        for task in self._catching_up:
+            task.cancel()
         for call in list(self._calls.values()):
             if isinstance(call, Job):
                 call.set()
@@ -734,9 +738,31 @@ class Session:
         query = codec.decode_query(call.body)
         self._guard(query, call.store)
         store = self._store(call)
+
+        def ask(_: m.Call) -> None:
+            self._done(call.n, codec.encode_answer(bounded(store.ask(query))), store.runtime)
+
         if call.applied > store.runtime.applier.newest:  # the client has seen more on another node
-            store.catch_up(call.left_ms / 1000)
-        self._done(call.n, codec.encode_answer(bounded(store.ask(query))), store.runtime)
+            self._loop.call_soon_threadsafe(self._after_catching_up, call, store, ask)
+        else:
+            ask(call)
+
+    def _after_catching_up(
+        self, call: m.Call, store: EmbeddedStore, ask: Callable[[m.Call], None]
+    ) -> None:
+        """Let a query wait for the log without a thread, so that it delays no other query."""
+
+        async def wait() -> None:
+            try:
+                await store.runtime.catch_up_async(min(call.left_ms / 1000, 120.0), self._loop)
+                self._in_pool(call, ask)
+            except Exception as error:  # noqa: BLE001  (every call is answered)
+                self._failed(call.n, error)
+
+        if not self.closed:
+            task = self._loop.create_task(wait())
+            self._catching_up.add(task)
+            task.add_done_callback(self._catching_up.discard)
 
     def _request(self, call: m.Call) -> None:
         request = codec.decode_request(call.body)

@@ -183,11 +183,23 @@ class StoreRuntime:
         if isinstance(self.queue, Proposer):
             try:
                 self.queue.submit(self.queue.barrier(), timeout_s)
-            except OutcomeUnknown as error:  # of the barrier: the caller has sent nothing
-                raise LeaderUnavailable(
-                    f"This node cannot confirm that it has all of store {self.store_id!r}, because "
-                    "its log does not answer. Nothing was stored. Try again later."
-                ) from error
+            except OutcomeUnknown as error:
+                raise self._not_confirmed() from error
+
+    async def catch_up_async(self, timeout_s: float, loop: AbstractEventLoop) -> None:
+        """Do the same without blocking `loop`, the running one."""
+        if isinstance(self.queue, Proposer):
+            try:
+                await self.queue.submit_async(self.queue.barrier(), timeout_s, loop)
+            except OutcomeUnknown as error:
+                raise self._not_confirmed() from error
+
+    def _not_confirmed(self) -> LeaderUnavailable:
+        """The error for a barrier whose outcome is unknown: its caller has sent nothing."""
+        return LeaderUnavailable(
+            f"This node cannot confirm that it has all of store {self.store_id!r}, because its log "
+            "does not answer. Nothing was stored. Try again later."
+        )
 
     def barrier(self) -> None:
         """Commit an empty command. The catalog's settings are then recorded in the file, too.
