@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import islice
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -15,6 +17,8 @@ from pyesdb import NewEvent
 from pyesdb.operations import back_up
 from pyesdb.sqlite import files
 
+EVENTS = 200
+"""More than the first page of a read."""
 OPENING = """
 import fcntl, sys
 index = open(sys.argv[1], "r+b")
@@ -26,11 +30,15 @@ sys.stdin.read()
 """
 
 
-@pytest.fixture
+@pytest.fixture(autouse=True)
+def shop(data_dir: Path) -> None:
+    with pyesdb.open(data_dir) as db:
+        db.create_store("shop").append("s", [NewEvent("E") for _ in range(EVENTS)])
+
+
+@contextmanager
 def opening(data_dir: Path) -> Iterator[subprocess.Popen[bytes]]:
     """A process that has emptied the index of the store's log, and has not filled it yet."""
-    with pyesdb.open(data_dir) as db:
-        db.create_store("shop").append("s", NewEvent("E"))
     index = data_dir / "stores" / "shop" / "store.db-shm"
     command = [sys.executable, "-c", OPENING, str(index)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -39,29 +47,30 @@ def opening(data_dir: Path) -> Iterator[subprocess.Popen[bytes]]:
         yield process
 
 
-def test_a_read_waits_for_it(
-    data_dir: Path, opening: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    time = SimpleNamespace(monotonic=lambda: 0.0, sleep=lambda _: opening.communicate())
-    monkeypatch.setattr(files, "time", time)
+@pytest.mark.parametrize("before", [0, 1])
+def test_a_read_waits_for_it(data_dir: Path, monkeypatch: pytest.MonkeyPatch, before: int) -> None:
+    """`before`: how many events the read has returned by then."""
     with pyesdb.open(data_dir, read_only=True) as db:
-        assert db.store("shop").version("s") == 0
-    assert opening.returncode == 0
+        versions = (event.version for event in db.store("shop").read("s")) if before else None
+        found = list(islice(versions or (), before))
+        with opening(data_dir) as process:
+            time = SimpleNamespace(monotonic=lambda: 0.0, sleep=lambda _: process.communicate())
+            monkeypatch.setattr(files, "time", time)
+            found += versions or [event.version for event in db.store("shop").read("s")]
+            assert process.returncode == 0
+    assert found == list(range(EVENTS))
 
 
 def test_a_backup_tries_again(
-    data_dir: Path,
-    tmp_path: Path,
-    opening: subprocess.Popen[bytes],
-    monkeypatch: pytest.MonkeyPatch,
+    data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(files, "_INDEX_S", 0.0)
+    with opening(data_dir) as process, pyesdb.open(data_dir, read_only=True) as db:
 
-    def go_on(*_: int) -> None:
-        if opening.returncode is None:
-            opening.communicate()
+        def go_on(*_: int) -> None:
+            if process.returncode is None:
+                process.communicate()
 
-    with pyesdb.open(data_dir, read_only=True) as db:
         with pytest.raises(pyesdb.Unavailable, match="being opened for writing"):
             db.store("shop").version("s")
         [row] = back_up(db, tmp_path / "backups", stores=["shop"], on_progress=go_on)

@@ -10,7 +10,7 @@ from weakref import WeakSet
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
 from pyesdb.sqlite import cipher, files, replace_directory, tail
 from pyesdb.sqlite.cipher import KeyCheck, Keys
-from pyesdb.sqlite.errors import FAILURES, MovedError, translate, typed_errors
+from pyesdb.sqlite.errors import FAILURES, MovedError, index_is_not_ready, translate, typed_errors
 from pyesdb.sqlite.forking import in_sqlite
 from pyesdb.sqlite.other_programs import Pages
 from pyesdb.store.reader import Reader
@@ -95,7 +95,8 @@ class ReaderPool:
                     found = question(reader)
             except FAILURES as error:
                 self._close(reader)
-                if not reader.torn(self._path):
+                early = reader.read_only and index_is_not_ready(error)  # a new connection waits
+                if not (early or reader.torn(self._path)):
                     raise self._error(error) from error
             except PyesdbError:
                 self._give_back(reader)

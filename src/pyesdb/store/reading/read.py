@@ -90,7 +90,7 @@ def fetch_at(reader: Reader, positions: list[int]) -> tuple[Page, int]:
 
 
 class Repeatable:
-    """A read whose questions may be asked again after a torn read of an `immutable` reader.
+    """A read whose questions may be asked again, after a writer has disturbed a read-only reader.
 
     The caller of a question sets `_saved` to None once it has the answer.
     """
@@ -101,17 +101,17 @@ class Repeatable:
     advances = True
     """Whether a question that fails halfway leaves the read changed, so it cannot be asked again.
 
-    Only questions to an `immutable` reader restore the read first. To save the attributes for each
+    Only questions to a read-only reader restore the read first. To save the attributes for each
     question would cost a short read 6 % of its time.
     """
 
     def _first(self, reader: Reader) -> list[RecordedEvent]:
-        if reader.immutable or self._saved is not None:
+        if reader.read_only or self._saved is not None:
             self._go_back()
         return self._open(reader)
 
     def _next(self, reader: Reader) -> list[RecordedEvent]:
-        if reader.immutable or self._saved is not None:
+        if reader.read_only or self._saved is not None:
             self._go_back()
         return self._fetch(reader)
 
