@@ -32,8 +32,8 @@ class Server:
     async def ask(self, _: str) -> dict[str, Any]:
         return {"state": {"first_seq": 1, "last_seq": len(self.stored)}}
 
-    async def read(self, _: str, first: int, count: int, __: int) -> list[Stored]:
-        return self.stored[first - 1 : first - 1 + count]
+    async def read(self, _: str, first: int) -> list[Stored]:
+        return self.stored[first - 1 :]
 
     async def read_one(self, _: str, number: int) -> Stored:
         return self.stored[number - 1]

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 EVERY_S = 24 * 3600.0
 CHECK_S = 30.0
 """When to begin, and how often to try again what was not possible."""
+REPAIR_AGAIN_S = 600.0
+"""All nodes examine all their copies for each attempt, and a node may be down for days."""
 READS = 4
 """How often each part of a log is read for each of its replicas. A random one answers, so one
 pass of one node misses a replica in about one of a hundred cases."""
@@ -37,7 +39,7 @@ class LogScrubbing:
         self._replication = replication
         self._truncation = truncation
         self._stopped = threading.Event()
-        self._due = 0.0
+        self._due = self._repair_due = 0.0
         self._gaps: dict[int, int] = {}
         """The last entry that a replica lacks, by the incarnation of its store."""
 
@@ -51,7 +53,9 @@ class LogScrubbing:
                 if time.monotonic() >= self._due:
                     self.scrub()
                     self._due = time.monotonic() + EVERY_S
-                self.repair()
+                if self._gaps and time.monotonic() >= self._repair_due:
+                    self.repair()
+                    self._repair_due = time.monotonic() + REPAIR_AGAIN_S
             except PyesdbError as error:
                 logger.debug("the logs are not checked now: %s", error)
             except Exception:  # noqa: BLE001  (this thread must go on)
@@ -89,15 +93,10 @@ class LogScrubbing:
 
     def repair(self) -> None:
         """Shorten the logs past their gaps, as far as that is possible now."""
-        if not self._gaps:
-            return
         logs = self._replication.sizes(self._replication.streams(whole=True))
-        left: dict[int, int] = {}
-        for log in logs:
-            gap = self._gaps.get(log.incarnation, 0)
-            if gap and gap >= log.first and not self._truncation.remove_up_to(log, gap):
-                left[log.incarnation] = gap
-        self._gaps = left
+        gaps = {log: self._gaps.get(log.incarnation, -1) for log in logs}
+        left = self._truncation.remove_up_to({log: n for log, n in gaps.items() if n >= log.first})
+        self._gaps = {log.incarnation: gaps[log] for log in left}
 
 
 def last_gap(first: int, numbers: list[int]) -> int:

@@ -11,7 +11,7 @@ store, and below STUCK_BYTES by all of them that run.
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING
 
@@ -100,13 +100,17 @@ class Truncation:
                 self._begin_with(log, first)
                 del self._later[log.incarnation]
 
-    def remove_up_to(self, log: LogSize, entry: int) -> bool:
-        """Shorten a log past an entry, if no node needs that any more; returns whether it did."""
-        hosts = self._replication.placement.hosts(log.incarnation)
-        if needed_from(log, hosts, self._applied()) <= entry:
-            return False
-        self._begin_with(log, entry + 1)
-        return True
+    def remove_up_to(self, entries: Mapping[LogSize, int]) -> list[LogSize]:
+        """Shorten each log past its entry; returns those of which a node may still need it."""
+        applied = self._applied()
+        left: list[LogSize] = []
+        for log, entry in entries.items():
+            hosts = self._replication.placement.hosts(log.incarnation)
+            if needed_from(log, hosts, applied) <= entry:
+                left.append(log)
+            else:
+                self._begin_with(log, entry + 1)
+        return left
 
     def _begin_with(self, log: LogSize, first: int) -> None:
         self._replication.truncate(log.incarnation, first)
