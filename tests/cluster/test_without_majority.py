@@ -57,7 +57,7 @@ def test_two_of_three_nodes_are_down(cluster: Cluster) -> None:
         since = store.info().stale_since
         assert since is not None
         assert began - timedelta(minutes=1) < since < datetime.now(UTC)
-        assert all(info.stale_since for info in db.list_stores(system=True).values())
+        wait_until(lambda: all(one.stale_since for one in db.list_stores(system=True).values()))
         wait_until(lambda: unheard(cluster, "a") == 2)
         doubtful += shop.append_in_vain()
 

@@ -26,6 +26,7 @@ from pyesdb.model.administration import (
     DescribeStore,
     ListStores,
     ListTemplates,
+    ListTokens,
     ListTrash,
     RemoveStore,
 )
@@ -49,7 +50,7 @@ T = TypeVar("T")
 _FIND_S = 15.0
 _LONG_S = 24 * 3600.0
 _found = msgspec.msgpack.Decoder(m.Found)
-_READS = Audit, DescribeStore, ListStores, ListTemplates, ListTrash
+_READS = Audit, DescribeStore, ListStores, ListTemplates, ListTokens, ListTrash
 """Reads of the catalog. What an operator asks about nodes must work without a majority."""
 
 
