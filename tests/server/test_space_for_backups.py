@@ -98,8 +98,9 @@ def test_a_backup_ends_when_events_of_others_need_the_space(
     transfer = sent(tenant, backup)
     free(GIB)
     rest = files.part(files.PART_BYTES, backup.read_bytes()[files.PART_BYTES :][:1000])
-    with pytest.raises(pyesdb.DiskFull, match="this backup any more"):
-        tenant._backend.administer(files.SendPart(transfer, rest))
+    for _ in range(2):  # parts travel together, and a later one may meet the error first
+        with pytest.raises(pyesdb.DiskFull, match="this backup any more"):
+            tenant._backend.administer(files.SendPart(transfer, rest))
     assert list(drafts.iterdir()) == []
 
     def filled(done: int, total: int) -> None:

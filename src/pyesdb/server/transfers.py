@@ -140,6 +140,8 @@ class Transfers:
         self.space = Space(database.node.layout.base)
         self._mutex = threading.Lock()
         self._known: dict[tuple[str, bytes], Transfer] = {}
+        self._failed: dict[tuple[str, bytes], PyesdbError] = {}
+        """Why the last transfers failed. Their other parts, which travel together, get that too."""
         self._timed = False
         """Whether the timer will call `_on_time`."""
 
@@ -159,9 +161,18 @@ class Transfers:
                     return self._restore(client, request, told)
                 case files.EndTransfer():
                     return self._end(key)
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, PyesdbError):
+                self._note_failure(key, error)
             self._end(key)
             raise
+
+    def _note_failure(self, key: tuple[str, bytes], error: PyesdbError) -> None:
+        with self._mutex:
+            if key in self._known:
+                self._failed.setdefault(key, _copy_of(error))
+            if len(self._failed) > MOST:
+                del self._failed[next(iter(self._failed))]
 
     def _write_backup(self, client: Client, request: files.WriteBackup, told: Told) -> BackupInfo:
         self._begin(client, request)
@@ -225,23 +236,29 @@ class Transfers:
             own = sum(name == key[0] for name, _ in self._known)
             if len(self._known) >= MOST or own >= MOST_OF_ONE:
                 raise Unavailable("too many backups are on their way: try again later")
+            self._failed.pop(key, None)
             self._known[key] = Transfer(self._database.node, client)
             if not self._timed:
                 self._timed = timer().at(time.monotonic() + CHECK_S, self._on_time)
 
     @contextmanager
     def _using(self, client: Client, request: files.TransferRequest) -> Generator[Transfer]:
-        found = self._known.get((client.identity.name, request.transfer))
+        key = client.identity.name, request.transfer
+        found = self._known.get(key)
         if found is None:
-            raise _given_up()
+            raise self._why_over(key)
         found.connection, found.used = client.connection, time.monotonic()
         with found.mutex:
             if found.over:
-                raise _given_up()
+                raise self._why_over(key)
             try:
                 yield found
             finally:
                 found.used = time.monotonic()
+
+    def _why_over(self, key: tuple[str, bytes]) -> PyesdbError:
+        failed = self._failed.get(key)
+        return _given_up() if failed is None else _copy_of(failed)
 
     def _end(self, key: tuple[str, bytes]) -> None:
         """Delete the file of a transfer, when nothing uses it any more."""
@@ -298,6 +315,11 @@ def _size(node: Node, store_id: str) -> int:
         with suppress(OSError):
             found += os.stat(name).st_size
     return found
+
+
+def _copy_of(error: PyesdbError) -> PyesdbError:
+    """Without the traceback, which holds a part of the file."""
+    return error_for(error.code, str(error), error.__dict__)
 
 
 def _given_up() -> Unavailable:
