@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +15,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, encryption
 from pyesdb.node.recovery import reconcile
+from pyesdb.store.writing import group_commit
+from tests.crash.faults import queue_of
 from tests.crash.test_log_end import left_with_a_flipped_page
 from tests.encryption.conftest import A, B, Open
 from tests.encryption.test_copies import numbers
@@ -132,6 +136,32 @@ def test_a_new_key_while_threads_write_and_read(
         assert sorted(written) == list(range(4, 4 + len(written)))
         assert {event.position for event in store.read_all(after=3)} == set(written)
         assert store.verify().ok
+
+
+@pytest.mark.parametrize("exclusive", [False, True])
+def test_an_append_after_the_copy_waits_for_the_new_file(
+    open_db: Open, keys: dict[str, Any], monkeypatch: pytest.MonkeyPatch, exclusive: bool
+) -> None:
+    with open_db(exclusive=exclusive) as db, ThreadPoolExecutor(1) as pool:
+        store = db.create_store("x")
+        queue, appends = queue_of(store), []
+
+        def waits() -> bool:
+            leader = queue._leader
+            is_paused = isinstance(getattr(leader, "owner", None), group_commit.Pause)
+            return leader is group_commit._LOCK_WAITER or (is_paused and bool(queue._queued))
+
+        def append(step: str) -> None:
+            if step == "rekeyed":
+                appends.append(pool.submit(store.append, "s", NewEvent("E"), timeout=100))
+                while not (appends[0].done() or waits()):
+                    time.sleep(0.001)
+
+        monkeypatch.setattr(reconcile, "hook", append)
+        keys["x"] = [B, A]
+        assert encryption.rekey_store(db, "x")
+        assert appends[0].result().version == 0
+        assert store.version("s") == 0
 
 
 CHILD = """
