@@ -1,17 +1,18 @@
 """A request is sent again while another node, or a process that was killed, has done a part."""
 
 from collections.abc import Callable
+from contextvars import Context
 from typing import Any
 
 import pytest
 
-from pyesdb import Unavailable
+from pyesdb import NewEvent, Unavailable
 from pyesdb.embedded.database import node_of
 from pyesdb.model import administration as a
 from pyesdb.node.catalog.actor import on_behalf_of
 from pyesdb.node.lifecycle import stores
 from pyesdb.node.recovery import reconcile
-from pyesdb.server.requests import answer_again
+from pyesdb.server.requests import RecordedRequests
 
 ID = b"1" * 16
 CREATE = a.CreateStore("shop", {})
@@ -41,8 +42,15 @@ def begin(database: Any, request: a.Request[Any]) -> None:
             carrying_out(database, request)()
 
 
+def answer(
+    database: Any, request: a.Request[Any], carry_out: Callable[[], Any], *, again: bool
+) -> None:
+    """As a node that knows of this request only what the catalog says."""
+    RecordedRequests(database._backend).answer_once(request, ID, carry_out, again=again)
+
+
 def life_after(database: Any, request: a.Request[Any]) -> list[str]:
-    answer_again(database._backend, request, ID, carrying_out(database, request))
+    answer(database, request, carrying_out(database, request), again=True)
     return [event.type.removeprefix("Store") for event in database.audit(store_id="shop")]
 
 
@@ -70,5 +78,37 @@ def test_a_request_that_another_node_finishes_meanwhile_succeeds(database: Any) 
         for _ in range(2):
             carrying_out(database, CREATE)()
 
-    answer_again(database._backend, CREATE, ID, on_both_nodes)
+    answer(database, CREATE, on_both_nodes, again=True)
     assert "shop" in database.list_stores()
+
+
+@pytest.mark.parametrize("again", [False, True])
+@pytest.mark.parametrize("purge", [False, True])
+def test_a_removal_that_a_slow_node_goes_on_with_leaves_the_next_store_alone(
+    database: Any, monkeypatch: pytest.MonkeyPatch, *, purge: bool, again: bool
+) -> None:
+    """The client has had its answer from another node, and uses the id again."""
+    database.create_store("shop")
+    remove = a.RemoveStore("shop", missing_ok=False, purge=purge)
+
+    def on_another_node() -> None:
+        answer(database, remove, carrying_out(database, remove), again=True)
+        shop = database.create_store("shop") if purge else database.recover_store("shop")
+        shop.append("s", NewEvent("Later"))
+
+    def slow(*_: Any) -> None:
+        monkeypatch.undo()
+        Context().run(on_another_node)
+
+    monkeypatch.setattr(stores, "_make_short_copy", slow)
+    answer(database, remove, carrying_out(database, remove), again=again)
+    assert [event.type for event in database.store("shop").read("s")] == ["Later"]
+
+
+def test_a_change_that_comes_late_to_its_first_node_undoes_no_later_one(database: Any) -> None:
+    database.create_store("shop")
+    change = a.UpdateStore("shop", {"description": "first"})
+    answer(database, change, carrying_out(database, change), again=True)
+    database.update_store("shop", description="second")
+    answer(database, change, carrying_out(database, change), again=False)
+    assert database.store("shop").info().config.description == "second"

@@ -1,7 +1,8 @@
 """Requests about stores that change something, each carried out once.
 
 A client that lost its connection sends a request again, under the same id. Then it gets the answer
-to the first one, also if that is still being worked on.
+to the first one, also if that is still being worked on. If it goes to another node, either of the
+two may be first. Only that one changes the catalog, however late the other one comes.
 """
 
 from __future__ import annotations
@@ -13,10 +14,12 @@ from typing import TYPE_CHECKING, Any
 
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
-from pyesdb.model.errors import StoreAlreadyExists, StoreNotFound
+from pyesdb.model.errors import StoreAlreadyExists, StoreNotFound, Unavailable
+from pyesdb.node.catalog import first_event
 from pyesdb.node.catalog.catalog import CREATE_FAILED, CREATED, PREFIX, REMOVED
 from pyesdb.node.recovery.reconcile import reconcile
 from pyesdb.server.forwarding import may_be_forwarded
+from pyesdb.store.reading import answers
 from pyesdb.store.reading.read import AllRead
 from pyesdb.telemetry.clock import now_us
 from pyesdb.wire import files
@@ -33,6 +36,61 @@ _FINISH_S = 15.0
 
 OnValue = Callable[[bytes, BaseException | None], None]
 OnStep = Callable[[int, int], None]
+
+
+class _RecordedElsewhere(Exception):
+    """No PyesdbError, because the request has not failed, and nothing may be undone for it."""
+
+
+class RecordedRequests:
+    """The requests that the last events of the catalog belong to, of all nodes."""
+
+    def __init__(self, database: EmbeddedDatabase) -> None:
+        self._database = database
+        self._mutex = threading.Lock()
+        self._positions: dict[str, int] = {}
+        self._read_to = 0
+
+    def answer_once(
+        self, request: a.Request[Any], id_: bytes, carry_out: Callable[[], Any], *, again: bool
+    ) -> Any:
+        """Carry out a request, unless another node does. `again`: its client has sent it before."""
+        known = self._last_position(id_) if again else 0  # of an attempt that may have failed
+
+        def check() -> None:
+            if self._last_position(id_) > known:
+                raise _RecordedElsewhere
+
+        def unless_recorded() -> Any:
+            try:
+                with first_event.checked_by(check):
+                    return carry_out()
+            except _RecordedElsewhere:
+                if done := recorded_answer(self._database, request, id_):
+                    return done[0]
+            raise Unavailable("this request has failed on another node: call again")
+
+        if again:
+            return answer_again(self._database, request, id_, unless_recorded)
+        return unless_recorded()
+
+    def _last_position(self, id_: bytes) -> int:
+        """That of the last event of a request; 0 if it has none."""
+        system, positions = self._database.node.system, self._positions
+        with self._mutex:
+            after = max(self._read_to, system.ask(answers.head) - KEPT_MAX)
+            read = AllRead(system, q.ReadAll(after=after, system=True))
+            events = read.open()
+            while events:
+                for event in events:
+                    if found := event.metadata.get("request"):
+                        positions.pop(found, None)
+                        positions[found] = event.position
+                self._read_to = events[-1].position
+                events = read.next_page()
+            while len(positions) > KEPT_MAX:
+                del positions[next(iter(positions))]
+            return positions.get(id_.hex(), 0)
 
 
 def answer_again(

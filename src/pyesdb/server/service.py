@@ -13,7 +13,7 @@ from pyesdb.node.recovery import replicas
 from pyesdb.server.metrics import Meter
 from pyesdb.server.paths import Paths
 from pyesdb.server.refusals import Refusals
-from pyesdb.server.requests import Requests
+from pyesdb.server.requests import RecordedRequests, Requests
 from pyesdb.server.shares import THREADS, Shares
 from pyesdb.server.transfers import Transfers
 from pyesdb.server.workers import Workers
@@ -51,6 +51,7 @@ class Service:
         self._forget_at = FORGET_AT
         self.meter = Meter(self._stores)
         self.requests = Requests()
+        self.recorded = RecordedRequests(database)
         self.transfers = Transfers(database)
         self.overview: Overview | None = None
         self.recovery: Recovery | None = None

@@ -49,7 +49,7 @@ from pyesdb.server import visible
 from pyesdb.server.access import Identity, needs
 from pyesdb.server.bounded import bounded
 from pyesdb.server.forwarding import Forwarded, Forwarder, concerns_one_node, may_be_forwarded
-from pyesdb.server.requests import Request, answer_again
+from pyesdb.server.requests import Request
 from pyesdb.server.shares import OWED_BY_ONE, SMALL_BYTES, TAKEN_BY_ONE, Work
 from pyesdb.server.transfers import Client
 from pyesdb.server.watching import Watcher
@@ -789,8 +789,9 @@ class Session:
                 self._check_going(running.cancelled)  # it may have waited
                 self._service.reach(call.applied, call.left_ms / 1000)
                 carry_out = partial(self._administer, request, told, call.id)
-                if call.again:
-                    answer = answer_again(self._service.database, request, call.id, carry_out)
+                if call.id:
+                    once = self._service.recorded.answer_once
+                    answer = once(request, call.id, carry_out, again=call.again)
                 else:
                     answer = carry_out()
                 value = codec.encode_answer(self._service.paths.answer(answer, self.identity))

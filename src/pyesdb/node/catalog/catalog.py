@@ -30,6 +30,7 @@ from pyesdb.model.events import NewEvent, RecordedEvent, new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.outcomes import Appended
+from pyesdb.node.catalog import first_event
 from pyesdb.node.catalog.actor import actor
 from pyesdb.node.catalog.nodes import PREFIX as NODE_PREFIX
 from pyesdb.node.catalog.nodes import NodeRecord
@@ -310,7 +311,7 @@ def append_together(
     ]
     command = append_events(uuid7_bytes(), parts, condition, many=len(parts) > 1)
     try:
-        with readable():
+        with readable(), first_event.appending():
             outcome = system.submit(command, 15.0)
     except OutcomeUnknown as error:  # callers have no command id to repeat the append with
         raise OutcomeUnknown(
