@@ -5,12 +5,13 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
-from pyesdb import NewEvent
+from pyesdb import NewEvent, Unavailable
 from pyesdb.cluster import log_scrubbing
 from pyesdb.cluster.log_scrubbing import LogScrubbing, last_gap
 from pyesdb.cluster.members import Member
@@ -106,3 +107,27 @@ def test_it_is_never_served_and_is_reported_and_removed(
 )
 def test_a_gap_is_what_a_later_entry_shows(numbers: list[int], gap: int) -> None:
     assert last_gap(5, numbers) == gap
+
+
+def test_the_thread_reads_once_a_day_and_tries_again_what_failed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    unused: Any = None
+    scrubbing, done, checks = LogScrubbing(unused, unused), list[tuple[str, float]](), [0.0]
+
+    def wait(seconds: float) -> bool:
+        checks.append(checks[-1] + seconds)
+        return checks[-1] > 700
+
+    def scrub() -> None:
+        done.append(("scrub", checks[-1]))
+        if len(done) == 1:
+            raise Unavailable("some logs do not answer")
+        scrubbing._gaps = {3: 10}
+
+    monkeypatch.setattr(log_scrubbing, "time", SimpleNamespace(monotonic=lambda: checks[-1]))
+    monkeypatch.setattr(scrubbing._stopped, "wait", wait)
+    monkeypatch.setattr(scrubbing, "scrub", scrub)
+    monkeypatch.setattr(scrubbing, "repair", lambda: done.append(("repair", checks[-1])))
+    scrubbing._run()
+    assert done == [("scrub", 30), ("scrub", 60), ("repair", 60), ("repair", 660)]

@@ -1,8 +1,8 @@
 """How many nodes this one does not hear through the log servers.
 
 A node whose log server hangs, or is cut off from others, still answers its clients, but cannot
-store their events. They are told this number, and move to a node that hears more. A node whose
-clock is wrong counts one more, so that its clients move, too.
+store their events. The node reports this number to them, and they move to a node with a lower one.
+A node whose clock is wrong adds one to the number, so that its clients move, too.
 """
 
 from __future__ import annotations

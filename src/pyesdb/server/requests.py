@@ -2,7 +2,7 @@
 
 A client that lost its connection sends a request again, under the same id. Then it gets the answer
 to the first one, also if that is still being worked on. If it goes to another node, either of the
-two may be first. Only that one changes the catalog, however late the other one comes.
+two may be first. Only that one changes the catalog, unless KEPT_MAX events lie between the two.
 """
 
 from __future__ import annotations
