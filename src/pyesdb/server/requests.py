@@ -3,6 +3,7 @@
 A client that lost its connection sends a request again, under the same id. Then it gets the answer
 to the first one, also if that is still being worked on. If it goes to another node, either of the
 two may be first. Only that one changes the catalog, unless KEPT_MAX events lie between the two.
+A request that was refused, or had nothing to change, leaves no event: the other node decides anew.
 """
 
 from __future__ import annotations
@@ -10,23 +11,23 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
-from pyesdb.model.errors import StoreAlreadyExists, StoreNotFound, Unavailable
+from pyesdb.model.errors import Unavailable
 from pyesdb.node.catalog import first_event
-from pyesdb.node.catalog.catalog import CREATE_FAILED, CREATED, PREFIX, REMOVED
+from pyesdb.node.catalog.catalog import CREATE_FAILED, CREATED, ERASED, PREFIX, REMOVED
+from pyesdb.node.recovery import purging
 from pyesdb.node.recovery.reconcile import reconcile
 from pyesdb.server.forwarding import may_be_forwarded
 from pyesdb.store.reading import answers
 from pyesdb.store.reading.read import AllRead
-from pyesdb.telemetry.clock import now_us
 from pyesdb.wire import files
 
 if TYPE_CHECKING:
     from pyesdb.embedded.database import EmbeddedDatabase
-    from pyesdb.model.events import RecordedEvent
     from pyesdb.node.node import Node
 
 KEPT_S = 900.0
@@ -42,41 +43,52 @@ class _RecordedElsewhere(Exception):
     """No PyesdbError, because the request has not failed, and nothing may be undone for it."""
 
 
+class _Event(NamedTuple):
+    """The last event of a request in the catalog. Its position is 0 if there is none."""
+
+    position: int = 0
+    type: str = ""
+    store_id: str = ""
+
+
 class RecordedRequests:
     """The requests that the last events of the catalog belong to, of all nodes."""
 
     def __init__(self, database: EmbeddedDatabase) -> None:
         self._database = database
         self._mutex = threading.Lock()
-        self._positions: dict[str, int] = {}
+        self._events: dict[str, _Event] = {}
         self._read_to = 0
 
     def answer_once(
         self, request: a.Request[Any], id_: bytes, carry_out: Callable[[], Any], *, again: bool
     ) -> Any:
-        """Carry out a request, unless another node does. `again`: its client has sent it before."""
-        known = self._last_position(id_) if again else 0  # of an attempt that may have failed
+        """Carry out a request, unless another node or an earlier process does or has done so.
+
+        `again`: its client has sent it before.
+        """
+        node, known = self._database.node, _Event()
+        if again:
+            if a.needs_newest_catalog(request) and may_be_forwarded(request):
+                node.system.catch_up(_FINISH_S)
+            known = self._last_event(id_)
+            if known.position and _finish(node, request, known):
+                return _answer(self._database, request, known)
 
         def check() -> None:
-            if self._last_position(id_) > known:
+            """An event that is `known` belongs to an attempt that has failed."""
+            if self._last_event(id_).position > known.position:
                 raise _RecordedElsewhere
 
-        def unless_recorded() -> Any:
-            try:
-                with first_event.checked_by(check):
-                    return carry_out()
-            except _RecordedElsewhere:
-                if done := recorded_answer(self._database, request, id_):
-                    return done[0]
+        with suppress(_RecordedElsewhere), first_event.checked_by(check):
+            return carry_out()
+        found = self._last_event(id_)
+        if not _finish(node, request, found):
             raise Unavailable("this request has failed on another node: call again")
+        return _answer(self._database, request, found)
 
-        if again:
-            return answer_again(self._database, request, id_, unless_recorded)
-        return unless_recorded()
-
-    def _last_position(self, id_: bytes) -> int:
-        """That of the last event of a request; 0 if it has none."""
-        system, positions = self._database.node.system, self._positions
+    def _last_event(self, id_: bytes) -> _Event:
+        system, last = self._database.node.system, self._events
         with self._mutex:
             after = max(self._read_to, system.ask(answers.head) - KEPT_MAX)
             read = AllRead(system, q.ReadAll(after=after, system=True))
@@ -84,62 +96,33 @@ class RecordedRequests:
             while events:
                 for event in events:
                     if found := event.metadata.get("request"):
-                        positions.pop(found, None)
-                        positions[found] = event.position
+                        last.pop(found, None)
+                        store_id = event.stream.removeprefix(PREFIX)
+                        last[found] = _Event(event.position, event.type, store_id)
                 self._read_to = events[-1].position
                 events = read.next_page()
-            while len(positions) > KEPT_MAX:
-                del positions[next(iter(positions))]
-            return positions.get(id_.hex(), 0)
+            while len(last) > KEPT_MAX:
+                del last[next(iter(last))]
+            return last.get(id_.hex(), _Event())
 
 
-def answer_again(
-    database: EmbeddedDatabase, request: a.Request[Any], id_: bytes, carry_out: Callable[[], Any]
-) -> Any:
-    """The answer to a request that another node, or an earlier process, may have begun."""
-    if a.needs_newest_catalog(request) and may_be_forwarded(request):
-        database.node.system.catch_up(_FINISH_S)
-    if done := recorded_answer(database, request, id_):
-        return done[0]
-    try:
-        return carry_out()
-    except (StoreAlreadyExists, StoreNotFound):  # the other node may have been faster just now
-        if done := recorded_answer(database, request, id_):
-            return done[0]
-        raise
-
-
-def recorded_answer(
-    database: EmbeddedDatabase, request: a.Request[Any], id_: bytes
-) -> tuple[Any] | None:
-    """The answer to a request that the catalog has recorded; None if it has not."""
-    node = database.node
-    read = AllRead(node.system, q.ReadAll(limit=KEPT_MAX, backwards=True, system=True))
-    events, oldest = read.open(), now_us() - round(KEPT_S * 1_000_000)
-    while events:
-        for event in events:
-            if event._created < oldest:  # pyright: ignore[reportPrivateUsage]
-                return None
-            if event.metadata.get("request") == id_.hex():
-                return (_answer(database, request, event),) if _finish(node, event) else None
-        events = read.next_page()
-    return None
-
-
-def _finish(node: Node, event: RecordedEvent) -> bool:
+def _finish(node: Node, request: a.Request[Any], event: _Event) -> bool:
     """Do what must follow the last event of a request. Returns False if the request has failed."""
-    if event.type not in (CREATED, REMOVED):
+    if event.type not in (CREATED, REMOVED, ERASED):
         return event.type != CREATE_FAILED
-    store_id = event.stream.removeprefix(PREFIX)
-    reconcile(node, store_id, time.monotonic() + _FINISH_S)
-    record = node.catalog.get(store_id)
+    reconcile(node, event.store_id, time.monotonic() + _FINISH_S)
+    if isinstance(request, a.RemoveStore) and request.purge:
+        purging.purge(node, event.store_id, event.position)
+    record = node.catalog.get(event.store_id)
     return record is None or (record.incarnation, record.last) != (event.position, CREATE_FAILED)
 
 
-def _answer(database: EmbeddedDatabase, request: a.Request[Any], event: RecordedEvent) -> Any:
+def _answer(database: EmbeddedDatabase, request: a.Request[Any], event: _Event) -> Any:
     match request:
-        case a.RecoverStore() | files.RestoreSent():
-            return event.stream.removeprefix(PREFIX)
+        case a.RecoverStore():
+            return request.as_ or request.store_id
+        case a.RestoreBackup() | files.RestoreSent():
+            return event.store_id
         case a.UpdateStore(store_id=store_id):
             return database.administer(a.DescribeStore(store_id)).config
         case _:

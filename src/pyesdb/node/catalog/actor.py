@@ -59,6 +59,16 @@ def on_behalf_of(user: str, host: str, program: str, request: str = "") -> Gener
 
 
 @contextmanager
+def without_request() -> Generator[None]:
+    """Leave the id of the client's request out of the catalog events of this block."""
+    token = _request.set("")
+    try:
+        yield
+    finally:
+        _request.reset(token)
+
+
+@contextmanager
 def because(reason: str) -> Generator[None]:
     """Add a reason, such as the name of a policy, to the catalog events of this block."""
     token = _reason.set(reason)

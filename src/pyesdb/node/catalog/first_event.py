@@ -9,15 +9,39 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
+from pyesdb.model.errors import ConflictError, NotFound, RequestError
+from pyesdb.node.catalog.actor import without_request
+
 _check: ContextVar[Callable[[], None] | None] = ContextVar("pyesdb_first_event", default=None)
 
 
 @contextmanager
 def checked_by(check: Callable[[], None]) -> Generator[None]:
-    """Call `check` before each attempt of this block to append, until one has succeeded."""
+    """Call `check` before each attempt of this block to append, until one has succeeded.
+
+    Until then it is also called for a refusal, whose reason may be the other node's event.
+    """
     token = _check.set(check)
     try:
         yield
+    except (ConflictError, NotFound, RequestError):
+        if _check.get() is not None:
+            check()
+        raise
+    finally:
+        _check.reset(token)
+
+
+@contextmanager
+def apart() -> Generator[None]:
+    """Around appends that finish earlier changes, which any call may do on its way.
+
+    These events do not belong to its request, because they do not show that it was carried out.
+    """
+    token = _check.set(None)
+    try:
+        with without_request():
+            yield
     finally:
         _check.reset(token)
 

@@ -220,19 +220,20 @@ def remove_store(node: Node, store_id: str, *, default: str, missing_ok: bool, p
         )
     check_store_id(store_id)
     with full_disk.using_reserve(node.layout):
-        there = _remove(node, store_id, purge=purge)
-        if purge:
-            there = purging.purge(node, store_id) or there
+        there, seen = _remove(node, store_id, purge=purge)
+        if purge:  # another node may have answered meanwhile, and the id be used again
+            there = purging.purge(node, store_id, seen) or there
     if not there and not missing_ok:
         raise missing(store_id, node.catalog.get(store_id))
 
 
-def _remove(node: Node, store_id: str, *, purge: bool) -> bool:
-    """Remove a store if it exists; returns whether it did."""
+def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
+    """Remove a store if it exists; returns whether it did, and the catalog's position before."""
     while True:
         record = node.catalog.get(store_id)
+        _, seen = node.catalog.count()
         if record is None or not record.exists:
-            return False
+            return False, seen
         replicas.check_here(node, record)  # it is sealed through its log before this returns
         _make_short_copy(node, record)
         if not reconcile.matches(node, record):  # a later rename could bring its directory back
@@ -242,7 +243,7 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> bool:
                 if record.last != c.CREATED:
                     raise
                 if _give_up(node, record, error):  # otherwise it could never be removed
-                    return True
+                    return True, seen
             continue
         folder = node.layout.folder(store_id)
         if folder.exists() and not os.access(folder, os.W_OK):  # before the removal is recorded
@@ -260,7 +261,7 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> bool:
         reconcile.hook("noted StoreRemoved")
         reconcile.reconcile(node, store_id, time.monotonic() + _TIMEOUT_S)
         removed(node, keep_s)
-        return True
+        return True, seen
 
 
 def _make_short_copy(node: Node, record: c.Record) -> None:

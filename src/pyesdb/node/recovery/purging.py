@@ -10,8 +10,10 @@ import os
 import time
 
 from pyesdb.model.errors import PyesdbError, WrongExpectedVersion
+from pyesdb.model.limits import POSITION_MAX
 from pyesdb.node import full_disk
 from pyesdb.node.catalog import catalog as c
+from pyesdb.node.catalog import first_event
 from pyesdb.node.context import Context
 from pyesdb.node.recovery import drafts, reconcile, redacting
 from pyesdb.sqlite.errors import typed_errors
@@ -31,12 +33,13 @@ def find(node: Context, store_id: str, incarnation: int | None = None) -> c.Reco
     return found[-1] if found else None
 
 
-def purge(node: Context, store_id: str) -> bool:
+def purge(node: Context, store_id: str, up_to: int = POSITION_MAX) -> bool:
     """Erase everything of an id in the trash, all incarnations; returns whether there was any.
 
-    Drafts of ended processes are deleted too, because they may be copies of this store.
+    Stores that were removed after the position `up_to` of the catalog stay. Drafts of ended
+    processes are deleted too, because they may be copies of this store.
     """
-    found = node.catalog.trash(store_id)
+    found = [record for record in node.catalog.trash(store_id) if record.removal <= up_to]
     for record in found:
         _erase(node, record, None, _TIMEOUT_S)
     _delete_set_aside(node, store_id)
@@ -57,7 +60,7 @@ def _delete_set_aside(node: Context, store_id: str) -> None:
 def expire(node: Context) -> None:
     """Erase stores whose time in the trash is over, unless one is recovered first."""
     now = now_us()
-    with full_disk.using_reserve(node.layout):
+    with full_disk.using_reserve(node.layout), first_event.apart():
         for record in node.catalog.trash():
             try:
                 _erase(node, record, now, _DUTY_S)

@@ -37,6 +37,7 @@ from pyesdb.model.errors import (
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.keys import Key
 from pyesdb.node.catalog import catalog as c
+from pyesdb.node.catalog import first_event
 from pyesdb.node.context import Context
 from pyesdb.node.directory import Layout
 from pyesdb.node.full_disk import append_event
@@ -77,7 +78,8 @@ def reconcile(node: Context, store_id: str, deadline: float) -> None:
         done = locked(node, store_id, deadline, lambda: _step(node, store_id))
         if done is not None:
             try:
-                append_event(node, done[0], done[1], _data(*done))
+                with first_event.apart():
+                    append_event(node, done[0], done[1], _data(*done))
                 hook(f"noted {done[1]}")
             except WrongExpectedVersion:
                 continue  # another process was faster: read the catalog again
