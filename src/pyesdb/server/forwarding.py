@@ -173,7 +173,7 @@ class Forwarder:
     ) -> Forwarded:
         """A call to be sent to other nodes by `start`.
 
-        `patient`: whether it waits if no node can be reached, because this one has no copy.
+        `patient`: whether it waits if no node with a copy can be reached, because this has none.
         `incarnation`: of the store that it is about, if that is known.
         """
         transfer = self._transfer_of(call)
@@ -288,7 +288,7 @@ class Forwarded:
         """Those that were not asked in this round."""
         self._patient = patient
         self._answers = 0
-        """How many nodes have answered in this round, though not with what the client wants."""
+        """How many nodes have answered in this round with an error that waiting does not end."""
         self._doubtful = False
         """Whether a node may have stored the command, whose answer was lost."""
         self._pause_s = PAUSE_S
@@ -366,8 +366,9 @@ class Forwarded:
         if isinstance(error, OutcomeUnknown):  # only another answer ends the doubt
             self._again = self._doubtful = True
             self._error = error
-        self._answers += not isinstance(error, ConnectionLost)
-        self._error = self._error or error
+        self._answers += not isinstance(error, (ConnectionLost, StoreStarting))
+        if not _says_elsewhere(error):
+            self._error = self._error or error
         self.ask_next()
 
 
@@ -379,6 +380,11 @@ def _id_of(call: m.Call) -> bytes:
         return _identified.decode(call.body).id
     except (msgspec.MsgspecError, ValueError, RecursionError):
         return b""  # the other node refuses it
+
+
+def _says_elsewhere(error: PyesdbError) -> bool:
+    """Whether another node has raised StoreElsewhere, which arrives as its base class."""
+    return isinstance(error, StoreStarting) and hasattr(error, "incarnation")
 
 
 def _none_answers(store_id: str) -> LeaderUnavailable:

@@ -690,10 +690,7 @@ class Session:
     def _check_wanted(self, n: int) -> None:
         """Raise an error if a call was cancelled before it was begun."""
         if n in self._left:
-            raise DeadlineExceeded(
-                "the deadline passed while the call waited for its turn; nothing was stored: try "
-                "again, or use a longer timeout="
-            )
+            raise _too_late()
 
     def _in_pool(self, call: m.Call, function: Callable[[m.Call], None]) -> None:
         """Do this on a thread, when it is the client's turn and it has read its answers."""
@@ -886,14 +883,17 @@ class Session:
         call = None if forwarder is None else forwarder.calls.pop(n, None)
         if forwarder is None or call is None or self.closed:
             return []
-        left = self._left_s(call)
-        if left <= 0 or self._service.stopping:
-            self._refused(n, error or _stopping())
-            return []
         elsewhere = error if isinstance(error, StoreElsewhere) else None
         if elsewhere is not None:
             forwarder.all.is_elsewhere(elsewhere)
             error = None  # nothing was done here
+        left = self._left_s(call)
+        if left <= 0:
+            self._refused(n, error or _too_late())
+            return []
+        if self._service.stopping and error is None:  # its client sends it to the next node
+            self._refused(n, _stopping())
+            return []
         asked = replace(call, again=call.again or error is not None)
         if call.kind == "watch":
             asked = replace(call, kind="find", body=b"")
@@ -1012,6 +1012,13 @@ def _decoded(data: bytes) -> list[m.ToServer]:
         return m.from_client(data)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise RequestError(f"this message means nothing to the server: {error}") from None
+
+
+def _too_late() -> DeadlineExceeded:
+    return DeadlineExceeded(
+        "the deadline passed while the call waited for its turn; nothing was stored: try again, "
+        "or use a longer timeout="
+    )
 
 
 def _stopping() -> Unavailable:

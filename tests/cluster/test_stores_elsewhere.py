@@ -1,0 +1,79 @@
+"""A client of a node that does not keep its store, while that node or the others come and go."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.server.session import Session
+from tests.cluster.served import Served
+from tests.cluster.test_placement import FIVE, having, hosts, wait_until
+
+
+def shop(served: Served) -> tuple[list[int], list[int]]:
+    """Make a store. Returns the nodes that keep it, and the others."""
+    with pyesdb.open(served.url(0)) as db:
+        db.create_store("shop").append("s", NewEvent("E", 0))
+    served.nodes.catch_up()
+    keeping = hosts(served.nodes, "shop")
+    wait_until(lambda: having(served.nodes, "shop") == keeping)
+    numbers = {name: number for number, name in enumerate(FIVE)}
+    return [numbers.pop(name) for name in sorted(keeping)], list(numbers.values())
+
+
+@contextmanager
+def unreachable(served: Served, nodes: list[int]) -> Iterator[None]:
+    """Other nodes cannot connect to these."""
+    with socket.socket() as deaf:
+        deaf.bind(("127.0.0.1", 0))
+        for node in nodes:
+            served.ways[node].target = deaf.getsockname()[1]
+        yield
+        for node in nodes:
+            served.ways[node].target = served.servers[node].port
+
+
+def test_a_call_goes_on_elsewhere_when_its_node_begins_to_stop(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, (first, second) = shop(served)
+    stopped, real = served.servers[first].app.service, Session._forward
+
+    def forward(session: Session, *args: Any) -> list[bytes]:
+        if session._service is stopped:
+            stopped.stopping = True
+            session.leave()
+        return real(session, *args)
+
+    monkeypatch.setattr(Session, "_forward", forward)
+    both = f"{served.url(first).rstrip('/')},127.0.0.1:{served.servers[second].port}"
+    with pyesdb.open(both, timeout=60) as db:
+        assert db.store("shop").append("s", NewEvent("E", 1)).version == 1
+    assert stopped.stopping
+
+
+def test_a_call_waits_for_the_nodes_with_a_copy_although_another_one_answers(
+    served: Served,
+) -> None:
+    keeping, (own, _) = shop(served)
+    way = served.ways[keeping[0]]
+    with pyesdb.open(served.url(own), timeout=60) as db, ThreadPoolExecutor(1) as pool:
+        with unreachable(served, keeping):
+            before = way.connections
+            call = pool.submit(lambda: db.store("shop").append("s", NewEvent("E", 1)))
+            wait_until(lambda: way.connections >= before + 2 or call.done())  # a second round
+        assert call.result().version == 1
+
+
+def test_nobody_is_told_to_ask_another_node(served: Served) -> None:
+    keeping, (own, _) = shop(served)
+    late = pytest.raises((pyesdb.LeaderUnavailable, pyesdb.DeadlineExceeded))
+    with pyesdb.open(served.url(own)) as db, unreachable(served, keeping), late:
+        db.store("shop").append("s", NewEvent("E", 1), timeout=0.5)
