@@ -60,12 +60,19 @@ QUICKLY_REMOTE = (
 """Modules that every run tests through a server as well, on both halves of the client."""
 
 LONGER = (
+    "cli/test_bench",
     "cli/test_demo",
+    "cli/test_flights",
+    "cluster/test_changing_nodes",
     "cluster/test_forwarding",
+    "cluster/test_idle_stores",
     "cluster/test_log_server",
     "cluster/test_misfits",
     "cluster/test_overview",
     "cluster/test_placement",
+    "cluster/test_recovery",
+    "cluster/test_stores_elsewhere",
+    "cluster/test_take_over",
     "crash/lab/",
     "crash/test_power_failing",
     "docs/",
@@ -73,14 +80,17 @@ LONGER = (
     "eventsourcing/test_processes",
     "eventsourcing/test_through_a_server",
     "machine/test_simulated",
+    "operations/test_bench",
     "projections/test_cut_off",
     "projections/test_forked",
     "projections/test_kills",
     "projections/test_lost_databases",
+    "projections/test_many_tenants",
     "property/",
     "scale/",
     "server/test_clients_that_end",
     "server/test_limits",
+    "server/test_lost_connections",
     "server/test_pages_through_a_server",
     "server/test_protocol",
     "server/test_serve.py",
@@ -88,6 +98,8 @@ LONGER = (
     "server/test_silent_nodes",
     "stress/",
     "testing/test_plugin",
+    "tidy/test_mutants",
+    "versions/test_imports",
 )
 """Beginnings of the paths of tests that start many processes or try many cases. `make test` leaves
 them to `make slow`. Unlike slow tests, they also run on other interpreters and older libraries."""
