@@ -43,13 +43,18 @@ at_the_end = ExitStack()
 @cache
 def log_servers() -> list[LogServer]:
     """Three nats-servers that have formed a cluster. They end after all tests."""
+    return start_log_servers(NAMES, at_the_end)
+
+
+def start_log_servers(names: str, stack: ExitStack) -> list[LogServer]:
+    """The nats-servers of these nodes, which have formed a cluster. They end with the stack."""
     root = os.environ.get("PYTEST_DEBUG_TEMPROOT")
     folder = Path(tempfile.mkdtemp(prefix="pyesdb-logs-", dir=root))
-    ports = free_ports(2 * len(NAMES))
-    members = [Member(name, LOOPBACK, ports.pop(), ports.pop()) for name in NAMES]
+    ports = free_ports(2 * len(names))
+    members = [Member(name, LOOPBACK, ports.pop(), ports.pop()) for name in names]
     servers = [
         LogServer(cluster_of("tests", name, members, "a secret of tests"), folder / name)
-        for name in NAMES
+        for name in names
     ]
 
     def end() -> None:
@@ -62,7 +67,7 @@ def log_servers() -> list[LogServer]:
             server.stop()
         shutil.rmtree(folder, ignore_errors=True)
 
-    at_the_end.callback(end)
+    stack.callback(end)
     for server in servers:
         server.start()
     for server in servers:
@@ -73,7 +78,10 @@ def log_servers() -> list[LogServer]:
 class Nodes:
     """The nodes of one database. It can be closed and opened again."""
 
-    def __init__(self, base: Path, names: str = NAMES) -> None:
+    def __init__(
+        self, base: Path, names: str = NAMES, servers: list[LogServer] | None = None
+    ) -> None:
+        self._servers = servers
         self.base = base
         self.names = names
         self.prefix = f"test{next(_numbers)}"
@@ -87,7 +95,7 @@ class Nodes:
         """Open all nodes."""
         given = {"durability": "fsync", "timeout": 15.0, "config": None, "exclusive": False}
         given |= {name: options[name] for name in given if name in options}
-        for name, server in zip(self.names, cycle(log_servers())):
+        for name, server in zip(self.names, cycle(self._servers or log_servers())):
             connection = Connection(server.url, server.user, server.password)
             connection.open(10)
             placement = Placement(self.names, name, 3)
@@ -116,7 +124,7 @@ class Nodes:
     def discard(self) -> None:
         """Close for good, and delete the logs: each idle one would slow down all later tests."""
         self.close()
-        server = log_servers()[0]
+        server = (self._servers or log_servers())[0]
         connection = Connection(server.url, server.user, server.password)
         connection.open(10)
 

@@ -63,7 +63,7 @@ def test_a_drained_node_gives_its_stores_to_the_others(served: Served) -> None:
         for number in range(4):
             db.create_store(f"shop-{number}").append("s", NewEvent("E", number))
         drain(db, "d")
-        wait_until(lambda: "d" in nodes.replications[0].placement.drained)
+        wait_until(lambda: "d" in nodes.replications[0].placement.rules.drained)
         for number in range(4):
             name = f"shop-{number}"
             wait_until(lambda: having(nodes, name) == hosts(nodes, name))  # noqa: B023

@@ -29,13 +29,15 @@ class Answers:
     def __init__(self, *answers: dict[str, Any] | Exception) -> None:
         self.left = list(answers)
         self.asked: list[str] = []
+        self.bodies: list[object] = []
 
     def call(self, work: Coroutine[Any, Any, Any], timeout_s: float) -> Any:
         return asyncio.run(asyncio.wait_for(work, timeout_s))
 
-    async def ask(self, what: str, _: object = None, timeout_s: float = 0) -> dict[str, Any]:
+    async def ask(self, what: str, body: object = None, timeout_s: float = 0) -> dict[str, Any]:
         assert timeout_s >= 0
         self.asked.append(what)
+        self.bodies.append(body)
         answer = self.left.pop(0)
         if isinstance(answer, Exception):
             raise answer

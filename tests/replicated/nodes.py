@@ -33,8 +33,8 @@ class Replicated:
     def log(self, store_id: str, incarnation: int) -> StoreLog:
         return StoreLog(self.logs[incarnation])
 
-    def leave_out(self, drained: frozenset[str]) -> bool:
-        return False
+    def place_by(self, rules: Any) -> None:
+        pass
 
     def keeps(self, incarnation: int) -> bool:
         return True

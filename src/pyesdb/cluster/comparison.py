@@ -45,6 +45,8 @@ def _problem_of(log: LogSize) -> str:
         return "its log has no leader at the moment"
     if log.lacking:
         return "its log has fewer replicas than --replicas says: give all nodes the same number"
+    if log.is_crowded:
+        return "its log is not spread over the zones yet: it moves when the nodes for it run"
     return ""
 
 

@@ -25,7 +25,7 @@ from pyesdb.telemetry.log import logger
 T = TypeVar("T")
 API_S = 5.0
 """How long an answer of JetStream may take."""
-NO_MESSAGE, NO_STREAM, NO_SPACE, LOG_FULL = 10037, 10059, 10047, 10077
+NO_MESSAGE, NO_STREAM, NO_SPACE, LOG_FULL, NO_SERVERS = 10037, 10059, 10047, 10077, 10005
 """Codes of errors of JetStream."""
 
 

@@ -2,6 +2,7 @@
 
 import json
 import secrets
+from collections.abc import Iterable
 from functools import lru_cache
 from hashlib import pbkdf2_hmac
 from pathlib import Path
@@ -54,6 +55,18 @@ def node_of(server_name: str) -> str:
     return server_name.rpartition("-")[0]
 
 
+def only_on(hosts: Iterable[str], nodes: Iterable[str]) -> dict[str, list[str]]:
+    """The `placement` of a stream that is to be on these of all nodes.
+
+    A server must match all tags of a stream, so they exclude the other nodes.
+    """
+    return {"tags": [f"!{_tag_of(node)}" for node in sorted(set(nodes).difference(hosts))]}
+
+
+def _tag_of(node: str) -> str:
+    return f"node:{node}"
+
+
 @lru_cache(maxsize=8)
 def route_password(name: str, secret: str) -> str:
     """What the servers of a cluster identify with: other names and secrets have another one."""
@@ -92,8 +105,8 @@ jetstream {{
   max_file: {kept.max_file}
 }}
 """
-    if kept.takes_no_logs:
-        text += f"\nserver_tags: [{_text(NO_STREAMS)}]\n"
+    tags = [_tag_of(cluster.node), *([NO_STREAMS] if kept.takes_no_logs else [])]
+    text += f"\nserver_tags: {json.dumps(tags)}\n"
     return text if len(cluster.members) == 1 else text + _routes(cluster, kept.generation)
 
 

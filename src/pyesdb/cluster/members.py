@@ -22,6 +22,7 @@ REPLICAS_MAX = 5
 """JetStream has no more copies of a log."""
 
 _NAME = re.compile(r"[a-z][a-z0-9_-]{0,62}\Z")
+_ZONE = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}\Z")
 _HOST = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,252})\Z")
 _MEMBER = re.compile(
     r"(?P<name>[^=]*)=(?:\[(?P<ipv6>[^\]]*)\]|(?P<host>[^:]*))(?::(?P<port>[^:]*))?"
@@ -58,6 +59,8 @@ class Cluster(NamedTuple):
     """Whether the cluster, if it is new, begins with the stores of the own node's directory."""
     replicas: int = 1
     """How many nodes have a copy of each store, and how many servers its log."""
+    zone: str = ""
+    """Where the own node is; "" if that is not known. The catalog has those of the others."""
 
     @property
     def own(self) -> Member:
@@ -114,6 +117,16 @@ def _replicas(wanted: int | None, nodes: int) -> int:
             f"{min(REPLICAS, nodes)}"
         )
     return wanted
+
+
+def check_zone(zone: str) -> str:
+    """Return the name of a zone if it is valid; raises RequestError."""
+    if not _ZONE.match(zone):
+        raise RequestError(
+            f"the name of a zone must match [a-z0-9][a-z0-9._-]{{0,62}}, not {zone!r:.80}: give "
+            "the one zone that this node is in, such as eu-west-1a"
+        )
+    return zone
 
 
 def parse_members(text: str) -> tuple[Member, ...]:

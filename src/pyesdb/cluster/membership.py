@@ -46,6 +46,8 @@ from pyesdb.cluster.replication import Replication
 from pyesdb.cluster.scrubbing import Scrubbing
 from pyesdb.cluster.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
 from pyesdb.cluster.truncation import Truncation
+from pyesdb.cluster.zones import EVERY_S as ZONE_EVERY_S
+from pyesdb.cluster.zones import Zones
 from pyesdb.config.load import load
 from pyesdb.embedded.database import node_of, open_directory
 from pyesdb.model.errors import Corrupt, InvalidConfig, InvalidTarget, Unavailable
@@ -103,8 +105,7 @@ def join(
             _identify(cluster, base)
         else:
             stack.callback(taken.close)
-        names = [member.name for member in cluster.members]
-        placement = Placement(names, cluster.node, cluster.replicas)
+        placement = Placement([one.name for one in cluster.members], cluster.node, cluster.replicas)
         peers = Peers(cluster, placement)
         stack.callback(peers.close)
         server = LogServer(cluster, base / "log")
@@ -146,12 +147,13 @@ def join(
         parts = cluster, replication, peers, database
         overview, truncation = Overview(*parts), Truncation(*parts)
         recovery = Recovery(cluster, server, connection, replication, peers, database)
-        catalog = CatalogWatch(node)
+        catalog, zones = CatalogWatch(node), Zones(cluster, placement, node)
         moving = MovingLogs(server, connection, replication, node)
         for name, duty, every_s in (
             ("compare nodes", checks.report, EVERY_S),
             ("clock", partial(_watch_clock, checks, heartbeats, moving), CLOCK_EVERY_S),
             ("move logs", moving.move, MOVE_EVERY_S),
+            ("zones", zones.check, ZONE_EVERY_S),
             ("clean copies", partial(clean_copies, node), CLEAN_EVERY_S),
             ("lost logs", recovery.report, REPORT_EVERY_S),
             ("catalog", catalog.check, CATALOG_EVERY_S),
@@ -164,6 +166,7 @@ def join(
             Scrubbing(node, placement.replicas).running(),
             overview.running(),
         ):
+            zones.record()
             yield Joined(database, overview, peers, recovery, heartbeats)
         if catalog.is_old:
             raise Unavailable(

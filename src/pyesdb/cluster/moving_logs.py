@@ -1,9 +1,13 @@
 """Keeps the logs on the servers that are to have them.
 
-JetStream places the replicas of a log when it is made. They leave a node that is drained, and their
-number follows the setting `--replicas`. Each node does this for the logs that its server leads.
+The replicas of a log leave a node that is drained, their number follows the setting `--replicas`,
+and they are spread over the zones. Each node does this for the logs that its server leads.
 
-Invariant: a replica leaves only if all others have the whole log.
+Without zones JetStream chooses the servers. With zones the `placement` of a stream names them, and
+a change of it makes JetStream move the log: it adds the new replicas before it removes others.
+
+Invariants: a replica is removed only if all others have the whole log; a log moves only to servers
+that are connected.
 """
 
 from __future__ import annotations
@@ -12,15 +16,20 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from pyesdb.cluster.connection import API_S, StreamError
-from pyesdb.cluster.log_configuration import node_of
+from pyesdb.cluster.log_configuration import node_of, only_on
+from pyesdb.cluster.replication import incarnation_of, nodes_of
 from pyesdb.model.errors import Unavailable
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
     from pyesdb.cluster.connection import Connection
     from pyesdb.cluster.log_server import LogServer
+    from pyesdb.cluster.placement import Placement
     from pyesdb.cluster.replication import Replication
     from pyesdb.node.context import Context
+    from pyesdb.node.replication import PlacementRules
 
 EVERY_S = 3.0
 SETTLED_S = 60.0
@@ -38,22 +47,26 @@ class MovingLogs:
         self._replication = replication
         self._node = node
         self._settled_until = 0.0
+        self._settled_for: PlacementRules | None = None
 
     def move(self) -> None:
         """Bring the logs in line that this node's server leads."""
-        drained = {name for name, one in self._node.catalog.nodes().items() if one.drained}
+        rules = self._node.catalog.placement()
+        drained = rules.drained
         self._server.take_no_logs(yes=self._server.cluster.node in drained)
-        if not drained and time.monotonic() < self._settled_until:
+        if rules == self._settled_for and time.monotonic() < self._settled_until:
             return
         self._settled_until = 0.0
         try:
             streams = self._replication.streams(whole=True)
             having = {name for log in self._replication.sizes(streams) for name in log.nodes}
             self._server.emptied = frozenset(drained - having)
+            running = {self._server.cluster.node, *map(node_of, self._server.connected())}
             for stream in streams:
                 if stream.get("cluster", {}).get("leader") == self._server.server_name:
-                    self._fit(stream, drained)
-            if not drained and all(map(self._has_its_replicas, streams)):
+                    self._fit(stream, running)
+            if not drained and all(map(self._is_settled, streams)):
+                self._settled_for = rules
                 self._settled_until = time.monotonic() + SETTLED_S
         except Unavailable as error:
             logger.debug("the logs are not moved now: %s", error)
@@ -68,18 +81,24 @@ class MovingLogs:
         except Unavailable as error:
             logger.debug("the logs get no other leader now: %s", error)
 
-    def _has_its_replicas(self, stream: dict[str, Any]) -> bool:
-        config = stream["config"]
-        return config["num_replicas"] == self._replication.replicas_of(config["name"])
+    def _is_settled(self, stream: dict[str, Any]) -> bool:
+        config, placement = stream["config"], self._replication.placement
+        return (
+            config["num_replicas"] == self._replication.replicas_of(config["name"])
+            and "desired" not in stream.get("cluster", {})
+            and not is_misplaced(stream, placement)
+        )
 
-    def _fit(self, stream: dict[str, Any], drained: set[str]) -> None:
-        config = stream["config"]
-        wanted = self._replication.replicas_of(config["name"])
+    def _fit(self, stream: dict[str, Any], running: Collection[str]) -> None:
+        config, placement = stream["config"], self._replication.placement
+        replicas = self._replication.replicas_of(config["name"])
         try:
-            if config["num_replicas"] != wanted:
-                self._ask(f"STREAM.UPDATE.{config['name']}", {**config, "num_replicas": wanted})
-                logger.info("the log %s has %d replicas now", config["name"], wanted)
-            elif (leaving := leaving_server(stream, drained)) is not None:
+            if change := next_change(stream, replicas, placement, running):
+                self._ask(f"STREAM.UPDATE.{config['name']}", config | change)
+                logger.info("the log %s changes: %s", config["name"], change)
+            elif not placement.has_zones and (
+                leaving := leaving_server(stream, placement.rules.drained)
+            ):
                 self._ask(f"STREAM.PEER.REMOVE.{config['name']}", {"peer": leaving})
                 logger.info("the log %s leaves the server %s", config["name"], leaving)
         except StreamError as error:  # there is no other server for it yet
@@ -89,7 +108,42 @@ class MovingLogs:
         self._connection.call(self._connection.ask(what, body), 2 * API_S)
 
 
-def leaving_server(stream: dict[str, Any], drained: set[str]) -> str | None:
+def is_misplaced(stream: dict[str, Any], placement: Placement) -> bool:
+    """Whether a log has to move because of the zones, or to another node of its zone."""
+    nodes, count = nodes_of(stream), stream["config"]["num_replicas"]
+    return placement.has_zones and (
+        placement.is_crowded(nodes, count)
+        or not placement.rules.drained.isdisjoint(nodes)
+        or len(nodes) < count  # a server was removed, and the stream's tags allow no other
+    )
+
+
+def next_change(
+    stream: dict[str, Any], replicas: int, placement: Placement, running: Collection[str]
+) -> dict[str, Any] | None:
+    """The settings of a log's stream that are to change now; None for none.
+
+    JetStream refuses to move a stream and to change its number of replicas at once.
+    """
+    config = stream["config"]
+    tags = config.get("placement", {}).get("tags")
+    if config["num_replicas"] != replicas:
+        return {"num_replicas": replicas, "placement": None}
+    if not placement.has_zones:
+        return {"placement": None} if tags else None
+    if "desired" in stream["cluster"] or not is_misplaced(stream, placement):
+        return None  # "desired": it is moving already
+    nodes = nodes_of(stream)
+    hosts = placement.log_hosts(
+        incarnation_of(stream), replicas, lambda node: (node not in running, node not in nodes)
+    )
+    if len(hosts) < replicas or not set(hosts).issubset(running):
+        return None
+    wanted = only_on(hosts, [*placement.nodes, *placement.rules.zones])
+    return {"placement": None if wanted["tags"] == tags else wanted}  # only a change moves it
+
+
+def leaving_server(stream: dict[str, Any], drained: Collection[str]) -> str | None:
     """The server that a log leaves next: that of a drained node, if all others have the log.
 
     One after the other: a new replica must have the log before the next one leaves.

@@ -215,13 +215,14 @@ class Overview:
             stores = self._stores(pattern, copies, logs, missing)
         nodes = [self._node(member, seen.get(member.name)) for member in self._cluster.members]
         left = self._left(copies, logs)
+        placement = self._replication.placement
         for place, node in enumerate(nodes):
-            if node.name in left:
-                nodes[place] = node = msgspec.structs.replace(node, left=left[node.name])
+            zone = placement.rules.zones.get(node.name, "")
+            nodes[place] = node = msgspec.structs.replace(node, left=left.get(node.name), zone=zone)
             if isinstance(error := copies.get(node.name), PyesdbError):
                 what = f"its copies are not known: {error}"
                 nodes[place] = msgspec.structs.replace(node, problem=node.problem or what)
-        return ClusterState(self._cluster.name, tuple(nodes), stores, problem)
+        return ClusterState(self._cluster.name, tuple(nodes), stores, problem, placement.warnings())
 
     def _copies(self, others: Sequence[Member]) -> dict[str, list[CopyState] | PyesdbError]:
         """The copies of this node and of others, by node."""

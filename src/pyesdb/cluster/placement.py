@@ -1,12 +1,18 @@
 """Which nodes keep a copy of each store.
 
-Every node computes the same from the names of the nodes (rendezvous hashing). So nothing has to be
-agreed upon, and a node that is added or removed moves only the copies that it gets or had. The
-catalog is on all nodes.
+Every node computes the same from the names of the nodes (rendezvous hashing) and the rules in the
+catalog. A node that is added or removed moves only the copies that it gets or had. The catalog is
+on all nodes.
+
+Invariant: no zone gets another copy of a store while a zone that has a free node has fewer. A node
+without a zone counts as a zone of its own, so without zones only the hash decides.
 """
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Sequence
 from hashlib import blake2b
+
+from pyesdb.node.replication import PlacementRules
 
 _KNOWN_MAX = 100_000
 
@@ -18,15 +24,14 @@ class Placement:
         self.nodes = tuple(sorted(nodes))
         self.own = own
         self.replicas = replicas
-        self.drained: frozenset[str] = frozenset()
+        self.rules = PlacementRules()
         self._known: dict[int, tuple[str, ...]] = {}
 
-    def leave_out(self, drained: frozenset[str]) -> bool:
-        """Give no stores to these nodes. Returns whether that changes anything."""
-        if drained == self.drained:
-            return False
-        self.drained, self._known = drained, {}
-        return True
+    def follow(self, rules: PlacementRules) -> None:
+        """Place the stores by these rules from now on."""
+        if rules != self.rules:
+            self.rules = rules
+            self._known = {}  # last: see `_ranked`
 
     def hosts(self, incarnation: int) -> tuple[str, ...]:
         """The nodes that keep a store, in the order in which its calls look for one.
@@ -35,25 +40,106 @@ class Placement:
         """
         if incarnation == 0:
             return self.nodes
-        found = self._known.get(incarnation)
-        if found is None:
-            known = self._known  # of the nodes as they are now
-            nodes = [node for node in self.nodes if node not in self.drained] or self.nodes
-            ranked = sorted(nodes, key=lambda node: _weight(node, incarnation), reverse=True)
-            found = tuple(ranked[: self.replicas])
-            if len(known) >= _KNOWN_MAX:
-                known.clear()
-            known[incarnation] = found
-        return found
+        return self._ranked(incarnation)[: self.replicas]
 
     def keeps(self, incarnation: int) -> bool:
         """Whether the own node keeps a store."""
         return self.own in self.hosts(incarnation)
 
+    def _ranked(self, incarnation: int) -> tuple[str, ...]:
+        """All nodes that take stores. A store with n copies is on the first n."""
+        known = self._known  # first, so that a result of former rules never gets into a new one
+        found = known.get(incarnation)
+        if found is None:
+            drained = self.rules.drained
+            nodes = [node for node in self.nodes if node not in drained] or self.nodes
+            ranked = sorted(nodes, key=lambda node: _weight(node, incarnation), reverse=True)
+            found = self._spread(ranked)
+            if len(known) >= _KNOWN_MAX:
+                known.clear()
+            known[incarnation] = found
+        return found
+
+    def _spread(self, nodes: Sequence[str]) -> tuple[str, ...]:
+        """The first node of each zone, then the second of each, and so on."""
+        seen: Counter[str] = Counter()
+        turns: dict[str, int] = {}
+        for node in nodes:
+            zone = self._zone_of(node)
+            turns[node] = seen[zone]
+            seen[zone] += 1
+        return tuple(sorted(nodes, key=turns.__getitem__))
+
+    def _zone_of(self, node: str) -> str:
+        """Where a node is, in the words of a message."""
+        zone = self.rules.zones.get(node)
+        return f"zone {zone}" if zone else f"node {node}"
+
+    # -- logs
+
     @property
     def log_replicas(self) -> int:
         """How many servers have the log of the catalog, also if stores have one copy only."""
         return max(self.replicas, min(3, len(self.nodes)))
+
+    @property
+    def has_zones(self) -> bool:
+        """Whether any node has a zone."""
+        return not self.rules.zones.keys().isdisjoint(self.nodes)
+
+    def log_hosts(
+        self, incarnation: int, count: int, order: Callable[[str], tuple[bool, ...]] | None = None
+    ) -> tuple[str, ...]:
+        """The nodes for a log with so many replicas: those of its store.
+
+        `order`: which nodes of a zone to take first instead, as a key for sorting.
+        """
+        ranked = self._ranked(incarnation)
+        return (ranked if order is None else self._spread(sorted(ranked, key=order)))[:count]
+
+    def is_crowded(self, nodes: Collection[str], count: int) -> bool:
+        """Whether a zone has more of these nodes than a log with `count` replicas needs there."""
+        return self._fullest(nodes)[1] > self._fullest(self.log_hosts(0, count))[1]
+
+    def _fullest(self, nodes: Iterable[str]) -> tuple[str, int]:
+        """The zone that has most of these nodes, and how many."""
+        counts = Counter(sorted(map(self._zone_of, nodes)))
+        return counts.most_common(1)[0] if counts else ("", 0)
+
+    # -- for the operator
+
+    def warnings(self) -> tuple[str, ...]:
+        """Why the cluster may not survive the loss of a zone. Without zones: nothing."""
+        if not self.has_zones:
+            return ()
+        found: list[str] = []
+        if without := [node for node in self.nodes if node not in self.rules.zones]:
+            found.append(
+                f"no zone is known for {', '.join(without)}, so each counts as a zone of its own: "
+                "start every node with --zone"
+            )
+        zone, most = self._fullest(self.nodes)
+        if 2 * most > len(self.nodes):
+            found.append(
+                f"the cluster does not survive the loss of {zone}, which has {most} of its "
+                f"{len(self.nodes)} nodes: use three zones, each with less than half of the nodes"
+            )
+        elif weak := self._weakness(self.replicas):
+            found.append(weak)
+        return tuple(found)
+
+    def _weakness(self, count: int) -> str:
+        """Why stores with so many copies do not survive the loss of a zone; "" if they do."""
+        if count == 1:
+            return "stores with one copy do not survive the loss of its zone"
+        hosts = self.log_hosts(0, count)
+        most = self._fullest(hosts)[1]
+        if 2 * most < len(hosts):
+            return ""
+        return (
+            f"stores with {count} copies do not survive the loss of a zone, because {most} of them "
+            "are in the same one: the other zones need more nodes that are not drained"
+        )
 
 
 def _weight(node: str, incarnation: int) -> bytes:

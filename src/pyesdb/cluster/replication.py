@@ -14,17 +14,19 @@ from nats.aio.msg import Msg
 
 from pyesdb.cluster.connection import (
     API_S,
+    NO_SERVERS,
     NO_STREAM,
     Connection,
     StreamError,
     microseconds,
     stored,
 )
-from pyesdb.cluster.log_configuration import node_of
+from pyesdb.cluster.log_configuration import node_of, only_on
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.stream_log import StreamLog
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
+from pyesdb.node.replication import PlacementRules
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
@@ -60,6 +62,8 @@ class LogSize(NamedTuple):
     """The nodes whose servers have it."""
     lacking: int = 0
     """How many more replicas it is to get, because `--replicas` was raised."""
+    is_crowded: bool = False
+    """Whether one zone has more of its replicas than it must."""
 
 
 class _Outage(NamedTuple):
@@ -161,6 +165,9 @@ class Replication:
             },
             "metadata": {"store": store_id, **facts},
         }
+        if self.placement.has_zones:
+            hosts = self.placement.log_hosts(incarnation, wanted["num_replicas"])
+            wanted["placement"] = only_on(hosts, self.placement.nodes)
         if after:
             wanted["first_seq"] = after + 1
         return self._connection.call(self._create(name, wanted), 4 * API_S)
@@ -200,9 +207,9 @@ class Replication:
         count = len(hosts) // 2 + 1 - (len(hosts) - len(others))
         self._peers.wait_for_copies(store_id, incarnation, others, count, wait_s)
 
-    def leave_out(self, drained: frozenset[str]) -> bool:
+    def place_by(self, rules: PlacementRules) -> None:
         """See `node.replication.Replication`."""
-        return self.placement.leave_out(drained)
+        self.placement.follow(rules)
 
     def keeps(self, incarnation: int) -> bool:
         """See `node.replication.Replication`."""
@@ -231,7 +238,13 @@ class Replication:
         except StreamError as error:
             if error.number != NO_STREAM:
                 raise
-        return await self._connection.ask(f"STREAM.CREATE.{name}", wanted)
+        try:
+            return await self._connection.ask(f"STREAM.CREATE.{name}", wanted)
+        except StreamError as error:
+            if error.number != NO_SERVERS or "placement" not in wanted:
+                raise
+        # some of its nodes are down: any others will do until `moving_logs` can spread it
+        return await self._connection.ask(f"STREAM.CREATE.{name}", {**wanted, "placement": None})
 
     def log(self, store_id: str, incarnation: int) -> StreamLog:
         """See `node.replication.Replication`."""
@@ -260,17 +273,18 @@ class Replication:
             config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
             began = microseconds(state["first_ts"]) if state["messages"] else now_us()
             leader = group.get("leader", "")
-            others: list[dict[str, Any]] = group.get("replicas") or []
+            nodes = nodes_of(stream)
             size = LogSize(
                 config["metadata"]["store"],
-                int(config["name"].rpartition("-")[2]),
+                incarnation_of(stream),
                 state["first_seq"],
                 state["last_seq"],
                 state["bytes"],
                 began,
                 node_of(leader),
-                frozenset(map(node_of, [leader, *[str(each["name"]) for each in others]])),
+                nodes,
                 max(0, self.replicas_of(config["name"]) - config["num_replicas"]),
+                self.placement.is_crowded(nodes, config["num_replicas"]),
             )
             found.append(size)
         return found
@@ -378,6 +392,19 @@ class Replication:
             offset += found["limit"]  # a page lacks the streams that have not answered
             if offset >= found["total"]:
                 return streams
+
+
+def incarnation_of(stream: Mapping[str, Any]) -> int:
+    """The store that a log belongs to."""
+    return int(stream["config"]["name"].rpartition("-")[2])
+
+
+def nodes_of(stream: Mapping[str, Any]) -> frozenset[str]:
+    """The nodes whose servers have a log."""
+    group = stream.get("cluster", {})
+    others: list[dict[str, Any]] = group.get("replicas") or []
+    names = [group.get("leader"), *[each["name"] for each in others]]
+    return frozenset([node_of(name) for name in names if name])
 
 
 def has_majority(stream: Mapping[str, Any]) -> bool:

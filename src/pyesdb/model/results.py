@@ -233,6 +233,8 @@ class NodeState(msgspec.Struct, frozen=True):
     """What is wrong with it, and what to do; "" for nothing."""
     left: int | None = None
     """How many stores a drained node has not given to others yet; None: it is not drained."""
+    zone: str = ""
+    """Where it is; "" if it has no zone."""
 
 
 class NodeCopy(msgspec.Struct, frozen=True):
@@ -275,6 +277,8 @@ class ClusterState(msgspec.Struct, frozen=True):
     stores: tuple[ReplicatedStore, ...]
     problem: str
     """What is wrong with all logs; "" for nothing."""
+    warnings: tuple[str, ...] = ()
+    """Why it may not survive the loss of a zone."""
 
 
 class ClientFigures(msgspec.Struct, frozen=True):

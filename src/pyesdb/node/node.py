@@ -105,11 +105,10 @@ class Node(Context):
                 prepare(base, create=False)
             catalog_lost = renew_catalog(self, _COPY_S)
             self.system = self._open_system()
-            self.catalog = Catalog(self.system)
+            self.catalog = Catalog(self.system, replication.place_by if replication else None)
             self.system.follow()
             if catalog_lost:  # the stores of this node are newer than its first entries
                 self.system.catch_up(_COPY_S)
-            replicas.leave_out_drained(self)
             if not read_only:
                 settle(self)
             if replication:

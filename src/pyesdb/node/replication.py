@@ -1,7 +1,9 @@
 """What a node needs to replicate its stores. The cluster implements it."""
 
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Protocol
+from types import MappingProxyType
+from typing import NamedTuple, Protocol
 
 from pyesdb.log.contract import Log
 from pyesdb.model.errors import PyesdbError, StoreStarting
@@ -18,6 +20,15 @@ StoreElsewhere.code = StoreStarting.code  # users see it as StoreStarting
 del PyesdbError.by_code["store_elsewhere"]
 
 
+class PlacementRules(NamedTuple):
+    """What the catalog says about where stores are. So all nodes go by the same."""
+
+    drained: frozenset[str] = frozenset()
+    """The nodes that get no stores."""
+    zones: Mapping[str, str] = MappingProxyType({})
+    """The zone of each node that has one."""
+
+
 class Replication(Protocol):
     """The logs that the stores of a directory share with other nodes, `$system` included."""
 
@@ -32,8 +43,8 @@ class Replication(Protocol):
         """The log of a store, which is not started. Called whenever the store is opened anew."""
         ...
 
-    def leave_out(self, drained: frozenset[str]) -> bool:
-        """Give no stores to these nodes. Returns whether that changes where stores are."""
+    def place_by(self, rules: PlacementRules) -> None:
+        """Place the stores by these rules from now on. It does not block."""
         ...
 
     def keeps(self, incarnation: int) -> bool:

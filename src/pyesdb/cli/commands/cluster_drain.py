@@ -4,7 +4,8 @@ import time
 
 import click
 
-from pyesdb.cli.options.settings import database, database_options
+from pyesdb.cli.failures import report_warning
+from pyesdb.cli.options.settings import current, database, database_options
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import DrainedNode
 from pyesdb.cli.output.progress import progress
@@ -28,6 +29,8 @@ def drain(nodes: tuple[str, ...], undo: bool) -> None:
     with database() as db:
         for node in nodes:
             cluster.drain(db, node, drained=not undo)
+        for warning in () if undo else cluster.describe(db, "").warnings:
+            report_warning(warning, RuntimeWarning, as_json=current().json)
         left = dict.fromkeys(nodes, 0 if undo else -1)
         most = 0
         with progress(f"moving the stores of {' and '.join(nodes)}") as bar:

@@ -85,6 +85,7 @@ def _document(found: "ClusterState") -> ClusterStatus:
         problem=found.problem,
         nodes=nodes,
         stores=sorted(stores, key=lambda store: (store.ok, store.store)),
+        warnings=list(found.warnings),
     )
 
 
@@ -94,9 +95,10 @@ def _print(found: ClusterStatus, most: int) -> None:
         f"cluster {found.cluster}: {text.counted(len(nodes), 'node')}, "
         f"{text.counted(len(stores), 'store')}\n"
     )
+    columns = 5 if any(node.zone for node in nodes) else 4
     show.table(
-        ("node", "address", "status", "version"),
-        ((node.node, node.address, _status(node), node.version) for node in nodes),
+        ("node", "address", "status", "version", "zone")[:columns],
+        ((one.node, one.address, _status(one), one.version, one.zone)[:columns] for one in nodes),
     )
     click.echo()
     names = [node.node for node in nodes]
@@ -149,6 +151,8 @@ def _word(copy: ClusterCopy) -> str:
 
 
 def _problems(found: ClusterStatus, most: int) -> Iterable[str]:
+    for warning in found.warnings:
+        yield f"warning: {warning}"
     if found.problem:
         yield found.problem
     for node in found.nodes:

@@ -38,6 +38,11 @@ _OPTIONS = (
         help="All nodes, the same list on each: a=HOST:PORT:LOGPORT,b=HOST,c=HOST.",
     ),
     _option(
+        "--zone",
+        metavar="NAME",
+        help="Where this node is, such as eu-west-1a. The copies of a store go to different zones.",
+    ),
+    _option(
         "--replicas",
         metavar="N",
         help="How many nodes have a copy of each store, the same on each: 1, 3 or 5. [default: 3]",
@@ -94,7 +99,7 @@ def cluster_given(tls_cert: str | None, tls_key: str | None) -> "Cluster | None"
             'pyesdb serve --cluster needs more packages: pip install "pyesdb[cluster]"'
         )
     from pyesdb.cluster.certificates import Tls, check_tls
-    from pyesdb.cluster.members import cluster_of, parse_members
+    from pyesdb.cluster.members import check_zone, cluster_of, parse_members
 
     file = Path(given["cluster_secret_file"])
     try:
@@ -112,6 +117,8 @@ def cluster_given(tls_cert: str | None, tls_key: str | None) -> "Cluster | None"
         None if replicas is None else int(replicas[:6]),
     )
     found = found._replace(take_over="take_over" in given)
+    if "zone" in given:
+        found = found._replace(zone=check_zone(given["zone"]))
     if tls_cert is None:
         if "tls_ca" in given:
             raise click.UsageError("--tls-ca is for nodes with a certificate: give --tls-cert, too")

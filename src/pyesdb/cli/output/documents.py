@@ -123,7 +123,7 @@ class LocalNode(Document):
 class ClusterNode(Document):
     """A node of a cluster. `clock_offset`: by how many seconds its clock is ahead, at least.
 
-    `left`: how many stores a drained node still has.
+    `left`: how many stores a drained node still has. `zone`: "" if it has none.
     """
 
     node: str
@@ -134,6 +134,7 @@ class ClusterNode(Document):
     clock_offset: float
     problem: str
     left: int | None
+    zone: str
 
 
 class DrainedNode(Document):
@@ -172,13 +173,17 @@ class ClusterStore(Document):
 
 
 class ClusterStatus(Document):
-    """Whether all nodes of a cluster run and have the same stores."""
+    """Whether all nodes of a cluster run and have the same stores.
+
+    `warnings`: why it may not survive the loss of a zone. They do not change `ok`.
+    """
 
     cluster: str
     ok: bool
     problem: str
     nodes: list[ClusterNode]
     stores: list[ClusterStore]
+    warnings: list[str]
 
 
 class StreamName(Document):

@@ -11,12 +11,12 @@ version of its stream, so of concurrent changes only one succeeds. The incarnati
 position of its StoreCreated; its revision is the position of the newest event that changed its
 settings.
 
-Streams `$token-<name>` have the access tokens of a server (`tokens`), and `$node-<name>` the nodes
-of a cluster that are drained (`nodes`).
+Streams `$token-<name>` have the access tokens of a server (`tokens`), `$node-<name>` the nodes of
+a cluster that are drained, and `$zone-<name>` their zones (`nodes`).
 """
 
 import threading
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
@@ -33,11 +33,12 @@ from pyesdb.model.outcomes import Appended
 from pyesdb.node.catalog import first_event
 from pyesdb.node.catalog.actor import actor
 from pyesdb.node.catalog.nodes import PREFIX as NODE_PREFIX
-from pyesdb.node.catalog.nodes import NodeRecord
+from pyesdb.node.catalog.nodes import ZONE_PREFIX, NodeRecord, ZoneRecord
 from pyesdb.node.catalog.nodes import following as following_node
 from pyesdb.node.catalog.tokens import PREFIX as TOKEN_PREFIX
 from pyesdb.node.catalog.tokens import TokenRecord, following
 from pyesdb.node.directory import REBUILD
+from pyesdb.node.replication import PlacementRules
 from pyesdb.store.reader import Reader
 from pyesdb.store.reading.poll import events_at
 from pyesdb.store.reading.read import build
@@ -165,6 +166,7 @@ class Fold:
         self.templates: dict[str, Template] = {}
         self.tokens: dict[str, TokenRecord] = {}
         self.nodes: dict[str, NodeRecord] = {}
+        self.zones: dict[str, ZoneRecord] = {}
         self.texts: dict[int, int] = {}
         """Events with a description or tags: their position, and the store's incarnation."""
         self.existing = 0
@@ -190,6 +192,16 @@ class Fold:
                 self.tokens[name] = token
         elif event.stream.startswith(NODE_PREFIX):
             self.nodes[event.stream.removeprefix(NODE_PREFIX)] = following_node(event)
+        elif event.stream.startswith(ZONE_PREFIX):
+            name = event.stream.removeprefix(ZONE_PREFIX)
+            self.zones[name] = ZoneRecord(event.version, event.json()["zone"])
+
+    def placement(self) -> PlacementRules:
+        """What decides where the stores of a cluster are."""
+        return PlacementRules(
+            frozenset([name for name, node in self.nodes.items() if node.drained]),
+            {name: found.zone for name, found in self.zones.items() if found.zone},
+        )
 
     def _following(
         self, store_id: str, record: Record | None, event: RecordedEvent
@@ -337,10 +349,16 @@ def _event(change: Change) -> NewEvent:
 
 
 class Catalog:
-    """The state of `$system`, brought up to date at each call."""
+    """The state of `$system`, brought up to date at each call.
 
-    def __init__(self, system: StoreRuntime) -> None:
+    `place_by` gets the rules of placement before any caller sees the records that they are for.
+    """
+
+    def __init__(
+        self, system: StoreRuntime, place_by: Callable[[PlacementRules], None] | None = None
+    ) -> None:
         self._system = system
+        self._place_by = place_by
         self._mutex = threading.Lock()
         self._fold = Fold()
         self._seen = 0
@@ -435,6 +453,18 @@ class Catalog:
             self._update()
             return dict(self._fold.nodes)
 
+    def zone(self, name: str) -> ZoneRecord:
+        """The zone of a node of a cluster."""
+        with self._mutex:
+            self._update()
+            return self._fold.zones.get(name, ZoneRecord())
+
+    def placement(self) -> PlacementRules:
+        """What decides where the stores of a cluster are."""
+        with self._mutex:
+            self._update()
+            return self._fold.placement()
+
     def count(self) -> tuple[int, int]:
         """The number of stores, and the position in `$system` that it is valid for."""
         with self._mutex:
@@ -449,6 +479,8 @@ class Catalog:
             for event in events:
                 self._fold.add(event)
                 self._seen = event.position
+            if events and self._place_by is not None:
+                self._place_by(self._fold.placement())
             more = len(events) == _PAGE
 
     def _behind(self, reader: Reader) -> list[RecordedEvent]:

@@ -1,8 +1,10 @@
-"""Nodes of a cluster in the catalog: the streams `$node-<name>` of `$system`.
+"""Nodes of a cluster in the catalog: two streams of `$system` for each.
 
-    NodeDrained -> NodeReturned, and drained again
+    $node-<name>    NodeDrained -> NodeReturned, and drained again
+    $zone-<name>    NodeZoneChanged
 
-A node without a stream is to have stores.
+A node without them is to have stores, and has no zone. The zone has a stream of its own, because
+older releases take any other event in `$node-<name>` for NodeReturned.
 """
 
 import msgspec
@@ -11,6 +13,8 @@ from pyesdb.model.events import RecordedEvent
 
 PREFIX = "$node-"
 DRAINED, RETURNED = "NodeDrained", "NodeReturned"
+ZONE_PREFIX = "$zone-"
+ZONE_CHANGED = "NodeZoneChanged"
 
 
 class NodeRecord(msgspec.Struct, frozen=True):
@@ -18,6 +22,13 @@ class NodeRecord(msgspec.Struct, frozen=True):
 
     version: int
     drained: bool
+
+
+class ZoneRecord(msgspec.Struct, frozen=True):
+    """The zone of a node; "" for none."""
+
+    version: int = -1
+    zone: str = ""
 
 
 def following(event: RecordedEvent) -> NodeRecord:

@@ -1,4 +1,4 @@
-"""Drains a node of a cluster, and takes that back. A repeated request does no harm."""
+"""Records that a node of a cluster is drained, and its zone. A repeated request does no harm."""
 
 from pyesdb.model.errors import WrongExpectedVersion
 from pyesdb.node.catalog import nodes as n
@@ -15,6 +15,17 @@ def set_drained(node: Context, name: str, *, drained: bool) -> None:
         version, kind = -1 if found is None else found.version, n.DRAINED if drained else n.RETURNED
         try:
             append_to_catalog(node.system, n.PREFIX + name, version, kind, {})
+        except WrongExpectedVersion:
+            continue
+        return
+
+
+def set_zone(node: Context, name: str, zone: str) -> None:
+    """Record the zone of the node `name`; "" for none."""
+    while (found := node.catalog.zone(name)).zone != zone:
+        stream, data = n.ZONE_PREFIX + name, {"zone": zone}
+        try:
+            append_to_catalog(node.system, stream, found.version, n.ZONE_CHANGED, data)
         except WrongExpectedVersion:
             continue
         return

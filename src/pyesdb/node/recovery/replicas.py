@@ -33,7 +33,7 @@ from pyesdb.model.results import CopyState
 from pyesdb.node.catalog import catalog as c
 from pyesdb.node.locking import locked
 from pyesdb.node.recovery import drafts, reconcile, unpacking
-from pyesdb.node.replication import StoreElsewhere
+from pyesdb.node.replication import PlacementRules, StoreElsewhere
 from pyesdb.store.offline import commit
 from pyesdb.store.reading import answers, progress
 from pyesdb.telemetry.clock import now_us
@@ -50,14 +50,6 @@ _MOVED_S = 0.01
 """How long to wait for a file that is being moved."""
 _ABANDONED_S = 30.0
 """After this time another node finishes the creation of a store."""
-
-
-def leave_out_drained(node: Context) -> bool:
-    """Give no stores to drained nodes. Returns whether that changes where stores are."""
-    if node.replication is None:
-        return False
-    drained = [name for name, found in node.catalog.nodes().items() if found.drained]
-    return node.replication.leave_out(frozenset(drained))
 
 
 def check_here(node: Context, record: c.Record) -> None:
@@ -337,6 +329,8 @@ class Follower:
     def __init__(self, node: Context) -> None:
         self._node = node
         self._known: dict[str, c.Record] = {}
+        self._rules = PlacementRules()
+        """Those by which the known records were followed."""
         self._kept: dict[str, StoreRuntime] = {}
         """The stores that follow their logs. The node has only weak references to them."""
         self._waiter = SyncWaiter()
@@ -373,7 +367,9 @@ class Follower:
 
     def follow(self) -> None:
         """Bring the copies of all stores in line whose records have changed."""
-        if leave_out_drained(self._node):
+        rules = self._node.catalog.placement()
+        if rules != self._rules:
+            self._rules = rules
             self._known.clear()
         reconcile.sweep(self._node)
         for store_id, record in self._node.catalog.records().items():

@@ -1,0 +1,308 @@
+"""Copies and logs that are spread over zones."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pyesdb import NewEvent
+from pyesdb.cluster.comparison import compared
+from pyesdb.cluster.connection import NO_SERVERS, NO_STREAM, StreamError
+from pyesdb.cluster.log_server import LogServer
+from pyesdb.cluster.moving_logs import MovingLogs, next_change
+from pyesdb.cluster.placement import Placement
+from pyesdb.cluster.replication import Replication, incarnation_of, nodes_of
+from pyesdb.cluster.zones import Zones
+from pyesdb.embedded.database import node_of
+from pyesdb.node.lifecycle.nodes import set_drained, set_zone
+from pyesdb.node.lifecycle.stores import create_store
+from pyesdb.node.recovery import replicas
+from pyesdb.node.replication import PlacementRules
+from tests.cli.conftest import run_here
+from tests.cluster.nodes import Nodes, start_log_servers
+from tests.cluster.served import Served
+from tests.cluster.test_placement import FIVE, having, hosts, wait_until
+from tests.cluster.test_replication import Answers
+
+STORES = range(1, 301)
+
+
+def placed(zones: str, copies: int = 3, drained: str = "") -> Placement:
+    """Nodes a, b, ... with one letter each for their zones; a space for none."""
+    names = "abcdefghi"[: len(zones)]
+    found = Placement(names, "a", copies)
+    known = {name: zone for name, zone in zip(names, zones, strict=True) if zone != " "}
+    found.follow(PlacementRules(frozenset(drained), known))
+    return found
+
+
+def survives(nodes: Iterable[str], placement: Placement) -> bool:
+    """Whether most of these nodes are left after the loss of any zone."""
+    counts = Counter(placement.rules.zones[node] for node in nodes)
+    return 2 * max(counts.values()) < counts.total()
+
+
+# -- copies
+
+
+def test_without_zones_stores_are_where_earlier_releases_put_them() -> None:
+    for zones in "     ", "vwxyz":
+        found = ["".join(placed(zones).hosts(number)) for number in range(1, 9)]
+        assert found == ["bce", "deb", "ead", "dac", "dcb", "bac", "bda", "cba"]
+
+
+@pytest.mark.parametrize("zones", ["xyz", "xxyyz", "xxxyyzz", "xxxyyyz", "wwxxyyz", "xxxyyyzzz"])
+def test_the_loss_of_a_zone_leaves_most_copies(zones: str) -> None:
+    for copies in (3, 5) if len(zones) > 3 else (3,):
+        placement = placed(zones, copies)
+        assert placement.warnings() == ()
+        assert survives(placement.log_hosts(0, copies), placement)
+        for number in STORES:
+            assert len(set(placement.hosts(number))) == copies
+            assert survives(placement.hosts(number), placement)
+
+
+def test_the_nodes_of_a_zone_share_its_copies() -> None:
+    placement = placed("xxyyz")
+    counts = Counter(node for number in STORES for node in placement.hosts(number))
+    assert counts["e"] == len(STORES)
+    assert all(120 < counts[node] < 180 for node in "abcd")
+
+
+def test_a_drained_node_gives_its_copies_to_its_zone() -> None:
+    before, after = placed("xxyyz"), placed("xxyyz", drained="a")
+    for number in STORES:
+        assert set(after.hosts(number)) == {*before.hosts(number), "b"} - {"a"}
+
+
+@pytest.mark.parametrize(
+    ("placement", "said"),
+    [
+        (placed("   "), ""),
+        (placed("xxyyz", drained="ac"), ""),
+        (placed("xxy"), "the loss of zone x, which has 2 of its 3 nodes"),
+        (placed("xyyyz"), "the loss of zone y, which has 3 of its 5 nodes"),
+        (placed("xyyyz", drained="bc"), "the loss of zone y, which has 3 of its 5 nodes"),
+        (placed("xxyyz", drained="e"), "stores with 3 copies do not survive"),
+        (placed("xxxyyzz", 5, drained="df"), "stores with 5 copies do not survive"),
+        (placed("xyz", 1), "stores with one copy do not survive"),
+        (placed("xx y "), "no zone is known for c, e"),
+    ],
+)
+def test_a_layout_that_a_lost_zone_would_stop_is_named(placement: Placement, said: str) -> None:
+    assert [said in warning for warning in placement.warnings()] == [True] * bool(said)
+
+
+# -- logs
+
+
+def log(nodes: str, count: int = 3, without: str = "", **group: Any) -> dict[str, Any]:
+    """A log on these nodes, whose tags exclude those in `without`."""
+    leader, *others = [f"{name}-1" for name in nodes]
+    config = {"name": "pyesdb-3", "num_replicas": count, "metadata": {"store": "shop"}}
+    return {
+        "config": config | (excluding(without) if without else {}),
+        "state": {"messages": 0, "first_seq": 0, "last_seq": 0, "bytes": 0},
+        "cluster": {"leader": leader, "replicas": [{"name": name} for name in others], **group},
+    }
+
+
+def excluding(nodes: str) -> dict[str, Any]:
+    return {"placement": {"tags": [f"!node:{node}" for node in nodes]}}
+
+
+def test_a_log_moves_only_as_far_as_the_zones_need() -> None:
+    zones, drained = placed("xxyyz"), placed("xxyyz", drained="a")
+    for nodes in "ace", "bde":
+        assert next_change(log(nodes), 3, zones, FIVE) is None
+    assert next_change(log("abc"), 3, zones, FIVE) in (excluding("ad"), excluding("bd"))
+    assert next_change(log("ace"), 3, drained, FIVE) == excluding("ad")
+    assert next_change(log("ae", without="bd"), 3, zones, "ade") == excluding("bc")
+    assert next_change(log("abc", desired={}), 3, zones, FIVE) is None
+    assert next_change(log("abc"), 3, placed("     "), FIVE) is None
+
+
+def test_a_log_does_not_move_to_a_node_that_is_down() -> None:
+    assert next_change(log("abc"), 3, placed("xxyyz"), "abcd") is None
+
+
+def test_tags_that_are_in_the_way_are_removed() -> None:
+    zones, cleared = placed("xxyyz", drained="a"), {"placement": None}
+    assert next_change(log("ace", without="ad"), 3, zones, FIVE) == cleared
+    assert next_change(log("ace", without="bd"), 3, placed("     "), FIVE) == cleared
+    found = next_change(log("ace", without="bd"), 5, placed("xxyyz"), FIVE)
+    assert found == {"num_replicas": 5, **cleared}
+
+
+def test_all_is_not_well_until_a_log_is_spread() -> None:
+    rest: Any = None
+    with closing(Replication(rest, placed("xxyyz"), rest)) as logs:
+        found = logs.sizes([log("ace"), log("abc"), log("abcde", 5)])
+    said = [compared(("shop", 3), {}, [], one, "").problem.partition(":")[0] for one in found]
+    assert said == ["", "its log is not spread over the zones yet", ""]
+
+
+def test_a_new_log_names_its_nodes_and_is_made_elsewhere_if_they_are_down() -> None:
+    answers: Any = Answers(
+        StreamError("stream not found", number=NO_STREAM),
+        StreamError("no suitable peers for placement", number=NO_SERVERS),
+        {"config": {}},
+    )
+    placement = placed("xxyyz")
+    Replication(answers, placement, answers).create("shop", 3)
+    others = "".join(sorted(set(FIVE).difference(placement.hosts(3))))
+    sent = [body["placement"] for body in answers.bodies[1:]]
+    assert sent == [excluding(others)["placement"], None]
+
+
+# -- nodes
+
+
+@pytest.fixture(scope="module")
+def servers(program: Path) -> Iterator[list[LogServer]]:
+    del program  # nats-server, which it skips without
+    with ExitStack() as stack:
+        yield start_log_servers(FIVE, stack)
+
+
+class Five:
+    """Five nodes, each with a log server of its own."""
+
+    def __init__(self, nodes: Nodes, servers: list[LogServer]) -> None:
+        self.nodes = nodes
+        self.all = [node_of(database) for database in nodes.databases]
+        self.placement: Placement = nodes.replications[0].placement
+        self._moving = [
+            MovingLogs(server, replication._connection, replication, node)
+            for server, replication, node in zip(servers, nodes.replications, self.all, strict=True)
+        ]
+
+    def logs(self) -> dict[int, frozenset[str]]:
+        """The nodes of each log; none for one that is moving or has no leader."""
+        return {
+            incarnation_of(one): nodes_of(one)
+            if one["cluster"].get("leader") and "desired" not in one["cluster"]
+            else frozenset()
+            for one in self.nodes.replications[0].streams()
+        }
+
+    def move_until(self, true: Callable[[dict[int, frozenset[str]]], bool]) -> None:
+        """Do the duty of all nodes until the logs are as wanted."""
+
+        def moved() -> bool:
+            for moving in self._moving:
+                moving.move()
+            logs = self.logs()
+            return len(logs) == 1 + len(self.all[0].catalog.records()) and true(logs)
+
+        wait_until(moved)
+
+    def wait_for_copies(self, *store_ids: str) -> None:
+        wait_until(lambda: all(having(self.nodes, s) == hosts(self.nodes, s) for s in store_ids))
+
+
+@pytest.fixture
+def five(
+    data_dir: Path, servers: list[LogServer], monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Five]:
+    monkeypatch.setattr(replicas, "_AGAIN_S", 0.1)
+    nodes = Nodes(data_dir, FIVE, servers)
+    nodes.open()
+    yield Five(nodes, servers)
+    nodes.discard()
+    for server in servers:
+        server.take_no_logs(yes=False)
+
+
+@pytest.mark.slow
+def test_copies_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) -> None:
+    def spread(logs: dict[int, frozenset[str]]) -> bool:
+        return all(sorted(zones[node] for node in nodes) == [*"xyz"] for nodes in logs.values())
+
+    def append(number: int) -> None:
+        for name in names:
+            host = five.nodes.databases[FIVE.index(min(hosts(five.nodes, name)))]
+            assert host.store(name).append("s", NewEvent("E", number)).version == number
+
+    first, names = five.all[0], [f"shop-{number}" for number in range(3)]
+    for name in names:
+        create_store(first, name, {}, {}, exist_ok=False)
+    append(0)
+    five.move_until(lambda logs: all(logs.values()))
+    # two replicas of the catalog's log get into one zone
+    order = sorted(FIVE, key=five.logs()[0].__contains__, reverse=True)
+    zones = dict(zip(order, "xxyyz", strict=True))
+    for server, node in zip(servers, five.all, strict=True):
+        cluster = server.cluster._replace(zone=zones[server.cluster.node])
+        Zones(cluster, five.placement, node).record()
+    five.nodes.catch_up()
+    five.move_until(spread)
+    five.wait_for_copies(*names)
+    assert all(survives(having(five.nodes, name), five.placement) for name in names)
+    append(1)
+
+    before = five.logs()
+    for number in range(4):  # no duty runs: these are made in the right place
+        create_store(first, f"new-{number}", {}, {}, exist_ok=False)
+    wait_until(lambda: len(five.logs()) == len(before) + 4 and all(five.logs().values()))
+    for incarnation in five.logs().keys() - before.keys():
+        assert five.logs()[incarnation] == set(five.placement.hosts(incarnation))
+
+    gone = min(node for node in before[0] if zones[node] == "x")
+    set_drained(first, gone, drained=True)
+    five.move_until(lambda logs: spread(logs) and not any(gone in one for one in logs.values()))
+    five.wait_for_copies(*names)
+    append(2)
+    set_drained(first, gone, drained=False)
+    five.nodes.catch_up()
+    five.move_until(spread)  # its server takes logs again
+
+
+@pytest.mark.slow
+def test_the_operator_sees_zones_and_warnings(five: Five, monkeypatch: pytest.MonkeyPatch) -> None:
+    def status(*more: str) -> Any:
+        return run_here("cluster", "status", "--url", url, "--store", "none", *more)
+
+    zones, last = dict(zip(FIVE, "xxyyz", strict=True)), "e"
+    monkeypatch.setattr("pyesdb.cli.commands.cluster_drain._POLL_S", 0.05)
+    with ExitStack() as stack:
+        url = Served(five.nodes, stack).url(0)
+        assert "zone" not in status().out.lower()
+        for name, zone in (*zones.items(), (last, "z")):
+            set_zone(five.all[0], name, zone)
+        (found,) = status("--json").documents
+        assert {one["node"]: one["zone"] for one in found["nodes"]} == zones
+        assert found["warnings"] == []
+        drained = threading.Event()
+        with ThreadPoolExecutor(1) as pool:
+            moved = pool.submit(five.move_until, lambda _: drained.is_set())
+            answer = run_here("cluster", "drain", last, "--url", url)
+            drained.set()
+        moved.result()
+        assert "stores with 3 copies do not survive the loss of a zone" in answer.err
+        set_zone(five.all[0], last, "")
+        answer = status()
+    assert f"warning: no zone is known for {last}" in answer.out
+    assert (answer.code, answer.out.splitlines()[2].split()[-1]) == (0, "ZONE")
+    events = [one for one in five.nodes.databases[0].audit() if one.stream == f"$zone-{last}"]
+    assert [event.json() for event in events] == [{"zone": "z"}, {"zone": ""}]
+
+
+@pytest.mark.parametrize("zone", ["EU", "a,b", "a=x", "-a", "x" * 64, ""])
+def test_a_bad_zone_is_refused(zone: str, tmp_path: Path) -> None:
+    (tmp_path / "secret").write_text("a secret of these tests")
+    answer = run_here(
+        *("serve", "--data", str(tmp_path / "a"), "--cluster", "shop", "--node", "a"),
+        *("--nodes", "a=127.0.0.1", "--cluster-secret-file", str(tmp_path / "secret")),
+        f"--zone={zone}",
+    )
+    assert answer.code == 2
+    assert ("the name of a zone must match" if zone else "it is empty") in answer.err
+    assert not (tmp_path / "a").exists()
