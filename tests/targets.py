@@ -65,6 +65,7 @@ LONGER = (
     "cli/test_flights",
     "cluster/test_changing_nodes",
     "cluster/test_forwarding",
+    "cluster/test_homes",
     "cluster/test_idle_stores",
     "cluster/test_log_server",
     "cluster/test_misfits",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
 from pyesdb import StoreFailed
@@ -27,6 +28,17 @@ def overview(nodes: Nodes, number: int = 0) -> Overview:
     return Overview(cluster, nodes.replications[number], peers, nodes.databases[number])
 
 
+def name_homes(nodes: Nodes, servers: list[Any]) -> None:
+    """Let servers tell their clients where each store is, as `cluster.peers.Peers.places` does."""
+    ports = {name: server.port for name, server in zip(nodes.names, servers, strict=True)}
+
+    def places(placement: Any, incarnation: int) -> list[tuple[str, int]]:
+        return [("127.0.0.1", ports[name]) for name in placement.hosts(incarnation) if incarnation]
+
+    for server, replication in zip(servers, nodes.replications, strict=True):
+        server.app.service.places = partial(places, replication.placement)
+
+
 class Served:
     """The servers of all nodes. Between them are proxies, one for each."""
 
@@ -42,6 +54,7 @@ class Served:
         for number, server in enumerate(self.servers):
             server.app.service.forwarding = Forwarding(_Others(self, number))
             server.app.service.overview = overview(nodes, number)
+        name_homes(nodes, self.servers)
 
     def url(self, node: int, token: str = SECRET) -> str:
         return self.servers[node].url(token.replace(" ", "%20"))

@@ -12,7 +12,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.node.lifecycle.nodes import set_drained
 from pyesdb.server.access import Identity
 from tests.cluster.nodes import NAMES, Nodes
-from tests.cluster.served import Served
+from tests.cluster.served import Served, name_homes
 from tests.contract.remote import RemoteFace
 from tests.server import tools
 
@@ -27,6 +27,7 @@ class Serving:
             tools.Serving(database, authenticate=lambda _: Identity("test"))
             for database in nodes.databases
         ]
+        name_homes(nodes, self._servers)
         self.clients: list[Any] = []
         self._first = crc32(nodes.prefix.encode()) % 3
         for name in "stores", "trash", "drafts":  # tests look at the files of their clients' node

@@ -37,7 +37,8 @@ def proxy(database: Any) -> Iterator[Proxy]:
 
 
 def lane_of(db: Any) -> Any:
-    return db._backend.connection.lane
+    (lane,) = db._backend.connection.lanes.values()
+    return lane
 
 
 def test_a_lane_that_is_lost_is_replaced_and_everything_is_stored_once(proxy: Proxy) -> None:

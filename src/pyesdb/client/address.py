@@ -15,7 +15,7 @@ from pyesdb.wire.local import find_local_token
 SCHEME = "pyesdb"
 PORT = 2115
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
-_OPTIONS = ("tls", "tls_ca", "consistency")
+_OPTIONS = ("tls", "tls_ca", "consistency", "spread")
 
 
 class Address(NamedTuple):
@@ -31,6 +31,8 @@ class Address(NamedTuple):
     """A file with the certificate of the authority that signed the server's."""
     linearizable: bool = False
     """Whether every read has all that was stored before it, on any node."""
+    spread: bool = True
+    """Whether the calls of each store go to its home node, instead of all to the first host."""
 
     def __str__(self) -> str:
         """The address without its secret."""
@@ -94,6 +96,9 @@ def parse(target: str) -> Address:
     consistency = options.get("consistency", "local")
     if consistency not in ("local", "linearizable"):
         raise InvalidTarget(f"consistency is local or linearizable, not {consistency!r}")
+    spread = options.get("spread", "on")
+    if spread not in ("on", "off"):
+        raise InvalidTarget(f"spread is on or off, not {spread!r}")
     default = unquote(parts.path.strip("/")) or None
     return Address(
         hosts,
@@ -102,6 +107,7 @@ def parse(target: str) -> Address:
         tls == "on",
         options.get("tls_ca"),
         consistency == "linearizable",
+        spread == "on",
     )
 
 

@@ -79,10 +79,11 @@ def call(
 ) -> Value:
     """Make a call and wait on this thread. An error of `on_progress` ends the work."""
     again = False
-    if connection.lane is not None and ahead is None and sent.kind in ("command", "query"):
+    lane = connection.lanes.get(connection.homes.of(sent.store))
+    if lane is not None and ahead is None and sent.kind in ("command", "query"):
         began = time.monotonic()
         try:
-            if (answer := connection.lane.call(sent)) is not None:
+            if (answer := lane.call(sent)) is not None:
                 return answer
         except LostError:
             again = True

@@ -1,4 +1,4 @@
-"""What a client's database and its stores share: the link, and what is known of the stores."""
+"""What a client's database and its stores share: the links, and what is known of the stores."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from weakref import WeakSet, WeakValueDictionary
 
 import msgspec
 
+from pyesdb.client.homes import Homes
 from pyesdb.client.reconnecting import Call, Link, PendingCall
 from pyesdb.concurrency.changes import Changes
 from pyesdb.concurrency.groups import close_members
@@ -60,7 +61,7 @@ _open: WeakSet[Connection] = WeakSet()
 
 
 class Connection:
-    """One client of one server. `caller`: see `Link`."""
+    """One client of a server or a cluster. `caller`: see `Link`."""
 
     def __init__(
         self,
@@ -74,10 +75,15 @@ class Connection:
         self.read_only = False
         self.catalog = 0
         """The last entry of the catalog that this client has seen, on any node."""
-        self.lane: Lane | None = None
-        """Only callers on threads have one."""
+        self.lanes: dict[Link, Lane] = {}
+        """Only callers on threads have them."""
         self._running = running
-        self.link = Link(address, running, self._changed, self._connected, self._ended, caller)
+
+        def link_to(hosts: Address) -> Link:
+            return Link(hosts, running, self._changed, self._connected, self._ended, caller)
+
+        self.homes = Homes(address, link_to, self._store_ids)
+        self.link = self.homes.links[0]
         self._mutex = threading.Lock()
         self._watching = threading.RLock()
         _open.add(self)
@@ -98,8 +104,14 @@ class Connection:
         """
         call = PendingCall(sent, self._running.time() + sent.timeout_s, done, on_progress)
         call.doubtful = again and call.changes
-        self.link.call(call)
-        return lambda: self.link.cancel(call)
+        link = self.homes.of(sent.store)
+        link.call(call)
+        return lambda: link.cancel(call)
+
+    async def close(self) -> None:
+        """End all links. Calls in flight raise DatabaseClosed."""
+        for link in self.homes.links:
+            await link.close()
 
     def reads_latest(self) -> bool:
         """Whether a node must catch up before each read. A single server has everything anyway."""
@@ -128,6 +140,10 @@ class Connection:
         with self._mutex:
             return [known for known in self._known.values() if known.store_id == store_id]
 
+    def _store_ids(self) -> list[str]:
+        with self._mutex:
+            return [known.store_id for known in self._known.values()]
+
     # -- changes
 
     def _watch(self, known: Known) -> None:
@@ -155,8 +171,11 @@ class Connection:
                 self._send_watch(known)
                 known.changes.notify_all()
 
-    def _ended(self) -> None:
+    def _ended(self, link: Link, error: PyesdbError) -> None:
         """Let all waiters read, which raises why the link has ended."""
+        if link is self.link:
+            for other in self.homes.links[1:]:
+                other.give_up(error)
         for known in list(self._known.values()):
             known.changes.notify_all()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
+import time
 import warnings
 from collections.abc import Generator
 from concurrent.futures import Future
@@ -116,12 +117,25 @@ class RemoteDatabase:
         self.connection.call(self._request(request), reply.done)
         return lambda: self._answer(request, reply.wait(None))
 
-    def _find(self, store_id: str, timeout_s: float | None) -> Call:
-        limit = _FIND_S if timeout_s is None else timeout_s
-        return Call("find", store_id, None, b"", limit, applied=self.connection.catalog)
+    def _finding(self, store_id: str, timeout_s: float | None) -> Generator[Call, Value, Known]:
+        """The calls that find a store at its home. Usually that is known, and one is enough."""
+        connection, homes = self.connection, self.connection.homes
+        end = time.monotonic() + (_FIND_S if timeout_s is None else timeout_s)
 
-    def _known(self, store_id: str, value: Value) -> Known:
-        return self.connection.known(store_id, _found.decode(value.body))
+        def find(body: bytes = b"") -> Generator[Call, Value, m.Found]:
+            left = max(0.001, end - time.monotonic())
+            value = yield Call("find", store_id, None, body, left, applied=connection.catalog)
+            return _found.decode(value.body)
+
+        if homes.knows(store_id):
+            found = yield from find()
+            if homes.knows(store_id, found.incarnation):
+                return connection.known(store_id, found)
+        asked = homes.of(store_id)
+        found = yield from find(m.encode(m.Find(connection.address.hosts)))
+        if homes.settle(store_id, found.incarnation, found.home) is not asked:
+            found = yield from find()  # the home may not have heard of the store yet
+        return connection.known(store_id, found)
 
     def _answer(self, request: Request[T], value: Value) -> T:
         self.connection.catalog = max(self.connection.catalog, value.applied)
@@ -140,8 +154,13 @@ class SyncRemoteDatabase(RemoteDatabase):
 
     def find(self, store_id: str, types: Types | None, timeout_s: float | None) -> SyncRemoteStore:
         """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
-        value = call(self.connection, self._find(store_id, timeout_s))
-        return SyncRemoteStore(self.connection, self._known(store_id, value), types)
+        calls = self._finding(store_id, timeout_s)
+        try:
+            sent = next(calls)
+            while True:
+                sent = calls.send(call(self.connection, sent))
+        except StopIteration as end:
+            return SyncRemoteStore(self.connection, end.value, types)
 
     def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """The answer to a request about stores."""
@@ -161,19 +180,19 @@ class SyncRemoteDatabase(RemoteDatabase):
     def close(self) -> None:
         """Return what consumers hold, and end the connection."""
         link = self.connection.link
-        if self.connection.lane is not None:
-            self.connection.lane.close()
+        for lane in self.connection.lanes.values():
+            lane.close()
         if link.forked:  # the thread is the parent's
             return
         if self._thread.is_current:  # a garbage collection runs there: it must not wait for itself
-            self._thread.end_after(link.close())
+            self._thread.end_after(self.connection.close())
             return
         with self._closing:
             if self._thread.ended:
                 return
             if link.ended is None:
                 self.connection.close_members()
-            self._thread.run(link.close())
+            self._thread.run(self.connection.close())
             self._thread.stop()
 
     def warn_if_open(self) -> None:
@@ -196,8 +215,13 @@ class AsyncRemoteDatabase(RemoteDatabase):
         self, store_id: str, types: Types | None, timeout_s: float | None
     ) -> AsyncRemoteStore:
         """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
-        value = await call_async(self.connection, self._find(store_id, timeout_s))
-        return AsyncRemoteStore(self.connection, self._known(store_id, value), types)
+        calls = self._finding(store_id, timeout_s)
+        try:
+            sent = next(calls)
+            while True:
+                sent = calls.send(await call_async(self.connection, sent))
+        except StopIteration as end:
+            return AsyncRemoteStore(self.connection, end.value, types)
 
     async def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """The answer to a request about stores; `on_progress` is called on another thread."""
@@ -215,7 +239,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
         """Return what consumers hold, and end the connection."""
         if self.connection.link.ended is None:
             await asyncio.to_thread(self.connection.close_members)
-            await self.connection.link.close()
+            await self.connection.close()
 
     def warn_if_open(self) -> None:
         """Warn that the database was not closed. Its event loop may be gone, so it stays open."""
@@ -277,7 +301,7 @@ async def _connected(address: Address, loop: Loop) -> Connection:
     try:
         await connection.link.start()
     except BaseException:
-        await connection.link.close()
+        await connection.close()
         raise
     return connection
 
@@ -287,7 +311,7 @@ def open_server(address: Address, timeout_s: float, *, read_only: bool) -> SyncR
     thread = LoopThread()
     try:
         connection = thread.run(_connected(address, Loop()))
-        connection.lane = Lane(connection.link)
+        connection.lanes = {link: Lane(link) for link in connection.homes.links}
         return SyncRemoteDatabase(thread, connection, timeout_s, read_only=read_only)
     except BaseException:
         thread.stop()

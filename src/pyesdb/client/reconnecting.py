@@ -68,6 +68,8 @@ _TOGETHER = 8
 while the other tasks make theirs."""
 _OFTEN_S = 5.0
 """A connection that is lost again within this time after the last report is not reported."""
+_LONG = "job", "request"
+"""The kinds of calls that may take long."""
 _PING_S = 5.0
 """How often the connection is tested. One that does not answer for twice as long is given up.
 If calls wait, and another node can answer them, that takes less: `WebSocket.end_when_silent`."""
@@ -140,13 +142,13 @@ class Link:
     because other nodes can answer the calls.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0915 (fields)
         self,
         address: Address,
         loop: asyncio.AbstractEventLoop,
         on_changed: Callable[[m.Changed], None],
         on_connected: Callable[[], None],
-        on_ended: Callable[[], None],
+        on_ended: Callable[[Link, PyesdbError], None],
         caller: m.Caller | None = None,
     ) -> None:
         self._caller = caller
@@ -188,7 +190,16 @@ class Link:
         """The host and the port of the present or last connection."""
         self._turn = 0
         """Which of the hosts is tried next."""
-        self.moving = Moving(self._welcome_of, self._go_to)
+        self.moving = Moving(self._welcome_of, self._go_to, self._go_home)
+        self._is_home = False
+        """Whether it goes back to its first host, because that is the home of stores."""
+        self._is_further = False
+        """Whether the client had another link before. Only that one ends when it is refused: this
+        one may have met a node that does not know a new token yet."""
+        self._unheard = 0
+        """How many nodes the present one does not hear."""
+        self._returning = False
+        """Whether the connection was ended to go back to the first host."""
         self._left_over = Secret("")
         """A local token that the server has refused: a killed one has left it."""
         self._made = self._answered_calls = 0
@@ -410,11 +421,31 @@ class Link:
 
     async def start(self) -> None:
         """Connect. Raises why that is not possible; later the link connects again by itself."""
-        self._task = asyncio.create_task(self._run())
-        self._task.add_done_callback(self._stopped)
-        await asyncio.wait([self._connected, self._task], return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([self._connected, self._begin()], return_when=asyncio.FIRST_COMPLETED)
         if self._connected.done():
             self._connected.result()
+
+    def make_home(self) -> None:
+        """Connect if it has not, and keep to the first host. Any thread may call this."""
+        if not self._is_home:
+            with suppress(RuntimeError):  # the loop is closed, which the next call raises
+                self._loop.call_soon_threadsafe(self._make_home)
+
+    def _make_home(self) -> None:
+        if self._is_home or self.closed is not None:
+            return
+        self._is_home = True
+        if self._task is None:  # calls wait for it as after a lost connection
+            self._is_further = True
+            self._connected.set_result(None)
+            self._begin()
+        elif self._socket is not None:
+            self._note_unheard(self._unheard)
+
+    def _begin(self) -> asyncio.Task[None]:
+        self._task = asyncio.create_task(self._run())
+        self._task.add_done_callback(self._stopped)
+        return self._task
 
     def _stopped(self, _: asyncio.Task[None]) -> None:
         """Nothing connects any more: the loop ends, and has cancelled its tasks."""
@@ -456,7 +487,9 @@ class Link:
             if self._caller is not None:
                 self._end(ConnectionLost(f"the connection to {self._address} was lost"))
                 return
-            if self.closed is None:
+            if self._returning:
+                self._returning = False
+            elif self.closed is None:
                 self._report_lost()
                 await asyncio.sleep(retry * (0.5 + random()))
                 retry = min(_RETRY_MAX_S, retry * 2)
@@ -477,7 +510,7 @@ class Link:
 
     def _refused(self, error: PyesdbError) -> bool:
         """Whether another attempt is useless. Then all calls raise the error."""
-        if not isinstance(error, (AccessDenied, RequestError, NewerFormat)):
+        if self._is_further or not isinstance(error, (AccessDenied, RequestError, NewerFormat)):
             return False
         if not self._connected.done():
             self._connected.set_exception(error)
@@ -580,7 +613,9 @@ class Link:
         return any(call.sent.kind == "job" for call in self._sent.values())
 
     def _note_unheard(self, count: int) -> None:
-        self.moving.consider(count, [one for one in self._address.hosts if one != self._place])
+        self._unheard, hosts = count, self._address.hosts
+        home = hosts[0] if self._is_home and self._place != hosts[0] else None
+        self.moving.consider(count, [one for one in hosts if one != self._place], home)
 
     def _go_to(self, place: Place) -> bool:
         """End the connection, so that the next one is made to a host; returns whether it did."""
@@ -588,6 +623,14 @@ class Link:
             return False
         self._turn = self._address.hosts.index(place)
         self._trouble = Unavailable(f"{self._place[0]} is cut off from other nodes")
+        self._socket.transport.abort()
+        return True
+
+    def _go_home(self) -> bool:
+        """Do the same for the first host, unless a request would be carried out a second time."""
+        if self._socket is None or any(call.sent.kind in _LONG for call in self._sent.values()):
+            return False
+        self._turn, self._returning = 0, True
         self._socket.transport.abort()
         return True
 
@@ -693,11 +736,16 @@ class Link:
 
     async def close(self) -> None:
         """End the connection. Calls in flight raise DatabaseClosed."""
-        self._end(DatabaseClosed())
+        self.give_up(DatabaseClosed())
         if self._task is not None:
-            self._task.cancel()
             await asyncio.wait([self._task])
         await self.moving.stopped()
+
+    def give_up(self, error: PyesdbError) -> None:
+        """Begin to end the connection. Calls in flight raise the error."""
+        self._end(error)
+        if self._task is not None and not self._task.cancelling():
+            self._task.cancel()
 
     def _end(self, error: PyesdbError) -> None:
         self.closed = self.closed or error
@@ -710,7 +758,7 @@ class Link:
         for call in calls:
             doubtful = call.doubtful or (call.n > 0 and call.changes)
             self._done(call, b"", 0, _unknown(call.sent, str(error)) if doubtful else error)
-        self._on_ended()
+        self._on_ended(self, error)
 
 
 def _log(level: int, text: str, *values: object) -> None:

@@ -181,6 +181,12 @@ class Peers:
         members = sorted(self._cluster.others, key=lambda one: order.get(one.name, last))
         return [self._address(member) for member in members]
 
+    def places(self, incarnation: int) -> list[tuple[str, int]]:
+        """Where clients reach the nodes that keep a store, in the same order on all nodes."""
+        members = {member.name: member for member in self._cluster.members}
+        hosts = self._placement.hosts(incarnation) if incarnation else ()
+        return [(members[name].host.lower(), members[name].port) for name in hosts]
+
     def keeps(self, incarnation: int) -> bool:
         """Whether this node keeps a store."""
         return self._placement.keeps(incarnation)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from pyesdb.model import administration as a
 from pyesdb.model.commands import Command
-from pyesdb.model.errors import AccessDenied, StoreNotFound, StoreRemoved
+from pyesdb.model.errors import AccessDenied, PyesdbError, StoreNotFound, StoreRemoved
 from pyesdb.model.names import SYSTEM
 from pyesdb.node import full_disk
 from pyesdb.node.recovery import replicas
@@ -17,11 +17,12 @@ from pyesdb.server.requests import RecordedRequests, Requests
 from pyesdb.server.shares import THREADS, Shares
 from pyesdb.server.transfers import Transfers
 from pyesdb.server.workers import Workers
+from pyesdb.telemetry.log import logger
 from pyesdb.wire import files
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from pyesdb.api.backend import OnProgress
     from pyesdb.cluster.overview import Overview
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
 
 FORGET_AT = 64
 """How many stores a server keeps in mind before it looks for those that were removed."""
+CATCH_UP_S = 10.0
+"""How long a backup or a copy waits for the log of its store: enough for an election."""
 _OF_RECOVERY = a.DescribeLogs, a.PlanRecovery, a.RecoverLogs, a.SetCopyAside
 
 
@@ -58,6 +61,8 @@ class Service:
         """The cluster, if this is the server of one of its nodes."""
         self.forwarding: Forwarding | None = None
         """The other nodes, if this is one of a cluster."""
+        self.places: Callable[[int], Sequence[tuple[str, int]]] = lambda _: ()
+        """Host and port of each node that keeps the store of an incarnation, its home first."""
         self.unheard = 0
         """How many nodes of its cluster this one does not hear."""
         self.on_unheard: set[Callable[[], None]] = set()
@@ -156,6 +161,23 @@ class Service:
                 return found is not None and found.halted
             case _:
                 return False
+
+    def catch_up_for(self, request: a.Request[Any]) -> None:
+        """Let a backup or a copy have the events that were acknowledged on other nodes.
+
+        Without a majority it has what this node has: then a backup is needed most.
+        """
+        match request:
+            case files.WriteBackup(store_id=store_id) | a.CopyStore(source=store_id):
+                node = self.database.node
+                if node.replication is None or (found := node.running(store_id)) is None:
+                    return
+                try:
+                    found.catch_up(CATCH_UP_S)
+                except PyesdbError as error:
+                    logger.warning("a copy of store %s may lack new events: %s", store_id, error)
+            case _:
+                pass
 
     def administer(self, request: a.Request[Any], told: OnProgress | None) -> Any:
         """The answer to a request about stores, or about this server."""

@@ -91,6 +91,7 @@ WATCHED_MAX = 4096
 """How many subscriptions a client may watch, in all stores."""
 
 _watch = msgspec.msgpack.Decoder(m.Watch)
+_to_find = msgspec.msgpack.Decoder(m.Find)
 _found = msgspec.msgpack.Decoder(m.Found)
 
 
@@ -564,7 +565,7 @@ class Session:
             self._failed(call.n, error)
 
     def _begin(self, call: m.Call) -> None:
-        if call.kind in ("watch", "job") and len(call.body) > SMALL_BYTES_MAX:
+        if call.kind in ("watch", "job", "find") and len(call.body) > SMALL_BYTES_MAX:
             raise RequestError(f"a {call.kind} has at most {SMALL_BYTES_MAX:,} bytes")
         if self._forwarder is not None and call.n in self._forwarder.calls:
             elsewhere = self._forwarder.all.elsewhere(call.incarnation)
@@ -728,8 +729,19 @@ class Session:
         copying = self._waits_for_copies(call)
         self._service.reach(call.applied, call.left_ms / 1000)
         store = self._service.find_newest(call.store, call.left_ms / 1000, copying=copying)
-        found = m.Found(store.incarnation, store.timeout_s)
+        found = m.Found(store.incarnation, store.timeout_s, self._home(call, store))
         self._done(call.n, msgspec.msgpack.encode(found), store.runtime)
+
+    def _home(self, call: m.Call, store: EmbeddedStore) -> int | None:
+        """Which of the client's hosts is to get the calls of a store, if the client asks for it."""
+        if not call.body:
+            return None
+        try:
+            hosts = _to_find.decode(call.body).hosts
+        except (msgspec.MsgspecError, ValueError) as error:
+            raise RequestError(f"these are no hosts: {error}") from None
+        places = self._service.places(store.incarnation)
+        return next((hosts.index(place) for place in places if place in hosts), None)
 
     def _query(self, call: m.Call) -> None:
         query = codec.decode_query(call.body)
@@ -785,6 +797,8 @@ class Session:
             try:
                 self._check_going(running.cancelled)  # it may have waited
                 self._service.reach(call.applied, call.left_ms / 1000)
+                if not self.identity.speaks_for_others:
+                    self._service.catch_up_for(request)
                 carry_out = partial(self._administer, request, told, call.id)
                 if call.id:
                     once = self._service.recorded.answer_once

@@ -59,7 +59,7 @@ LATEST = 1 << 62
 class Call(msgspec.Struct, frozen=True, array_like=True, tag="call"):
     """A call. `body` is what `codec` makes of a command, query, request or job.
 
-    "find" looks for the store (`Found`). "watch" (`Watch`) asks for `Changed`.
+    "find" (`Find`, or no body) looks for the store (`Found`). "watch" (`Watch`) asks for `Changed`.
     """
 
     n: int
@@ -111,11 +111,20 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
     """How many nodes of its cluster this one does not hear. Clients prefer one that hears more."""
 
 
+class Find(msgspec.Struct, frozen=True, array_like=True):
+    """Asks for the home of a store, too."""
+
+    hosts: tuple[tuple[str, int], ...]
+    """The hosts and ports at which the client can reach nodes."""
+
+
 class Found(msgspec.Struct, frozen=True, array_like=True):
     """The answer to "find"."""
 
     incarnation: int
     timeout_s: float
+    home: int | None = None
+    """The number of the host that is to get the calls for this store; None: any."""
 
 
 class Watch(msgspec.Struct, frozen=True, array_like=True):

@@ -145,6 +145,7 @@ def _introduce(service: "Service", joined: "Joined | None") -> None:
 
         service.overview, service.recovery = joined.overview, joined.recovery
         service.forwarding = Forwarding(joined.peers.addresses)
+        service.places = joined.peers.places
         joined.heartbeats.report_to(service.tell_unheard)
 
 

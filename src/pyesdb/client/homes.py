@@ -1,0 +1,75 @@
+"""The home of each store of a cluster: the node to which all clients send its calls.
+
+So the nodes share the work, and the clients of one store see each other's events at once. A node
+names the home when a store is found, as one of the hosts of the client's address. There is a link
+for each host, which connects when it is first needed, and goes on with the other hosts if it must.
+
+Invariants:
+- A store that has handles keeps its link, so none of its calls overtakes another.
+- All links end with the first one, which has the requests, and the stores without a home.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from pyesdb.client.address import Address
+    from pyesdb.client.reconnecting import Link
+
+STORES_MAX = 100_000
+"""Of so many stores the home is remembered. Then only of those that have handles."""
+
+
+class _Home(NamedTuple):
+    incarnation: int
+    link: Link
+
+
+class Homes:
+    """The links of one client. `link_to(address)` makes one; `used()`: the stores with handles."""
+
+    def __init__(
+        self,
+        address: Address,
+        link_to: Callable[[Address], Link],
+        used: Callable[[], Collection[str]],
+    ) -> None:
+        hosts = address.hosts
+        turns = range(len(hosts) if address.spread else 1)
+        self.links = [link_to(address._replace(hosts=hosts[n:] + hosts[:n])) for n in turns]
+        """In the order of the hosts."""
+        self._used = used
+        self._mutex = threading.Lock()
+        self._by_store: dict[str, _Home] = {}
+
+    def of(self, store_id: str) -> Link:
+        """The link for the calls of a store."""
+        found = self._by_store.get(store_id)
+        return self.links[0] if found is None else found.link
+
+    def knows(self, store_id: str, incarnation: int | None = None) -> bool:
+        """Whether no node need be asked for the home of an id, or of one of its histories."""
+        found = self._by_store.get(store_id)
+        if found is None:
+            return len(self.links) == 1
+        return incarnation is None or incarnation <= found.incarnation
+
+    def settle(self, store_id: str, incarnation: int, host: int | None) -> Link:
+        """Take the number of the host that a node has named, unless the store has a home already.
+
+        Returns the link of the store.
+        """
+        link = self.links[0]
+        if host is not None and 0 <= host < len(self.links):
+            link = self.links[host]
+            link.make_home()
+        with self._mutex:
+            if len(self._by_store) >= STORES_MAX:
+                used = set(self._used())
+                self._by_store = {id_: one for id_, one in self._by_store.items() if id_ in used}
+            if not self.knows(store_id, incarnation):
+                self._by_store[store_id] = _Home(incarnation, link)
+            return self.of(store_id)
