@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
 import sys
 import tempfile
 import time
@@ -12,10 +13,22 @@ from pathlib import Path
 from random import SystemRandom
 from string import ascii_lowercase
 
-from tests.chaos.faults import APART, FAULTS
+from tests.chaos.faults import APART, FAULTS, change_python
 from tests.chaos.history import Broken
 from tests.chaos.machines import Machines, missing
 from tests.chaos.run import run
+from tests.chaos.take_over import TAKE_OVER
+from tests.machine.plugin import other_pythons
+
+PYTHONS = "3.11", "3.12", "3.13"
+
+
+def _has_other_pythons() -> bool:
+    """Make the environments of other versions, as `make slow` does; False if there is none."""
+    others = [one for one in PYTHONS if one != "{}.{}".format(*sys.version_info)]
+    script = Path(__file__).parents[2] / "tools" / "other-pythons.sh"
+    subprocess.run([script, "--prepare", *others], check=True)
+    return bool(other_pythons())
 
 
 def main() -> int:
@@ -23,11 +36,14 @@ def main() -> int:
     minutes = float(os.environ.get("MINUTES") or 2)
     seed = int(os.environ.get("SEED") or SystemRandom().randrange(10**6))
     count = int(os.environ.get("NODES") or 3)
-    faults = (os.environ.get("FAULTS") or ",".join(FAULTS)).split(",")
+    faults = (os.environ.get("FAULTS") or ",".join([TAKE_OVER, *FAULTS])).split(",")
     lacking = missing()
     if lacking:
-        faults = [name for name in faults if FAULTS[name] not in APART]
+        faults = [name for name in faults if FAULTS.get(name) not in APART]
         print(f"no node is cut off or has a full disk: {lacking}")
+    if change_python.__name__ in faults and not _has_other_pythons():
+        faults.remove(change_python.__name__)
+        print(f"all nodes have the same Python: this machine has no other of {', '.join(PYTHONS)}")
     folder = Path(tempfile.mkdtemp(prefix="pyesdb-chaos-"))
     began = time.monotonic()
 

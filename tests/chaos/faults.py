@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import shutil
-import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from random import Random
 from signal import SIGCONT, SIGKILL, SIGSTOP
@@ -15,6 +15,7 @@ from pyesdb import PyesdbError
 from pyesdb.sqlite import pages
 from tests.chaos.history import Broken
 from tests.chaos.load import SHARED
+from tests.chaos.log_damage import blocks, damage, store_of
 from tests.chaos.nodes import START_S, Nodes
 from tests.machine.plugin import other_pythons
 
@@ -70,16 +71,38 @@ def kill_two(nodes: Nodes, random: Random) -> str:
 
 
 def kill_copying(nodes: Nodes, random: Random) -> str:
-    """A node has lost its copies, and is killed when it has begun to make them again."""
-    name = random.choice(nodes.names)
+    """A node has lost a copy. When it has begun to make it again, it or another node is killed."""
+    return "; ".join([_kill_copying(nodes, random, store) for store in SHARED])
+
+
+def _kill_copying(nodes: Nodes, random: Random, store: str) -> str:
+    name = random.choice(having(nodes, store))
+    victim = random.choice([name, random.choice(having(nodes, store))])
+    folder, drafts = file_of(nodes, name, store).parent, nodes.data(name) / "drafts"
     nodes.end(name)
-    for store in SHARED:
-        shutil.rmtree(nodes.data(name) / "stores" / store, ignore_errors=True)
-    nodes.begin([name])
-    time.sleep(random.uniform(0, 0.3))
-    nodes.signal(name, SIGKILL, node=True, log=False)
-    nodes.begin([name])
-    return f"deleted copies of {name}, and killed it while it made them again"
+    shutil.rmtree(folder)
+    left, end = set(drafts.iterdir()), time.monotonic() + START_S
+    nodes.launch(name)
+    while not (is_fetched := bool(set(drafts.iterdir()) - left)) and not folder.exists():
+        if time.monotonic() > end:
+            raise Broken(f"{name} has not begun to copy {store} within {START_S:.0f} s")
+        time.sleep(0.001)
+    time.sleep(random.uniform(0, 0.05))
+    nodes.signal(victim, SIGKILL, node=True, log=False)
+    nodes.launch(victim)
+    nodes.wait_until_ready(sorted({name, victim}))
+    source = "another node" if is_fetched else "its log"
+    return f"killed {victim} while {name} made {store} again from {source}"
+
+
+def file_of(nodes: Nodes, name: str, store: str) -> Path:
+    """Where a node has its copy of a store."""
+    return nodes.data(name) / "stores" / store / "store.db"
+
+
+def having(nodes: Nodes, store: str) -> list[str]:
+    """The nodes that have a copy of a store."""
+    return [name for name in nodes.names if file_of(nodes, name, store).exists()]
 
 
 def kill_all(nodes: Nodes, random: Random) -> str:
@@ -113,33 +136,42 @@ def restart_all(nodes: Nodes, random: Random) -> str:
 
 
 def change_python(nodes: Nodes, random: Random) -> str:
-    """A node goes on with another version of Python, if `make slow` has prepared any."""
-    name, python = random.choice(nodes.names), random.choice(other_pythons() or [sys.executable])
-    nodes.restart_through(name, ["sh", "-c", 'shift; exec "$0" "$@"', python])
+    """A node goes on with another version of Python."""
+    name, python = random.choice(nodes.names), random.choice(other_pythons())
+    nodes.end(name)
+    nodes.change_python(name, python)
+    nodes.begin([name])
     return f"restarted {name} with the Python of {Path(python).parents[1].name}"
 
 
 def shorten_logs(nodes: Nodes, random: Random) -> str:
     """From now on the logs have hardly any entries, so a lost copy must come from another node."""
     name = random.choice(nodes.names)
-    nodes.restart_through(name, [sys.executable, str(Path(__file__).with_name("hasty_node.py"))])
+    nodes.end(name)
+    nodes.hurry(name, "shorten")
+    nodes.begin([name])
     return f"restarted {name}, which shortens the logs all the time now"
 
 
 def damage_store(nodes: Nodes, random: Random) -> str:
-    """A disk that returns something else than was written. The node must find that by itself."""
+    """A disk that returns something else than was written. The node must find and report that."""
     store = random.choice(("$system", *SHARED))
-    files = {name: nodes.data(name) / "stores" / store / "store.db" for name in nodes.names}
-    name = random.choice([name for name, file in files.items() if file.exists()])
+    name = random.choice(having(nodes, store))
+    file = file_of(nodes, name, store)
     nodes.end(name)
-    bit = flip(files[name], random)
+    done = f"{flip(file, random)} of store {store} of {name}"
+    inode, said = file.stat().st_ino, len(nodes.said(name))
     nodes.begin([name])
     end = time.monotonic() + START_S
-    while not is_intact(files[name]):
+    while not is_intact(file):
         if time.monotonic() > end:
-            raise Broken(f"{bit} of store {store} of {name} is still flipped")
+            raise Broken(f"{done}, and it is still flipped")
         time.sleep(0.5)
-    return f"flipped {bit} of store {store} of {name}"
+    report = "it is made again" if store == "$system" else f"store {store} is copied from"
+    # in the same file, the bit was in an unused page that has been written since
+    if file.stat().st_ino != inode and report not in nodes.said(name)[said:]:
+        raise Broken(f"{done}, and the node has replaced the file without a report")
+    return done
 
 
 def is_intact(path: Path) -> bool:
@@ -151,29 +183,32 @@ def is_intact(path: Path) -> bool:
 
 
 def damage_log(nodes: Nodes, random: Random) -> str:
-    """The same in a file of nats-server."""
+    """The same in any file of nats-server."""
     name = random.choice(nodes.names)
     nodes.end(name)
-    path = random.choice(blocks(nodes, name))
-    bit = flip(path, random)
-    nodes.begin([name])
-    return f"flipped {bit} of {path.relative_to(nodes.folder)}"
+    return damage(nodes, name, random.choice(blocks(nodes, name)), partial(flip, random=random))
 
 
 def cut_log(nodes: Nodes, random: Random) -> str:
-    """A file of nats-server has lost its end."""
+    """Any file of nats-server has lost its end."""
     name = random.choice(nodes.names)
     nodes.end(name)
-    path = random.choice(blocks(nodes, name))
+    return damage(nodes, name, random.choice(blocks(nodes, name)), partial(cut, random=random))
+
+
+def damage_entries(nodes: Nodes, random: Random) -> str:
+    """One of these two in the log of a busy store, so that every run needs a report."""
+    name = nodes.leader(random.choice(SHARED))  # its server has the log
+    nodes.end(name)
+    block = random.choice([path for path in blocks(nodes, name) if store_of(path) in SHARED])
+    return damage(nodes, name, block, partial(random.choice([flip, cut]), random=random))
+
+
+def cut(path: Path, random: Random) -> str:
+    """Take the end of a file, and say how much."""
     size = random.randrange(path.stat().st_size)
     os.truncate(path, size)
-    nodes.begin([name])
-    return f"cut {path.relative_to(nodes.folder)} to {size} bytes"
-
-
-def blocks(nodes: Nodes, name: str) -> list[Path]:
-    """The files in which the nats-server of a node has entries."""
-    return sorted(path for path in (nodes.data(name) / "log").rglob("*.blk") if path.stat().st_size)
+    return f"cut all after byte {size}"
 
 
 def flip(path: Path, random: Random) -> str:
@@ -184,7 +219,7 @@ def flip(path: Path, random: Random) -> str:
         changed = file.read(1)[0] ^ (1 << bit)
         file.seek(place)
         file.write(bytes([changed]))
-    return f"bit {bit} of byte {place}"
+    return f"flipped bit {bit} of byte {place}"
 
 
 def delete_log(nodes: Nodes, random: Random) -> str:
@@ -222,7 +257,7 @@ APART = cut_off, separate, fill_disk
 """They need a network and disks for the nodes (machines.py)."""
 KILLS = kill_node, kill_log, kill_leader, kill_follower, kill_two, kill_all, kill_copying
 RESTARTS = restart_all, change_python, shorten_logs
-DAMAGES = damage_store, damage_log, cut_log, delete_log
+DAMAGES = damage_store, damage_log, cut_log, damage_entries, delete_log
 FAULTS: dict[str, Fault] = {
     fault.__name__: fault for fault in (*KILLS, pause, *RESTARTS, *DAMAGES, *APART)
 }

@@ -1,14 +1,33 @@
-"""Runs a node that removes entries from all logs as soon as every node has applied them.
+"""Runs a node that does all the time what others do now and then.
 
-The arguments are the usual command of the node: python -m pyesdb.cli serve ...
+    python hasty_node.py [shorten] [scrub=STORE] python -m pyesdb.cli serve ...
+
+`shorten`: it removes entries from all logs as soon as every node has applied them.
+`scrub`: it reads the log of a store again and again, so it cannot miss a damaged replica by chance.
 """
 
 import sys
 
 from pyesdb.cli.app import main
-from pyesdb.cluster import truncation
+from pyesdb.cluster import log_scrubbing, truncation
+from pyesdb.cluster.log_scrubbing import LogScrubbing
+
+
+def scrub_only(store: str) -> None:
+    """Without the other logs a pass takes a moment, also on a busy machine."""
+    last_gap = LogScrubbing._last_gap
+    LogScrubbing._last_gap = lambda self, log: last_gap(self, log) if log.store_id == store else 0
+    log_scrubbing.CHECK_S = 0.5
+    log_scrubbing.EVERY_S = log_scrubbing.REPAIR_AGAIN_S = log_scrubbing.PAUSE_S = 0.0
+
 
 if __name__ == "__main__":
-    truncation.EVERY_S, truncation.TURN_US = 0.5, 1000
-    truncation.GROWN_BYTES = truncation.CATALOG_BYTES = truncation.KEPT = truncation.PAUSE_US = 0
-    main(sys.argv[sys.argv.index("serve") :], prog_name="pyesdb")
+    serve = sys.argv.index("serve")
+    for word in sys.argv[:serve]:
+        if word == "shorten":
+            truncation.EVERY_S, truncation.TURN_US = 0.5, 1000
+            truncation.GROWN_BYTES = truncation.CATALOG_BYTES = 0
+            truncation.KEPT = truncation.PAUSE_US = 0
+        elif word.startswith("scrub="):
+            scrub_only(word.removeprefix("scrub="))
+    main(sys.argv[serve:], prog_name="pyesdb")

@@ -7,12 +7,15 @@ import threading
 import time
 import traceback
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager
 from itertools import count
+from pathlib import Path
 from random import Random
 
 import pyesdb
 from pyesdb import (
+    AccessDenied,
     Database,
     NewEvent,
     OutcomeUnknown,
@@ -35,6 +38,8 @@ RECOVERED = 5
 """How many recovered stores stay."""
 PAUSE_S = 0.01
 """Between two calls of one program, so that the machine has time for the nodes."""
+AWAY_S = 0.1
+"""The longest time between two visits."""
 
 
 class Load:
@@ -43,6 +48,7 @@ class Load:
     def __init__(self, address: Callable[[int], str], seed: int, tenants: int) -> None:
         self._address = address
         self._seed = seed
+        self._shared: Sequence[str] = SHARED
         self.writes: list[Write] = []
         self.seen: list[Seen] = []
         self.read: list[tuple[str, Event]] = []
@@ -59,21 +65,32 @@ class Load:
         self.tenants = Tenants(tenants, self.writes, self._stopped)
         self._threads: list[threading.Thread] = []
 
-    def start(self) -> None:
-        """Start the programs."""
+    def start(self, directory: Path | None = None) -> None:
+        """Start the programs. In a `directory` they use only the first of the shared stores."""
+        self._stopped.clear()
+        self._shared = SHARED if directory is None else SHARED[:1]
         programs = [self._write, self._write, self._decide, self._decide, self._read]
-        programs += [self._live, self._consume, self._use_tenants]
+        programs += [self._live, self._consume, *([] if directory else [self._use_tenants])]
         for number, program in enumerate(programs):
             name = f"{program.__name__.strip('_')}-{number}"
-            thread = threading.Thread(target=self._run, args=(program, number), name=name)
+            place = directory or self._address(number)
+            thread = threading.Thread(target=self._run, args=(program, place), name=name)
+            self._threads.append(thread)
+            thread.start()
+
+    def start_visitors(self, places: Sequence[str | Path]) -> None:
+        """Start a program for each place, which opens it for one append, again and again."""
+        self._stopped.clear()
+        for number, place in enumerate(places):
+            thread = threading.Thread(target=self._visit, args=(place,), name=f"visit-{number}")
             self._threads.append(thread)
             thread.start()
 
     def stop(self) -> None:
         """Stop the programs after their present calls."""
         self._stopped.set()
-        for thread in self._threads:
-            thread.join()
+        while self._threads:
+            self._threads.pop().join()
 
     def acknowledged(self) -> list[float]:
         """When writes to the shared stores were acknowledged."""
@@ -82,23 +99,38 @@ class Load:
 
     # -- programs
 
-    def _run(self, program: Callable[[Database, Random, str], None], number: int) -> None:
+    def _run(self, program: Callable[[Database, Random, str], None], place: str | Path) -> None:
+        with self._reporting() as (random, name), pyesdb.open(place) as db:
+            while not self._stopped.wait(PAUSE_S):
+                program(db, random, name)
+
+    def _visit(self, place: str | Path) -> None:
+        with self._reporting() as (random, name):
+            while not self._stopped.wait(random.uniform(0, AWAY_S)):
+                try:
+                    db = pyesdb.open(place)
+                except (Unavailable, AccessDenied) as error:
+                    self.errors[f"open: {type(error).__name__}"] += 1
+                    continue
+                with db:
+                    self._append(db, SHARED[0], random.choice(STREAMS), StreamState.ANY, name)
+
+    @contextmanager
+    def _reporting(self) -> Generator[tuple[Random, str]]:
+        """Around a program. Gives its random numbers and its name."""
         name = threading.current_thread().name
-        random = Random(f"{self._seed} {name}")
         try:
-            with pyesdb.open(self._address(number)) as db:
-                while not self._stopped.wait(PAUSE_S):
-                    program(db, random, name)
+            yield Random(f"{self._seed} {name}"), name
         except Exception as error:  # noqa: BLE001  (reported at the end)
             self.failures.append(f"{name}: {error!r}\n{traceback.format_exc()}")
 
     def _write(self, db: Database, random: Random, name: str) -> None:
         """Append without a condition."""
-        self._append(db, random.choice(SHARED), random.choice(STREAMS), StreamState.ANY, name)
+        self._append(db, random.choice(self._shared), random.choice(STREAMS), StreamState.ANY, name)
 
     def _decide(self, db: Database, random: Random, name: str) -> None:
         """Read the last version, and append if nobody else has meanwhile."""
-        store = random.choice(SHARED)
+        store = random.choice(self._shared)
         version = self._last(db, store, "decided")
         if version is not None:
             expected = StreamState.NO_STREAM if version < 0 else version
@@ -107,7 +139,7 @@ class Load:
     def _read(self, db: Database, random: Random, name: str) -> None:
         """Read with and without a guarantee."""
         del name
-        store = random.choice(SHARED)
+        store = random.choice(self._shared)
         self._last(db, store, random.choice((*STREAMS, "decided")))
         try:
             for event in db.store(store).read_all(backwards=True, limit=20):

@@ -10,10 +10,11 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar, cast
-from urllib.parse import urlsplit
 
 import pyesdb
 from pyesdb.cluster.local_cluster import LocalCluster, LocalNode
@@ -22,7 +23,7 @@ from pyesdb.cluster.log_process import process_of
 from pyesdb.cluster.members import Cluster, Member, check_members
 from pyesdb.cluster.ports import LOOPBACK
 from pyesdb.model.administration import ListCopies, Request, VerifyCatalog
-from pyesdb.model.results import CopyState, Problem
+from pyesdb.model.results import CopyState, Problem, ReplicatedStore
 from pyesdb.operations.cluster import describe
 from tests.chaos.history import Broken
 from tests.chaos.machines import Machines
@@ -33,12 +34,15 @@ _ASK = "import sys; from urllib.request import urlopen; print(urlopen(sys.argv[1
 
 
 class Wrapped(LocalCluster):
-    """Other commands may run those of its nodes. With `machines` they are in a network."""
+    """Its nodes may differ in how they are started. With `machines` they are in a network."""
 
     def __init__(self, folder: Path, count: int, machines: Machines | None) -> None:
         super().__init__(folder, count)
         self.machines = machines
-        self.wrappers: dict[str, Sequence[str]] = {}
+        self.pythons: dict[str, str] = {}
+        self.hurried: defaultdict[str, set[str]] = defaultdict(set)
+        """The arguments of hasty_node.py, by node."""
+        self.taking_over: set[str] = set()
         if machines is not None:
             machines.mount(folder)
             self.members = check_members(
@@ -46,8 +50,16 @@ class Wrapped(LocalCluster):
             )
 
     def _start(self, cluster: Cluster) -> LocalNode:
-        machine = () if self.machines is None else self.machines.wrapper(cluster.node)
-        return LocalNode(cluster, self.folder, [*machine, *self.wrappers.get(cluster.node, ())])
+        name = cluster.node
+        wrapper = [] if self.machines is None else self.machines.wrapper(name)
+        if name in self.taking_over:
+            wrapper += ["sh", "-c", 'exec "$@" --take-over', "sh"]
+        python = self.pythons.get(name, sys.executable)
+        if self.hurried[name]:
+            wrapper += [python, str(Path(__file__).with_name("hasty_node.py")), *self.hurried[name]]
+        elif name in self.pythons:
+            wrapper += ["sh", "-c", 'shift; exec "$0" "$@"', python]
+        return LocalNode(cluster, self.folder, wrapper)
 
 
 class Nodes:
@@ -73,6 +85,11 @@ class Nodes:
         for name in self.names:
             self._changed(name, healthy=True)
 
+    def launch_all(self, taking_over: str) -> None:
+        """Start all nodes for the first time, one with --take-over, without waiting for them."""
+        self._cluster.taking_over.add(taking_over)
+        self._cluster.nodes = [self._cluster.start_node(name) for name in self.names]
+
     def stop(self) -> None:
         """Stop everything that runs."""
         for node in self._cluster.nodes:
@@ -89,7 +106,8 @@ class Nodes:
         return self._url(self.names[first:] + self.names[:first])
 
     def _url(self, names: Sequence[str]) -> str:
-        places = [urlsplit(self._node(name).url).netloc for name in names]
+        members = {member.name: member for member in self._cluster.members}
+        places = [f"{members[name].host}:{members[name].port}" for name in names]
         if self.machines is None:
             return f"pyesdb://{','.join(places)}"
         return f"pyesdb://{self._secret()}@{','.join(places)}?tls=off"
@@ -103,7 +121,11 @@ class Nodes:
 
     def data(self, name: str) -> Path:
         """The directory of a node."""
-        return self._node(name).data
+        return self._cluster.folder / name
+
+    def said(self, name: str) -> str:
+        """All that a node has logged."""
+        return self._node(name).log.read_text("utf-8", "replace")
 
     def copies(self) -> dict[str, list[CopyState]]:
         """The copies of all stores, by node."""
@@ -141,13 +163,20 @@ class Nodes:
 
     def leader(self, store: str) -> str:
         """The node whose server leads the log of a store. It has one after `wait_for_logs`."""
+        return self._log_of(store).leader
+
+    def first_entry(self, store: str) -> int:
+        """The first entry that the log of a store still has."""
+        return self._log_of(store).first
+
+    def _log_of(self, store: str) -> ReplicatedStore:
         end = time.monotonic() + START_S
         with pyesdb.open(self.address()) as db:
             while time.monotonic() < end:
-                for found in describe(db).stores:
-                    if found.store_id == store and found.leader:
-                        return found.leader
-        raise Broken(f"the log of {store} has no leader though all nodes run")
+                for found in describe(db, store).stores:
+                    if found.leader:
+                        return found
+        raise Broken(f"the log of {store} has no leader though a majority runs")
 
     def _log_state(self, name: str, port: int) -> dict[str, Any]:
         """What a nats-server says on its monitoring port, which is on the loopback of its node."""
@@ -206,21 +235,64 @@ class Nodes:
     def begin(self, names: Sequence[str]) -> None:
         """Start nodes whose processes have ended, and wait until they are ready."""
         for name in names:
-            place = self.names.index(name)
-            old = self._cluster.nodes[place]
-            old.process.wait(START_S)
-            if old.process.stdout is not None:
-                old.process.stdout.close()
-            self._cluster.nodes[place] = self._cluster.start_node(name)
-        for name in names:
-            self._wait_until_ready(self._node(name))
-            self._changed(name, healthy=True)
+            self.launch(name)
+        self.wait_until_ready(names)
 
-    def restart_through(self, name: str, wrapper: Sequence[str]) -> None:
-        """Restart a node. From now on, this command runs that of the node."""
+    def launch(self, name: str) -> None:
+        """Start a node when its process has ended, without waiting until it is ready."""
+        old = self._node(name)
+        old.process.wait(START_S)
+        if old.process.stdout is not None:
+            old.process.stdout.close()
+        self._cluster.nodes[self.names.index(name)] = self._cluster.start_node(name)
+
+    def wait_until_ready(self, names: Sequence[str]) -> None:
+        """Wait for nodes that were launched."""
+        for name in names:
+            if not self.gets_ready(name):
+                raise Broken(f"node {name} did not start again: {self.last_words(name)}")
+
+    def gets_ready(self, name: str) -> bool:
+        """Wait until a node that was launched is ready, or has ended."""
+        output = self._node(name).process.stdout
+        assert output is not None
+        with selectors.DefaultSelector() as events:
+            events.register(output, selectors.EVENT_READ)
+            if not events.select(START_S):
+                raise Broken(f"node {name} was not ready within {START_S:.0f} s")
+        is_ready = bool(output.readline())
+        self._changed(name, healthy=is_ready)
+        return is_ready
+
+    def has_ended(self, name: str) -> bool:
+        """Whether the process of a node has ended."""
+        return self._node(name).process.poll() is not None
+
+    def last_words(self, name: str) -> str:
+        """The last line that a node has logged."""
+        return self._node(name).last_words()
+
+    def change_python(self, name: str, python: str) -> None:
+        """From its next start on, a node runs with this interpreter."""
+        self._cluster.pythons[name] = python
+
+    def hurry(self, name: str, what: str) -> None:
+        """From its next start on, a node does something all the time (hasty_node.py)."""
+        self._cluster.hurried[name].add(what)
+
+    @contextmanager
+    def hurrying(self, name: str, what: str) -> Generator[None]:
+        """The same for a block that starts the node. Afterwards it is restarted as it was."""
+        self.hurry(name, what)
+        yield
+        self._cluster.hurried[name].discard(what)
+        self.wait_for_logs()
         self.end(name)
-        self._cluster.wrappers[name] = wrapper
         self.begin([name])
+
+    def is_hurrying(self, what: str) -> bool:
+        """Whether any node does that."""
+        return any(what in found for found in self._cluster.hurried.values())
 
     def cut_off(self, name: str, seconds: float) -> None:
         """Unplug a node for a while. Only with `machines`."""
@@ -270,12 +342,3 @@ class Nodes:
 
     def _node(self, name: str) -> LocalNode:
         return self._cluster.nodes[self.names.index(name)]
-
-    def _wait_until_ready(self, node: LocalNode) -> None:
-        assert node.process.stdout is not None
-        with selectors.DefaultSelector() as events:
-            events.register(node.process.stdout, selectors.EVENT_READ)
-            if not events.select(START_S):
-                raise Broken(f"node {node.name} was not ready within {START_S:.0f} s")
-        if not node.process.stdout.readline():
-            raise Broken(f"node {node.name} did not start again: {node.last_words()}")

@@ -25,6 +25,7 @@ from tests.chaos.history import (
 from tests.chaos.load import CONSUMED, SHARED, Load, as_event
 from tests.chaos.machines import Machines
 from tests.chaos.nodes import Nodes
+from tests.chaos.take_over import TAKE_OVER, take_over
 from tests.chaos.tenants import EVERY_S, STORES
 
 SETTLE_S = 60.0
@@ -53,15 +54,21 @@ def run(
     load = Load(nodes.address, seed, tenants)
     try:
         began = time.monotonic()
-        nodes.start()
+        if TAKE_OVER in faults:
+            say(take_over(nodes, load, random))
+        else:
+            nodes.start()
         say(f"{count} nodes run after {time.monotonic() - began:.1f} s")
         with pyesdb.open(nodes.address()) as db:
+            there = db.list_stores()
             for store in (*SHARED, *load.tenants.stores):
-                db.create_store(store)
+                if store not in there:
+                    db.create_store(store)
+        running = time.monotonic()
         load.start()
         try:
-            _inject(nodes, load, random, seconds, say, faults)
-            healthy = nodes.with_majority()  # until here, programs have tried to write
+            _inject(nodes, load, random, seconds, say, [one for one in faults if one != TAKE_OVER])
+            healthy = _since(nodes, running)  # until here, programs have tried to write
         finally:
             load.stop()
         _check(nodes, load, say)
@@ -103,21 +110,26 @@ def _inject(
 ) -> None:
     """One fault after the other, each when writes go on after the one before."""
     begin = time.monotonic()
-    left: list[str] = []
+    left = random.sample(faults, len(faults))  # each once, also if that takes longer
     _wait_for_writes(load)
-    while left or time.monotonic() < begin + seconds:
+    while left or (faults and time.monotonic() < begin + seconds):
         if not left:
-            left = random.sample(faults, len(faults))  # each once, also if that takes longer
+            left = random.sample(faults, len(faults))
         nodes.wait_for_logs()
         fault = FAULTS[left.pop()]
         at = time.monotonic()
         done = fault(nodes, random)
         say(f"{at - begin:5.1f} s: {done}; all nodes run after {time.monotonic() - at:.1f} s")
         _wait_for_writes(load)
-        since = [(max(at, start), end) for start, end in nodes.with_majority() if end > at]
+        since = _since(nodes, at)
         pause = longest_pause(load.acknowledged(), since)[0]
         wait, store = longest_wait(list(load.tenants.waits), since)
         say(f"         all writes paused for {pause:.1f} s; those of {store} for {wait:.1f} s")
+
+
+def _since(nodes: Nodes, at: float) -> list[tuple[float, float]]:
+    """The times after `at` when a majority was healthy."""
+    return [(max(at, start), end) for start, end in nodes.with_majority() if end > at]
 
 
 def _wait_for_writes(load: Load) -> None:

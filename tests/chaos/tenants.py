@@ -13,6 +13,7 @@ import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, Unavailable
 from tests.chaos.history import Wait, Write
 
+PREFIX = "tenant-"
 STORES = 50
 """The limit for pauses of writes is promised for this number."""
 EVERY_S = 2.0
@@ -25,7 +26,7 @@ class Tenants:
     """A task for each store. They add their appends to `writes`, until `stopped` is set."""
 
     def __init__(self, stores: int, writes: list[Write], stopped: threading.Event) -> None:
-        self.stores = [f"tenant-{number}" for number in range(stores)]
+        self.stores = [f"{PREFIX}{number}" for number in range(stores)]
         self._writes = writes
         self._stopped = stopped
         self.waits: list[Wait] = []

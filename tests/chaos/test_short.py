@@ -1,4 +1,4 @@
-"""One fault of each kind that needs no long wait. `make chaos` has the others, and takes longer."""
+"""The quickest fault, with all checks. `make chaos` has the others: each takes 10 s or more."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.machines import Machines, missing
 from tests.chaos.run import run
 
 
@@ -18,10 +17,6 @@ def test_no_event_is_lost_or_doubled_when_nodes_are_killed(program: Path, tmp_pa
     How long nobody could write is measured by `make chaos` only: a busy machine may pause.
     """
     assert program.exists()
-    faults = ["kill_log", "kill_node", "kill_leader", "damage_store"]
-    if missing():
-        run(tmp_path, 1, 1, print, faults, pause_max_s=600, tenants=3)
-    else:
-        with Machines("abc") as machines:
-            faults += ["cut_off", "fill_disk"]
-            run(tmp_path, 1, 1, print, faults, pause_max_s=600, tenants=3, machines=machines)
+    said: list[str] = []
+    run(tmp_path, 1, 0, said.append, ["kill_node"], pause_max_s=600, tenants=3)
+    assert any("killed the process" in line for line in said), said
