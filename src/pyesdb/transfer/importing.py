@@ -6,9 +6,9 @@ from os import PathLike
 
 import pyesdb
 from pyesdb.transfer import engine, export_format
+from pyesdb.transfer.csv_and_json import Records, recognised
 from pyesdb.transfer.files import Place
 from pyesdb.transfer.reading import Lines
-from pyesdb.transfer.records import Records, recognised
 from pyesdb.transfer.repeats import Repeats, Unproven, conflict, refuse_changed_start
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.supply import ExportFile, Supply

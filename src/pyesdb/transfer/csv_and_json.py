@@ -1,4 +1,4 @@
-"""Files without a header. Their first event determines their format.
+"""CSV and JSON files that are no exports. Their first event determines their format.
 
 JSON Lines, JSON arrays, objects over several lines and CSV, with our own fields, as CloudEvents, or
 from another event store. Invariant: an event with an ambiguous format is an error, never a guess.
