@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -122,6 +127,7 @@ def test_only_the_homes_of_stores_in_use_are_remembered_for_ever(
         store, home = away_from_the_first(served, db)
         assert append(served, store) == [home]
         for number in range(3):
+            gc.collect()  # the handles before this one
             db.create_store(f"other-{number}").append("s", NewEvent("E"))
         assert set(db._backend.connection.homes._by_store) == {store.id, "other-2"}  # type: ignore[attr-defined]
         assert append(served, store) == [home]
@@ -175,28 +181,97 @@ def test_a_home_that_does_not_know_a_token_yet_is_passed_over_and_a_removed_toke
                 mine.append("s", NewEvent("E"))
 
 
+@contextmanager
+def late(served: Served, node: int) -> Iterator[threading.Event]:
+    """A node applies no entry of the store "shop" during a block, or until the event is set."""
+    runtime: Any = node_of(served.nodes.databases[node]).runtime("shop")
+    runtime.catch_up(LONGEST_S)
+    deliver, going_on = runtime.applier.deliver, threading.Event()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(runtime.applier, "deliver", lambda e: going_on.wait() and deliver(e))
+        try:
+            yield going_on
+        finally:
+            going_on.set()
+
+
 @pytest.mark.parametrize("how", ["backup", "copy"])
 def test_a_backup_or_copy_on_a_late_node_has_what_the_home_has_acknowledged(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
-    monkeypatch.setattr(service, "CATCH_UP_S", LONGEST_S)
     with pyesdb.open(address(served)) as db:
         db.create_store("shop").append("s", NewEvent("E", 0))
-    late = keepers(served, "shop")[1]
-    runtime: Any = node_of(served.nodes.databases[late]).runtime("shop")
-    runtime.catch_up(LONGEST_S)
-    deliver, catch_up, asked = runtime.applier.deliver, runtime.catch_up, threading.Event()
-    monkeypatch.setattr(runtime.applier, "deliver", lambda e: asked.wait(LONGEST_S) and deliver(e))
-    monkeypatch.setattr(runtime, "catch_up", lambda seconds: asked.set() or catch_up(seconds))
-    try:
-        with pyesdb.open(address(served, "abcde"[late:] + "abcde"[:late])) as db:
+    first = keepers(served, "shop")[1]
+    runtime = node_of(served.nodes.databases[first]).runtime("shop")
+    catch_up = runtime.catch_up
+    monkeypatch.setattr(service, "CATCH_UP_S", LONGEST_S)
+    with late(served, first), pyesdb.open(address(served, "abcde"[first:] + "abcde"[:first])) as db:
+        monkeypatch.setattr(runtime, "catch_up", lambda _: catch_up(0.05))
+        db.store("shop").append("s", NewEvent("E", 1))
+        if how == "backup":
+            assert db.backup_store("shop", tmp_path / "backup").position == 2
+        else:
+            assert db.copy_store("shop", "again").version("s") == 1
+
+
+def test_when_no_node_catches_up_a_backup_is_made_but_no_copy(
+    served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pyesdb.open(address(served)) as db:
+        db.create_store("shop").append("s", NewEvent("E", 0))
+    nodes = keepers(served, "shop")
+    for node in nodes:
+        runtime = node_of(served.nodes.databases[node]).runtime("shop")
+        monkeypatch.setattr(runtime, "catch_up", Mock(side_effect=pyesdb.LeaderUnavailable))
+    with pyesdb.open(served.url(nodes[0])) as db:
+        assert db.backup_store("shop", tmp_path / "backup").position == 1
+        with pytest.raises(pyesdb.StoreStarting, match="may be missing"):
+            db.copy_store("shop", "again")
+
+
+def test_reads_do_not_go_back_with_a_new_handle_on_a_late_node(served: Served) -> None:
+    with pyesdb.open(address(served)) as db:
+        db.create_store("shop").append("s", NewEvent("E", 0))
+        second = keepers(served, "shop")[1]
+        connection = db._backend.connection  # type: ignore[attr-defined]
+        with late(served, second) as going_on, ThreadPoolExecutor(1) as pool:
             db.store("shop").append("s", NewEvent("E", 1))
-            if how == "backup":
-                assert db.backup_store("shop", tmp_path / "backup").position == 2
-            else:
-                assert db.copy_store("shop", "again").version("s") == 1
-    finally:
-        asked.set()
+            gc.collect()
+            assert not connection.known_of("shop")
+            link, place = connection.homes.of("shop"), ("127.0.0.1", served.servers[second].port)
+            link._is_home = False  # or it would go back
+            link._loop.call_soon_threadsafe(link._go_to, place)
+            wait_until(lambda: link._place == place and link.connected)
+            version = pool.submit(lambda: db.store("shop").version("s"))
+            waiting = served.servers[second].app.sessions
+            wait_until(lambda: version.done() or any(one._catching_up for one in list(waiting)))
+            going_on.set()
+            assert version.result() == 1
+
+
+def test_a_store_without_handles_follows_a_change_of_the_nodes(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(homes, "ASK_AGAIN_S", 0)
+    with pyesdb.open(address(served)) as db:
+        store = db.create_store("shop")
+        home, second, _ = keepers(served, "shop")
+        assert append(served, store) == [home]
+        for server in served.servers:
+            server.app.service.places = lambda _: [("127.0.0.1", served.servers[second].port)]
+        assert append(served, db.store("shop")) == [home]
+        del store
+        gc.collect()
+        assert append(served, db.store("shop")) == [second]
+
+
+def test_a_store_is_described_by_the_node_that_answers_its_reads(served: Served) -> None:
+    with pyesdb.open(address(served)) as db:
+        store, home = away_from_the_first(served, db)
+        store.version("s")
+        before = served.calls("request")
+        store.info()
+        assert served.calls("request")[home] == before[home] + 1
 
 
 def test_hosts_that_mean_nothing_are_refused(served: Served) -> None:

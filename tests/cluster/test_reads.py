@@ -139,7 +139,7 @@ def test_a_client_that_changes_the_node_sees_what_it_has_seen(urls: list[str]) -
         read: Any = there.store("shop")
         for number in range(10):
             written.append("s", NewEvent("E", number))
-            read._store().known.newest = written._store().known.newest
+            read._store().known.seen.entry = written._store().known.seen.entry
             assert len(list(read.read("s"))) == number + 1
 
 

@@ -6,12 +6,14 @@ import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.server import forwarding
 from pyesdb.server.session import Session
 from tests.cluster.served import Served
 from tests.cluster.test_placement import FIVE, having, hosts, wait_until
@@ -77,3 +79,13 @@ def test_nobody_is_told_to_ask_another_node(served: Served) -> None:
     late = pytest.raises((pyesdb.LeaderUnavailable, pyesdb.DeadlineExceeded))
     with pyesdb.open(served.url(own)) as db, unreachable(served, keeping), late:
         db.store("shop").append("s", NewEvent("E", 1), timeout=0.5)
+
+
+def test_a_backup_does_not_wait_for_them_until_its_deadline(
+    served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(forwarding, "PATIENCE_S", 0.2)
+    keeping, (own, _) = shop(served)
+    refused = pytest.raises(pyesdb.LeaderUnavailable, match="no node that has a copy")
+    with pyesdb.open(served.url(own)) as db, unreachable(served, keeping), refused:
+        db.backup_store("shop", tmp_path / "backup")

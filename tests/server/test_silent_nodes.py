@@ -117,7 +117,7 @@ def test_a_client_moves_to_a_node_that_hears_more(
         hosts = ",".join(f"127.0.0.1:{server.port}" for server in servers)
         db = stack.enter_context(pyesdb.open(f"pyesdb://{hosts}"))
         link, places = db._backend.connection.link, []
-        link._on_connected = lambda: places.append(link._place[1])
+        link._on_connected = lambda _: places.append(link._place[1])
         for server, unheard in zip(servers[::-1], (1, 2, 2), strict=True):
             server.app.service.tell_unheard(unheard)
         wait_for(lambda: places)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import atexit
 import threading
+from collections import OrderedDict
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 from weakref import WeakSet, WeakValueDictionary
 
@@ -29,20 +31,32 @@ if TYPE_CHECKING:
 OnDone = Callable[[bytes, int, PyesdbError | None], None]
 _encode = msgspec.msgpack.encode
 _WATCH_S = 120.0
+SEEN_MAX = 100_000
+"""Of so many stores without handles a client remembers what it has seen."""
+
+
+@dataclass(slots=True)
+class Seen:
+    """The last entry of a store that a server has reported. No read may go back before it."""
+
+    entry: int = 0
 
 
 class Known:
     """What this client knows of one history of a store. All its handles share it."""
 
-    def __init__(self, store_id: str, found: m.Found, watch: Callable[[Known], None]) -> None:
+    def __init__(
+        self, store_id: str, found: m.Found, seen: Seen, watch: Callable[[Known], None]
+    ) -> None:
         self.store_id = store_id
         self.incarnation = found.incarnation
         self.timeout_s = found.timeout_s
-        self.newest = 0
-        """The number of the last entry that the server has reported."""
+        self.seen = seen
         self.ended: PyesdbError | None = None
         self.watched = False
         """Whether the server was asked to report changes."""
+        self.link: Link | None = None
+        """On which link it was asked."""
         self.reported: tuple[int, ...] = ()
         """The subscriptions whose changes it reports."""
         self.changes = Changes(lambda: watch(self))
@@ -88,6 +102,8 @@ class Connection:
         self._watching = threading.RLock()
         _open.add(self)
         self._known: WeakValueDictionary[tuple[str, int], Known] = WeakValueDictionary()
+        self._seen: OrderedDict[tuple[str, int], Seen] = OrderedDict()
+        """It outlives the handles, because many programs make one for each call."""
 
     def call(
         self,
@@ -104,7 +120,7 @@ class Connection:
         """
         call = PendingCall(sent, self._running.time() + sent.timeout_s, done, on_progress)
         call.doubtful = again and call.changes
-        link = self.homes.of(sent.store)
+        link = self.homes.of(sent.about or sent.store)
         link.call(call)
         return lambda: link.cancel(call)
 
@@ -127,11 +143,14 @@ class Connection:
 
     def known(self, store_id: str, found: m.Found) -> Known:
         """What is known of a store; one object for each history."""
+        key = store_id, found.incarnation
         with self._mutex:
-            known = self._known.get((store_id, found.incarnation))
+            known = self._known.get(key)
             if known is None or known.ended is not None:  # perhaps it was recovered
-                known = Known(store_id, found, self._watch)
-                self._known[store_id, found.incarnation] = known
+                self._seen[key] = seen = self._seen.pop(key, None) or Seen()
+                if len(self._seen) > SEEN_MAX:
+                    self._seen.popitem(last=False)
+                self._known[key] = known = Known(store_id, found, seen, self._watch)
             known.timeout_s = found.timeout_s
             return known
 
@@ -161,14 +180,16 @@ class Connection:
                 known.watched = False
                 known.changes.check_failed()
 
+        known.link = self.homes.of(known.store_id)
         body = _encode(m.Watch(on=True, subscriptions=known.reported))
         self.call(Call("watch", known.store_id, known.incarnation, body, _WATCH_S), done)
 
-    def _connected(self) -> None:
+    def _connected(self, link: Link) -> None:
         """After each connect: watch again, and let all waiters read what they may have missed."""
         for known in list(self._known.values()):
-            if known.watched:
-                self._send_watch(known)
+            if known.watched and known.link is link:
+                with self._watching:
+                    self._send_watch(known)
                 known.changes.notify_all()
 
     def _ended(self, link: Link, error: PyesdbError) -> None:

@@ -88,7 +88,8 @@ class RemoteDatabase:
         body = codec.encode_request(request)
         latest = self.connection.reads_latest() and isinstance(request, _READS)
         applied = m.LATEST if latest else self.connection.catalog
-        return Call("request", "", None, body, limit, id_, applied)
+        about = request.store_id if isinstance(request, DescribeStore) else ""  # for `stale_since`
+        return Call("request", "", None, body, limit, id_, applied, about)
 
     def _administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """The answer to a request, for a thread that waits."""
@@ -127,6 +128,8 @@ class RemoteDatabase:
             value = yield Call("find", store_id, None, body, left, applied=connection.catalog)
             return _found.decode(value.body)
 
+        if homes.is_due(store_id) and not connection.known_of(store_id):
+            homes.forget(store_id)
         if homes.knows(store_id):
             found = yield from find()
             if homes.knows(store_id, found.incarnation):

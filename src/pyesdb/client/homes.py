@@ -12,8 +12,10 @@ Invariants:
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, NamedTuple
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from pyesdb.client.address import Address
@@ -21,11 +23,16 @@ if TYPE_CHECKING:
 
 STORES_MAX = 100_000
 """Of so many stores the home is remembered. Then only of those that have handles."""
+ASK_AGAIN_S = 60.0
+"""How often a store without handles may get another home, because the nodes may have changed."""
 
 
-class _Home(NamedTuple):
+@dataclass(slots=True)
+class _Home:
     incarnation: int
     link: Link
+    due: float
+    """When to ask for it again (monotonic seconds)."""
 
 
 class Homes:
@@ -57,6 +64,19 @@ class Homes:
             return len(self.links) == 1
         return incarnation is None or incarnation <= found.incarnation
 
+    def is_due(self, store_id: str) -> bool:
+        """Whether it is time to ask for the home of a store again. True once for each time."""
+        found = self._by_store.get(store_id)
+        if found is None or (now := time.monotonic()) < found.due:
+            return False
+        found.due = now + ASK_AGAIN_S
+        return True
+
+    def forget(self, store_id: str) -> None:
+        """Let a store that has no handles get another home."""
+        with self._mutex:
+            self._by_store.pop(store_id, None)
+
     def settle(self, store_id: str, incarnation: int, host: int | None) -> Link:
         """Take the number of the host that a node has named, unless the store has a home already.
 
@@ -71,5 +91,5 @@ class Homes:
                 used = set(self._used())
                 self._by_store = {id_: one for id_, one in self._by_store.items() if id_ in used}
             if not self.knows(store_id, incarnation):
-                self._by_store[store_id] = _Home(incarnation, link)
+                self._by_store[store_id] = _Home(incarnation, link, time.monotonic() + ASK_AGAIN_S)
             return self.of(store_id)

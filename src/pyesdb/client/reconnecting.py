@@ -86,6 +86,8 @@ class Call(NamedTuple):
     id: bytes = b""
     applied: int = 0
     """The last entry of the store that this client has seen."""
+    about: str = ""
+    """The store whose home is to answer a request."""
 
 
 _log_of_websockets = logging.getLogger("pyesdb.websockets")
@@ -147,7 +149,7 @@ class Link:
         address: Address,
         loop: asyncio.AbstractEventLoop,
         on_changed: Callable[[m.Changed], None],
-        on_connected: Callable[[], None],
+        on_connected: Callable[[Link], None],
         on_ended: Callable[[Link, PyesdbError], None],
         caller: m.Caller | None = None,
     ) -> None:
@@ -582,7 +584,7 @@ class Link:
             self._out = []
             socket.on_message = self._received
             self._note_unheard(first.unheard)
-            self._on_connected()
+            self._on_connected(self)
             if not self._connected.done():
                 self._connected.set_result(None)
             self._report_back()

@@ -54,7 +54,7 @@ class RemoteStore:
 
     def token(self, applied: int = 0) -> Token:
         """Names the last entry that this client has seen, and at least `applied`."""
-        return Token(self.incarnation, max(applied, self.known.newest))
+        return Token(self.incarnation, max(applied, self.known.seen.entry))
 
     def is_away(self, error: BaseException) -> bool:
         """Whether the server did not answer, in contrast to one that answered with this error."""
@@ -84,7 +84,7 @@ class RemoteStore:
     def _query(self, query: q.Query[Any], timeout_s: float | None) -> Call:
         limit = self.timeout_s if timeout_s is None else timeout_s
         latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_COPY)
-        applied = m.LATEST if latest else self.known.newest
+        applied = m.LATEST if latest else self.known.seen.entry
         return self._call("query", codec.encode_query(query), limit, applied=applied)
 
     def read_ahead(self, read: q.ReadStream | q.ReadAll) -> ReadAhead:
@@ -112,7 +112,7 @@ class RemoteStore:
         return self._call("query", codec.encode_query(q.Progress()), timeout_s, applied=m.LATEST)
 
     def _saw(self, applied: int) -> None:
-        self.known.newest = max(self.known.newest, applied)
+        self.known.seen.entry = max(self.known.seen.entry, applied)
 
     def _outcome(self, command: Command, value: Value) -> Outcome:
         self._saw(value.applied)

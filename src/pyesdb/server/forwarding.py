@@ -55,6 +55,8 @@ CONNECT_S = 2.0
 PAUSE_S, PAUSE_MAX_S = 0.1, 1.0
 """When the nodes are asked once more, if they could not be reached: doubles up to the second value.
 """
+PATIENCE_S = 120.0
+"""How long they are asked at most: as long as a command lives. Long work has a deadline of days."""
 SILENT_S = 1.0
 """How long a node that could not be reached is asked after the others."""
 
@@ -286,7 +288,6 @@ class Forwarded:
         self._nodes = nodes
         self._left = list(nodes)
         """Those that were not asked in this round."""
-        self._patient = patient
         self._answers = 0
         """How many nodes have answered in this round with an error that waiting does not end."""
         self._doubtful = False
@@ -300,6 +301,9 @@ class Forwarded:
         """Whether a node may have carried it out, whose answer was lost."""
         self._loop = asyncio.get_running_loop()
         self._end = self._loop.time() + timeout_s
+        self._patient = patient
+        self._last_round: float | None = None
+        """After this time the nodes are not asked once more."""
         self._on_answer = on_answer
         self._on_step = on_step
         self._withdraw: Callable[[], None] | None = None
@@ -336,12 +340,18 @@ class Forwarded:
         if self._left and not is_late:
             self.node = self._left.pop(0)
             self._forwarder.connection(self.node).add_done_callback(self._connected)
-        elif (self._doubtful or (self._patient and not self._answers)) and not is_late:
+        elif not is_late and self._asks_again():
             self._left, self._answers = list(self._nodes), 0
             self._loop.call_later(self._pause_s, self.ask_next)
             self._pause_s = min(PAUSE_MAX_S, 2 * self._pause_s)
         else:
             self._end_with(b"", 0, self._error or _none_answers(self._sent.store))
+
+    def _asks_again(self) -> bool:
+        """Whether another round may bring an answer that this one did not."""
+        now = self._loop.time()
+        self._last_round = self._last_round or now + PATIENCE_S
+        return now < self._last_round and (self._doubtful or (self._patient and not self._answers))
 
     def _connected(self, made: asyncio.Task[Connection]) -> None:
         if self._cancelled or not _is_usable(made):

@@ -6,7 +6,13 @@ from typing import TYPE_CHECKING, Any
 
 from pyesdb.model import administration as a
 from pyesdb.model.commands import Command
-from pyesdb.model.errors import AccessDenied, PyesdbError, StoreNotFound, StoreRemoved
+from pyesdb.model.errors import (
+    AccessDenied,
+    PyesdbError,
+    StoreNotFound,
+    StoreRemoved,
+    StoreStarting,
+)
 from pyesdb.model.names import SYSTEM
 from pyesdb.node import full_disk
 from pyesdb.node.recovery import replicas
@@ -32,6 +38,7 @@ if TYPE_CHECKING:
     from pyesdb.model.results import StoreFigures
     from pyesdb.server.access import Identity, Need
     from pyesdb.server.forwarding import Forwarding
+    from pyesdb.store.runtime import StoreRuntime
 
 
 FORGET_AT = 64
@@ -162,22 +169,42 @@ class Service:
             case _:
                 return False
 
-    def catch_up_for(self, request: a.Request[Any]) -> None:
+    def catch_up_for(self, request: a.Request[Any], *, is_last: bool) -> None:
         """Let a backup or a copy have the events that were acknowledged on other nodes.
 
-        Without a majority it has what this node has: then a backup is needed most.
+        Raises StoreStarting if that fails, so that another node is asked. But when a store has no
+        majority, or no other node could help (`is_last`), a backup is needed most: then it has
+        what this node has.
         """
         match request:
             case files.WriteBackup(store_id=store_id) | a.CopyStore(source=store_id):
-                node = self.database.node
-                if node.replication is None or (found := node.running(store_id)) is None:
-                    return
-                try:
-                    found.catch_up(CATCH_UP_S)
-                except PyesdbError as error:
-                    logger.warning("a copy of store %s may lack new events: %s", store_id, error)
+                runtime = self._shared(store_id)
             case _:
-                pass
+                return
+        if runtime is None or runtime.halted:  # see `needs_newer_copy`
+            return
+        try:
+            runtime.catch_up(CATCH_UP_S)
+        except PyesdbError as error:
+            if isinstance(request, a.CopyStore) or not (is_last or self._is_stale(runtime)):
+                raise StoreStarting(
+                    f"the last events of store {store_id!r} may be missing: try again ({error})",
+                    begun=False,
+                ) from None
+            logger.warning("the backup of store %s may lack the last events: %s", store_id, error)
+
+    def _shared(self, store_id: str) -> StoreRuntime | None:
+        """This node's copy of a store of a cluster; None if it has none."""
+        node = self.database.node
+        if node.replication is None or store_id == SYSTEM:
+            return None
+        try:
+            return node.runtime(store_id)
+        except PyesdbError:  # the request meets it, too
+            return None
+
+    def _is_stale(self, runtime: StoreRuntime) -> bool:
+        return self.database.administer(a.DescribeStore(runtime.store_id)).stale_since is not None
 
     def administer(self, request: a.Request[Any], told: OnProgress | None) -> Any:
         """The answer to a request about stores, or about this server."""

@@ -798,7 +798,7 @@ class Session:
                 self._check_going(running.cancelled)  # it may have waited
                 self._service.reach(call.applied, call.left_ms / 1000)
                 if not self.identity.speaks_for_others:
-                    self._service.catch_up_for(request)
+                    self._service.catch_up_for(request, is_last=self._waits_for_copies(call))
                 carry_out = partial(self._administer, request, told, call.id)
                 if call.id:
                     once = self._service.recorded.answer_once
@@ -908,7 +908,8 @@ class Session:
         if self._service.stopping and error is None:  # its client sends it to the next node
             self._refused(n, _stopping())
             return []
-        asked = replace(call, again=call.again or error is not None)
+        is_begun = error is not None and getattr(error, "begun", True)
+        asked = replace(call, again=call.again or is_begun)
         if call.kind == "watch":
             asked = replace(call, kind="find", body=b"")
         tried = bool(elsewhere or (error and not isinstance(error, StoreStarting)))
