@@ -99,7 +99,13 @@ WITH_CIPHERS = {"store rekey"}
 ENDLESS = {"serve", "cluster dev"}
 """tests/cli/test_process.py and tests/cluster/test_local_cluster.py start and end them."""
 
-OF_A_CLUSTER = {"cluster drain", "cluster recover", "cluster status", "cluster verify"}
+OF_A_CLUSTER = {
+    "cluster drain",
+    "cluster recover",
+    "cluster status",
+    "cluster upgrade",
+    "cluster verify",
+}
 """tests/cluster/test_changing_nodes.py and tests/cluster/test_overview.py run them."""
 
 

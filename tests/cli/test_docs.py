@@ -84,6 +84,7 @@ def test_every_command_is_shown(tmp_path: Path) -> None:
         "cluster drain",
         "cluster recover",
         "cluster status",
+        "cluster upgrade",
         "cluster verify",
         "cluster dev",
     ]

@@ -88,6 +88,7 @@ LINES = (
     "store verify acme nothing",
     "top --once --every 1ms --json",
     "cluster drain d --json",
+    "cluster upgrade --json",
     "cluster recover --json",
     "cluster status --json",
     "cluster verify --json",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from pyesdb.cluster.log_process import PID
@@ -55,14 +56,21 @@ class Cluster:
         self.secret.write_text(SECRET)
 
     def begin(
-        self, name: str, *options: str, data: str = "", secret: str = "", name_of_cluster: str = ""
+        self,
+        name: str,
+        *options: str,
+        data: str = "",
+        secret: str = "",
+        name_of_cluster: str = "",
+        wrapper: Sequence[str] = (),
     ) -> Node:
-        """Start a node."""
+        """Start a node. `wrapper`: a command that runs its command."""
         secret_file = self.secret
         if secret:
             secret_file = self.folder / "another-secret"
             secret_file.write_text(secret)
         command = [
+            *wrapper,
             *(sys.executable, "-m", "pyesdb.cli", "serve", "--data", self.folder / (data or name)),
             *("--cluster", name_of_cluster or "shop", "--node", name),
             *("--nodes", ",".join(map(str, self.members.values()))),

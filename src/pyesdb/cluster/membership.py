@@ -168,29 +168,41 @@ def join(
         ):
             zones.record()
             yield Joined(database, overview, peers, recovery, heartbeats)
-        if catalog.is_old:
-            raise Unavailable(
-                "the catalog of this node is too old: start it again, and it is copied"
-            )
+        catalog.raise_reason()
 
 
 class CatalogWatch:
     """Ends the process when the catalog must be copied from another node, which a start does.
 
     That is rare: it takes new logs that begin after an entry which this node does not have.
+    It also ends a node whose release cannot apply the catalog's next entry: that node would miss
+    all changes, and accept access tokens that were removed.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self.is_old = False
+        self.is_old = self._is_newer = False
 
     def check(self) -> None:
         """Compare it with its log. Called now and then."""
+        if not self._is_newer and self._node.system.newer_entry:
+            self._is_newer = True
+            logger.error("the cluster needs a later release than this one, so the node ends")
+            os.kill(os.getpid(), signal.SIGTERM)
         gone = not self._node.layout.file(SYSTEM).exists()
         if not self.is_old and (gone or self._node.system.needs_copy):
             self.is_old = True
             logger.error("the catalog of this node is too old for its log, so the node ends")
             os.kill(os.getpid(), signal.SIGTERM)
+
+    def raise_reason(self) -> None:
+        """Raise the error for which the process was ended, if it was."""
+        if newer := self._node.system.newer_entry:
+            raise newer
+        if self.is_old:
+            raise Unavailable(
+                "the catalog of this node is too old: start it again, and it is copied"
+            )
 
 
 def _watch_clock(checks: Checks, heartbeats: Heartbeats, moving: MovingLogs) -> None:

@@ -15,6 +15,7 @@ from pyesdb.cluster.checks import CLOCK_S
 from pyesdb.cluster.comparison import compared
 from pyesdb.cluster.members import in_url
 from pyesdb.cluster.peers import SILENT, ask_each
+from pyesdb.cluster.upgrade import upgrade
 from pyesdb.concurrency.background import in_background
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import (
@@ -23,6 +24,7 @@ from pyesdb.model.administration import (
     DrainNode,
     ListCopies,
     ListFigures,
+    UpgradeCluster,
     Verify,
     VerifyCatalog,
     VerifyCopy,
@@ -32,6 +34,7 @@ from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import (
     ClusterState,
+    ClusterUpgrade,
     CopyState,
     NodeState,
     ReplicatedStore,
@@ -66,6 +69,7 @@ class _Seen(NamedTuple):
     clock_offset: float
     answered: int
     """When (us)."""
+    machine: int
 
 
 class Overview:
@@ -93,14 +97,16 @@ class Overview:
 
     def answer(
         self,
-        request: DescribeCluster | DrainNode | VerifyCopy,
+        request: DescribeCluster | DrainNode | UpgradeCluster | VerifyCopy,
         on_progress: OnProgress | None = None,
-    ) -> ClusterState | VerifyResult | None:
+    ) -> ClusterState | ClusterUpgrade | VerifyResult | None:
         """The answer to a request about the cluster."""
         if isinstance(request, DescribeCluster):
             return self.describe(request.stores)
         if isinstance(request, DrainNode):
             return self.drain(request.node, drained=request.drained)
+        if isinstance(request, UpgradeCluster):
+            return upgrade(self._cluster, self._peers, self._database)
         return self.verify(request.node, request.store_id, on_progress)
 
     # -- nodes that leave
@@ -222,7 +228,8 @@ class Overview:
             if isinstance(error := copies.get(node.name), PyesdbError):
                 what = f"its copies are not known: {error}"
                 nodes[place] = msgspec.structs.replace(node, problem=node.problem or what)
-        return ClusterState(self._cluster.name, tuple(nodes), stores, problem, placement.warnings())
+        warnings, machine = placement.warnings(), node_of(self._database).machine()
+        return ClusterState(self._cluster.name, tuple(nodes), stores, problem, warnings, machine)
 
     def _copies(self, others: Sequence[Member]) -> dict[str, list[CopyState] | PyesdbError]:
         """The copies of this node and of others, by node."""
@@ -266,7 +273,7 @@ class Overview:
         middle, doubt = (began + ended) / 2, (ended - began) / 2
         offset = (found.time - to_datetime(0)).total_seconds() * 1e6 - middle
         certain = max(0.0, abs(offset) - doubt) / 1e6
-        seen = _Seen(found.version, certain if offset > 0 else -certain, ended)
+        seen = _Seen(found.version, certain if offset > 0 else -certain, ended, found.machine)
         self._seen[member.name] = seen
         return seen
 
@@ -274,14 +281,14 @@ class Overview:
         address = f"{in_url(member.host)}:{member.port}"
         if answer is None:  # this one
             backend: DatabaseBackend = self._backend(member.name)
-            version = backend.administer(DescribeServer()).version
-            return NodeState(member.name, address, None, version, 0.0, "")
+            own = backend.administer(DescribeServer())
+            return NodeState(member.name, address, None, own.version, 0.0, "", machine=own.machine)
         if isinstance(answer, PyesdbError):
             seen = self._seen.get(member.name)
             since = to_datetime(seen.answered if seen else self._began)
-            version = seen.version if seen else ""
+            version, machine = (seen.version, seen.machine) if seen else ("", None)
             why = SILENT if isinstance(answer, Unavailable) else str(answer)
-            return NodeState(member.name, address, since, version, 0.0, why)
+            return NodeState(member.name, address, since, version, 0.0, why, machine=machine)
         off = answer.clock_offset
         problem = ""
         if abs(off) > CLOCK_S:
@@ -290,4 +297,6 @@ class Overview:
                 f"its clock is {abs(off):.0f} s {way} that of node {self._cluster.node}: "
                 "synchronize the clocks of all nodes (NTP)"
             )
-        return NodeState(member.name, address, None, answer.version, off, problem)
+        return NodeState(
+            member.name, address, None, answer.version, off, problem, machine=answer.machine
+        )

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.embedded.target import Opened, default_store, open_target
+from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.model import administration as a
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.errors import DatabaseClosed, PyesdbError, RequestError
+from pyesdb.model.errors import DatabaseClosed, OutcomeUnknown, PyesdbError, RequestError
 from pyesdb.model.results import ServerState, StoreFigures
 from pyesdb.node.catalog.catalog import CREATE_FAILED
 from pyesdb.node.copies import backup, copy, restore
@@ -90,8 +91,14 @@ class EmbeddedDatabase:
 
     def start(self) -> None:
         """Create the default store, which exists from the first start on."""
-        if not self.node.read_only:
+        if self.node.read_only:
+            return
+        try:
             self.administer(a.CreateStore(self.default, {}, exist_ok=True))
+        except OutcomeUnknown:
+            if newer := self.node.system.newer_entry:  # an empty node has met it in the log
+                raise newer from None
+            raise
 
     def find(self, store_id: str, types: "Types | None", timeout_s: float | None) -> EmbeddedStore:
         """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
@@ -174,10 +181,11 @@ class EmbeddedDatabase:
             case a.DescribeServer():
                 from pyesdb.wire.messages import package_version  # programs without a server do not
 
-                return ServerState(package_version(), to_datetime(now_us()))
+                return ServerState(package_version(), to_datetime(now_us()), MACHINE_VERSION)
             case (
                 a.DescribeCluster()
                 | a.DrainNode()
+                | a.UpgradeCluster()
                 | a.VerifyCopy()
                 | a.DescribeLogs()
                 | a.PlanRecovery()

@@ -18,6 +18,7 @@ from pyesdb.model.results import (
     BackupInfo,
     ClientFigures,
     ClusterState,
+    ClusterUpgrade,
     CopyState,
     LogRecovery,
     ScavengeResult,
@@ -246,6 +247,10 @@ class DrainNode(Request[None], frozen=True):
 
     node: str
     drained: bool = True
+
+
+class UpgradeCluster(Request[ClusterUpgrade], frozen=True):
+    """Let a cluster follow the newest machine version of its nodes, if all of them know it."""
 
 
 class DescribeLogs(Request[int], frozen=True):

@@ -216,6 +216,8 @@ class ServerState(msgspec.Struct, frozen=True):
 
     version: str
     time: datetime
+    machine: int = 2
+    """The newest machine version that it knows. Releases that do not say it know 2."""
 
 
 class NodeState(msgspec.Struct, frozen=True):
@@ -235,6 +237,8 @@ class NodeState(msgspec.Struct, frozen=True):
     """How many stores a drained node has not given to others yet; None: it is not drained."""
     zone: str = ""
     """Where it is; "" if it has no zone."""
+    machine: int | None = None
+    """The newest machine version that it knows; None if it has not said that."""
 
 
 class NodeCopy(msgspec.Struct, frozen=True):
@@ -279,6 +283,15 @@ class ClusterState(msgspec.Struct, frozen=True):
     """What is wrong with all logs; "" for nothing."""
     warnings: tuple[str, ...] = ()
     """Why it may not survive the loss of a zone."""
+    machine: int = 2
+    """The machine version that the cluster follows."""
+
+
+class ClusterUpgrade(msgspec.Struct, frozen=True):
+    """The machine version of a cluster before and after an upgrade."""
+
+    before: int
+    machine: int
 
 
 class ClientFigures(msgspec.Struct, frozen=True):

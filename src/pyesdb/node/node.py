@@ -10,6 +10,8 @@ from pathlib import Path
 from pyesdb.concurrency.threads import start_thread
 from pyesdb.config import settings as table
 from pyesdb.config.keys import KeySource
+from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.machine.transaction import newer_machine
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.errors import (
     AccessDenied,
@@ -46,6 +48,7 @@ from pyesdb.sqlite.forking import detect_fork
 from pyesdb.store import damage
 from pyesdb.store.copied_directory import CopyCheck
 from pyesdb.store.offline import commit
+from pyesdb.store.reading import answers
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.store.writing.applier import Control
 from pyesdb.telemetry.log import logger
@@ -106,6 +109,8 @@ class Node(Context):
             catalog_lost = renew_catalog(self, _COPY_S)
             self.system = self._open_system()
             self.catalog = Catalog(self.system, replication.place_by if replication else None)
+            if replication and (version := self.system.peek(answers.machine)) > MACHINE_VERSION:
+                raise newer_machine(version)
             self.system.follow()
             if catalog_lost:  # the stores of this node are newer than its first entries
                 self.system.catch_up(_COPY_S)
@@ -126,6 +131,10 @@ class Node(Context):
     @max_open_stores.setter
     def max_open_stores(self, most: int | None) -> None:
         self.opened.most = default_most() if most is None else most
+
+    def machine(self) -> int:
+        """The machine version of the catalog. In a cluster no store has a later one."""
+        return self.system.applier.machine
 
     def refresh(self) -> None:
         """Apply the catalog's current settings, freezes and removals to the open stores.
@@ -178,7 +187,7 @@ class Node(Context):
         shared = not self.exclusive
         path, keys = self.layout.file(store_id), self.keys.of(store_id)
         lock = None if self.read_only else self.lock_file(store_id)
-        return StoreRuntime(
+        made = StoreRuntime(
             store_id=store_id,
             incarnation=incarnation,
             path=path,
@@ -196,6 +205,9 @@ class Node(Context):
             database=self.database,
             log=self.replication.log(store_id, incarnation) if self.replication else None,
         )
+        if self.replication and store_id != SYSTEM:
+            made.applier.catalog = self.system.applier
+        return made
 
     def _opening(self, runtime: StoreRuntime) -> None:
         """Called when a store opens a file, on that thread. `$system` always stays open."""

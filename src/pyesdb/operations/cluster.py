@@ -9,9 +9,10 @@ from pyesdb.model.administration import (
     ListCopies,
     PlanRecovery,
     RecoverLogs,
+    UpgradeCluster,
     VerifyCopy,
 )
-from pyesdb.model.results import ClusterState, CopyState, LogRecovery
+from pyesdb.model.results import ClusterState, ClusterUpgrade, CopyState, LogRecovery
 
 
 def describe(db: pyesdb.Database, stores: str = "*") -> ClusterState:
@@ -30,6 +31,15 @@ def drain(db: pyesdb.Database, node: str, *, drained: bool = True) -> None:
     """
     backend = db._backend  # pyright: ignore[reportPrivateUsage]
     backend.administer(DrainNode(node, drained))
+
+
+def upgrade(db: pyesdb.Database) -> ClusterUpgrade:
+    """Let the cluster follow the newest machine version of its nodes.
+
+    Raises Unavailable if a node does not answer, ConflictError if one does not know that version.
+    """
+    backend = db._backend  # pyright: ignore[reportPrivateUsage]
+    return backend.administer(UpgradeCluster())
 
 
 def verify_copy(

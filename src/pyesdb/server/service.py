@@ -45,6 +45,7 @@ FORGET_AT = 64
 """How many stores a server keeps in mind before it looks for those that were removed."""
 CATCH_UP_S = 10.0
 """How long a backup or a copy waits for the log of its store: enough for an election."""
+_OF_CLUSTER = (a.DescribeCluster, a.DrainNode, a.UpgradeCluster, a.VerifyCopy)
 _OF_RECOVERY = a.DescribeLogs, a.PlanRecovery, a.RecoverLogs, a.SetCopyAside
 
 
@@ -210,8 +211,7 @@ class Service:
         """The answer to a request about stores, or about this server."""
         if isinstance(request, a.ListClients):
             return self.meter.clients()
-        of_cluster = isinstance(request, (a.DescribeCluster, a.DrainNode, a.VerifyCopy))
-        if of_cluster and self.overview is not None:
+        if self.overview is not None and isinstance(request, _OF_CLUSTER):
             return self.overview.answer(request, told)
         if self.recovery is not None and isinstance(request, _OF_RECOVERY):
             return self.recovery.answer(request)

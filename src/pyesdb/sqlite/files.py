@@ -40,8 +40,10 @@ FORMAT = 1
 """The format of files that this code writes. It migrates older ones and refuses newer ones."""
 
 MACHINE = 2
-"""The machine version that a new store begins with, and to which an older file is raised at once. A
-later one is raised when every node knows it, so all nodes make the same file.
+"""The machine version that a new file begins with, and to which an older file is raised at once.
+
+A release with a later version leaves this as it is, because nodes of both releases must make the
+same file. `cluster.upgrade` raises the version of a cluster.
 """
 
 VFS = "cksmvfs"

@@ -214,6 +214,12 @@ class StoreRuntime:
             self.queue.follow()
 
     @property
+    def newer_entry(self) -> NewerFormat | None:
+        """The error of a replicated store that has stopped at an entry of a later release."""
+        stopped = self.queue.stopped if isinstance(self.queue, Proposer) else None
+        return stopped if isinstance(stopped, NewerFormat) else None
+
+    @property
     def needs_copy(self) -> bool:
         """Whether a replicated store must be copied from another node, because this copy is damaged
         or too old for what its log still has.

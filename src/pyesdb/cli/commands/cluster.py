@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from pyesdb.cli import exits
-from pyesdb.cli.commands import cluster_drain, cluster_recovery, cluster_state
+from pyesdb.cli.commands import cluster_drain, cluster_recovery, cluster_state, cluster_upgrade
 from pyesdb.cli.failures import report_warning
 from pyesdb.cli.options.settings import (
     NO_DATABASE,
@@ -36,6 +36,7 @@ def cluster() -> None:
 cluster.add_command(cluster_drain.drain)
 cluster.add_command(cluster_recovery.recover)
 cluster.add_command(cluster_state.status)
+cluster.add_command(cluster_upgrade.upgrade)
 cluster.add_command(cluster_state.verify)
 
 

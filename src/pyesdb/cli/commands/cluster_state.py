@@ -81,6 +81,7 @@ def _document(found: "ClusterState") -> ClusterStatus:
     whole = not found.problem and all(node.running and not node.problem for node in nodes)
     return ClusterStatus(
         cluster=found.name,
+        machine=found.machine,
         ok=whole and all(store.ok for store in stores),
         problem=found.problem,
         nodes=nodes,
@@ -123,7 +124,7 @@ def _print(found: ClusterStatus, most: int) -> None:
             f"{f'{broken:,} of them' if broken else 'none'} with a problem: --store PATTERN"
         )
     click.echo()
-    for line in _problems(found, most):
+    for line in (*_releases(found), *_problems(found, most)):
         click.echo(text.visible(line))
     click.echo(_verdict(found))
 
@@ -148,6 +149,22 @@ def _word(copy: ClusterCopy) -> str:
     if copy.problem:
         return f"{copy.lag:,} behind" if copy.lag else "failed"
     return "equal" if copy.equal else "ok"
+
+
+def _releases(found: ClusterStatus) -> Iterable[str]:
+    """What is left of an upgrade. It is no problem: each of its steps waits until all is well."""
+    known = [node for node in found.nodes if node.machine is not None]
+    if len({(node.version, node.machine) for node in known}) > 1:
+        each = [f"{node.node} has {node.version} and knows {node.machine}" for node in known]
+        yield (
+            f"the nodes run different releases, with machine version {found.machine} in use: "
+            + ", ".join(each)
+        )
+    elif all((node.machine or 0) > found.machine for node in found.nodes):
+        yield (
+            f"all nodes know machine version {known[0].machine}, and {found.machine} is in use: "
+            "`pyesdb cluster upgrade` raises it"
+        )
 
 
 def _problems(found: ClusterStatus, most: int) -> Iterable[str]:

@@ -22,6 +22,7 @@ ANSWERS: dict[str, type[msgspec.Struct]] = {
     "cluster drain": d.DrainedNode,
     "cluster recover": d.LostLog,
     "cluster status": d.ClusterStatus,
+    "cluster upgrade": d.UpgradedCluster,
     "cluster verify": d.VerifiedCopy,
     "config show": d.Settings,
     "doctor": Finding,

@@ -124,6 +124,7 @@ class ClusterNode(Document):
     """A node of a cluster. `clock_offset`: by how many seconds its clock is ahead, at least.
 
     `left`: how many stores a drained node still has. `zone`: "" if it has none.
+    `machine`: the newest machine version that it knows.
     """
 
     node: str
@@ -135,6 +136,7 @@ class ClusterNode(Document):
     problem: str
     left: int | None
     zone: str
+    machine: int | None
 
 
 class DrainedNode(Document):
@@ -142,6 +144,14 @@ class DrainedNode(Document):
 
     node: str
     drained: bool
+
+
+class UpgradedCluster(Document):
+    """The machine version of a cluster before and after `cluster upgrade`."""
+
+    raised: bool
+    before: int
+    machine: int
 
 
 class ClusterCopy(Document):
@@ -176,6 +186,7 @@ class ClusterStatus(Document):
     """Whether all nodes of a cluster run and have the same stores.
 
     `warnings`: why it may not survive the loss of a zone. They do not change `ok`.
+    `machine`: the machine version in use.
     """
 
     cluster: str
@@ -184,6 +195,7 @@ class ClusterStatus(Document):
     nodes: list[ClusterNode]
     stores: list[ClusterStore]
     warnings: list[str]
+    machine: int
 
 
 class StreamName(Document):

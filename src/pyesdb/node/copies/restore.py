@@ -52,7 +52,8 @@ def restore_backup(
             cipher.write_check(draft.file, cipher.new_check(key))
         backup.back_to_wal(draft.file, keys)
         reconcile.hook("draft filled")
-        unpacking.prove(source, manifest, draft.file, keys, progress)
+        of_cluster = node.machine() if node.replication else None
+        unpacking.prove(source, manifest, draft.file, keys, progress, of_cluster)
         data |= drafts.encrypt(node, draft, store_id, key)
         draft.sync()
         reconcile.hook("draft proved")

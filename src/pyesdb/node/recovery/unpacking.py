@@ -26,9 +26,17 @@ def unpack(source: Path, target: Path) -> Manifest:
 
 
 def prove(
-    source: Path, manifest: Manifest, path: Path, keys: Keys, progress: Progress | None
+    source: Path,
+    manifest: Manifest,
+    path: Path,
+    keys: Keys,
+    progress: Progress | None,
+    of_cluster: int | None = None,
 ) -> None:
-    """Verify pages, indexes, digests and counters, and that the history matches the manifest."""
+    """Verify pages, indexes, digests and counters, and that the history matches the manifest.
+
+    `of_cluster`: the machine version of the cluster that the store comes into.
+    """
     with FileSnapshot(path, read_only=False, keys=keys) as moment:
         if not other_programs.runs_nothing(moment.connection):
             raise Corrupt(f"{source} has triggers or virtual tables, as no store: use another one")
@@ -37,6 +45,11 @@ def prove(
         raise NewerFormat(
             f"{source} follows machine version {machine}, this pyesdb knows {MACHINE_VERSION}: "
             "upgrade pyesdb"
+        )
+    if of_cluster is not None and int(machine) > of_cluster:
+        raise NewerFormat(
+            f"the backup follows machine version {machine}, and this cluster {of_cluster}. Nothing "
+            "was restored. Run `pyesdb cluster upgrade` when all nodes have the new release"
         )
 
     def verified(done: int, total: int) -> None:

@@ -63,6 +63,11 @@ def sealing(reader: Reader) -> int:
     return dict(reader.all("meta")).get(SEALING, 0)
 
 
+def machine(reader: Reader) -> int:
+    """The machine version that the store follows."""
+    return dict(reader.all("meta"))["machine"]
+
+
 def version(reader: Reader, stream: str) -> StreamVersion:
     """A stream's last version; NO_STREAM if it is missing, deleted or tombstoned."""
     found = reader.all("stream_at", stream)

@@ -95,6 +95,10 @@ class Applier:
         """False if the write-ahead log may have COMMITs that were not synced."""
         self.control: Control | None = None
         """What must be recorded in the file before the next command."""
+        self.machine = files.MACHINE
+        """The machine version of the file, as far as it was read. Kept while it is closed."""
+        self.catalog: Applier | None = None
+        """In a cluster: that of the catalog, whose machine version this store must follow."""
         self._opened_with = durability
         self._connection: files.Connection | None = None
         self._tx: Tx | None = None
@@ -188,6 +192,7 @@ class Applier:
                 raise translate(error, self._path, errno) from error
             raise
         self.newest = tx.state.seq
+        self.machine = max(self.machine, tx.meta["machine"])
         return tx.state.seq, tx.state.clock
 
     def _first_tx(self, connection: files.Connection) -> Tx:
@@ -287,8 +292,9 @@ class Applier:
         if tx is None:
             return []
         found: list[Command] = []
-        if tx.meta["machine"] < files.MACHINE:  # the file of an older release
-            found.append(required(RaiseMachine, tx.store, files.MACHINE, files.MACHINE))
+        machine = files.MACHINE if self.catalog is None else self.catalog.machine
+        if tx.meta["machine"] < machine:
+            found.append(required(RaiseMachine, tx.store, machine, machine))
         if wanted is not None and wanted.revision > tx.meta.get("revision", 0):
             found.append(required(Configure, tx.store, wanted.revision, *wanted))
         return found
@@ -323,7 +329,10 @@ class Applier:
             self.begin()
         applied = self.applied
         if entry.seq == applied + 1:
-            return self.apply(entry)
+            outcomes = self.apply(entry)
+            if self._tx is not None:
+                self.machine = max(self.machine, self._tx.meta["machine"])
+            return outcomes
         self.rollback()
         if entry.seq <= applied:
             return None

@@ -586,6 +586,11 @@ class Proposer(WaitingCalls):
         self._fail_in_flight(error)
 
     @property
+    def stopped(self) -> PyesdbError | None:
+        """Why no more entries are applied here; None while they are."""
+        return self._stopped
+
+    @property
     def needs_copy(self) -> bool:
         """Whether this node cannot go on with its file: it is damaged, or the log no longer has the
         entry that follows here.

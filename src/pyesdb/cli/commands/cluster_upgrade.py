@@ -1,0 +1,29 @@
+"""`pyesdb cluster upgrade`: the last step after all nodes have got a new release."""
+
+import click
+
+from pyesdb.cli.options.settings import database, database_options
+from pyesdb.cli.output import show
+from pyesdb.cli.output.documents import UpgradedCluster
+
+
+@click.command()
+@database_options
+def upgrade() -> None:
+    """Switch to the newest rules that all nodes know.
+
+    The machine version numbers the rules by which nodes apply the logs. A new release keeps to that
+    of the cluster until this command raises it; afterwards older releases do not start. It changes
+    nothing while a node is down or too old.
+    """
+    from pyesdb.operations import cluster
+
+    with database() as db:
+        found = cluster.upgrade(db)
+    raised = found.machine > found.before
+    words = (
+        f"the machine version was raised from {found.before} to {found.machine}"
+        if raised
+        else f"there is nothing to raise: no node knows a machine version after {found.machine}"
+    )
+    show.say(words, UpgradedCluster.of(found, raised=raised))

@@ -1,0 +1,63 @@
+"""Raises the machine version of a cluster, once every node knows the new one.
+
+The version of the cluster is that of its catalog. Each store follows with its next command, through
+its own log (`Applier.due`), so all copies change their rules at the same entry.
+
+Invariant: no node raises the version of the catalog by itself.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.peers import ask_each
+from pyesdb.embedded.database import node_of
+from pyesdb.model.administration import DescribeServer
+from pyesdb.model.commands import RaiseMachine, required
+from pyesdb.model.errors import ConflictError, PyesdbError, Unavailable
+from pyesdb.model.results import ClusterUpgrade, ServerState
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.api.sync.database import Database
+    from pyesdb.cluster.members import Cluster
+    from pyesdb.cluster.peers import Peers
+
+_ASK_S = 5.0
+_TIMEOUT_S = 15.0
+
+
+def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrade:
+    """Let the cluster follow the newest machine version of its nodes.
+
+    Raises Unavailable if a node does not answer, ConflictError if one does not know that version.
+    """
+    node = node_of(database)
+    known = _ask_all(cluster, peers, database)
+    node.system.catch_up(_TIMEOUT_S)
+    before = node.machine()
+    newest = max(before, *[found.machine for found in known.values()])
+    if old := [name for name, found in known.items() if found.machine < newest]:
+        what = [f"node {name} knows only {known[name].machine}" for name in old]
+        raise ConflictError(
+            f"other nodes know machine version {newest}, but {' and '.join(what)}. Nothing was "
+            "changed. Install the new release there, and try again when all nodes run it"
+        )
+    if newest > before:
+        node.system.submit(required(RaiseMachine, (node.database, 0), newest, newest), _TIMEOUT_S)
+        logger.info("the cluster follows machine version %d now", newest)
+    return ClusterUpgrade(before, newest)
+
+
+def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, ServerState]:
+    """What each node says of itself now. An earlier answer may be that of another release."""
+    answers = ask_each(cluster.others, lambda one: peers.ask(one, DescribeServer(), _ASK_S), _ASK_S)
+    if silent := [name for name, found in answers.items() if isinstance(found, PyesdbError)]:
+        raise Unavailable(
+            f"there is no answer from {' and '.join(f'node {name}' for name in silent)}, so it is "
+            "unknown which machine version all nodes know. Nothing was changed. Try again when "
+            "`pyesdb cluster status` says that all nodes run"
+        )
+    own = database._backend.administer(DescribeServer())  # pyright: ignore[reportPrivateUsage]
+    others = {name: found for name, found in answers.items() if isinstance(found, ServerState)}
+    return {cluster.node: own, **others}

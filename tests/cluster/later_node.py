@@ -1,0 +1,28 @@
+"""Runs a node as a later release would, which knows one more machine version.
+
+The arguments are the usual command of the node: python -m pyesdb.cli serve ...
+"""
+
+import sys
+from collections.abc import Callable
+from importlib import import_module
+
+from pyesdb.machine.state import MACHINE_VERSION as TODAY
+
+LATER = TODAY + 1
+
+
+def know_later(assign: Callable[[object, str, int], None]) -> None:
+    """Change the version in all modules that have imported it."""
+    for name in "embedded.database", "node.recovery.unpacking":  # else a test could not undo it
+        import_module(f"pyesdb.{name}")
+    for name, module in list(sys.modules.items()):
+        if name.startswith("pyesdb.") and "MACHINE_VERSION" in vars(module):
+            assign(module, "MACHINE_VERSION", LATER)
+
+
+if __name__ == "__main__":
+    from pyesdb.cli.app import main
+
+    know_later(setattr)
+    main(sys.argv[sys.argv.index("serve") :], prog_name="pyesdb")

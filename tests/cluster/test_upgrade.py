@@ -1,0 +1,177 @@
+"""Nodes that know different machine versions, and `pyesdb cluster upgrade`."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import sys
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+import pyesdb
+from pyesdb import ConflictError, NewerFormat, NewEvent, OutcomeUnknown, Unavailable
+from pyesdb.cli.output.answers import ANSWERS
+from pyesdb.cluster.members import Member
+from pyesdb.cluster.membership import CatalogWatch
+from pyesdb.embedded.database import node_of
+from pyesdb.model.administration import UpgradeCluster
+from pyesdb.model.commands import RaiseMachine, required
+from pyesdb.model.results import ClusterUpgrade, ServerState
+from pyesdb.store.reading import answers
+from tests.cli.conftest import run_here
+from tests.cluster import later_node
+from tests.cluster.later_node import LATER, TODAY, know_later
+from tests.cluster.nodes import Nodes
+from tests.cluster.served import overview
+from tests.cluster.serving import Cluster
+from tests.cluster.test_copies import are_equal, wait_until
+from tests.machine.plugin import Recorder
+
+pytestmark = pytest.mark.slow
+AS_LATER = sys.executable, later_node.__file__
+
+
+@pytest.fixture(autouse=True)
+def not_replayed(replayed: Recorder, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The process that replays all entries does not know the later version."""
+    monkeypatch.setattr(replayed, "paused", True)
+
+
+def versions(nodes: Nodes, store_id: str) -> set[int]:
+    """Those of the copies of a store, once they have the same entries."""
+    wait_until(lambda: are_equal(nodes, store_id))
+    found = [node_of(database) for database in nodes.databases]
+    copies = [node.system if store_id == "$system" else node.runtime(store_id) for node in found]
+    return {copy.peek(answers.machine) for copy in copies}
+
+
+def test_nothing_is_raised_until_all_nodes_know_it_and_the_operator_says_so(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    know_later(monkeypatch.setattr)
+    nodes.close()
+    nodes.open()
+    real, first = nodes.ask, nodes.databases[0]
+    first.create_store("before").append("s", NewEvent("E"))
+
+    def old(member: Member, request: Any, timeout_s: float) -> Any:
+        found = real(member, request, timeout_s)
+        return replace(found, machine=TODAY) if member.name == "c" else found
+
+    def down(member: Member, request: Any, timeout_s: float) -> Any:
+        if member.name == "b":
+            raise Unavailable("no connection")
+        return real(member, request, timeout_s)
+
+    for ask, error, words in (
+        (old, ConflictError, f"node c knows only {TODAY}"),
+        (down, Unavailable, "no answer from node b,"),
+    ):
+        monkeypatch.setattr(nodes, "ask", ask)
+        with pytest.raises(error, match=words):
+            overview(nodes).answer(UpgradeCluster())
+    assert versions(nodes, "$system") == versions(nodes, "before") == {TODAY}
+
+    monkeypatch.setattr(nodes, "ask", real)
+    assert overview(nodes).answer(UpgradeCluster()) == ClusterUpgrade(TODAY, LATER)
+    assert overview(nodes, 1).answer(UpgradeCluster()) == ClusterUpgrade(LATER, LATER)
+    nodes.databases[1].store("before").append("s", NewEvent("E"))
+    nodes.databases[1].create_store("after").append("s", NewEvent("E"))
+    for store_id in "$system", "before", "after":
+        assert versions(nodes, store_id) == {LATER}
+
+
+def test_a_backup_of_a_later_version_is_restored_only_after_the_upgrade(
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nodes of the former release could not copy that store."""
+    know_later(monkeypatch.setattr)
+    with pyesdb.open(tmp_path / "other") as other:
+        other.create_store("shop")
+        node_of(other).runtime("shop").submit(required(RaiseMachine, ("", 0), LATER, LATER), 60)
+        other.backup_store("shop", tmp_path / "backup")
+    with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
+        nodes.databases[0].restore_backup(tmp_path / "backup")
+    assert "shop" not in nodes.databases[0].list_stores()
+    overview(nodes).answer(UpgradeCluster())
+    nodes.databases[0].restore_backup(tmp_path / "backup")
+    assert versions(nodes, "shop") == {LATER}
+
+
+@pytest.mark.parametrize("is_empty", [False, True])
+def test_a_node_of_the_former_release_does_not_start_after_the_upgrade(
+    nodes: Nodes, data_dir: Path, *, is_empty: bool
+) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        know_later(patch.setattr)
+        overview(nodes).answer(UpgradeCluster())
+        assert versions(nodes, "$system") == {LATER}
+        nodes.close()
+    if is_empty:
+        shutil.rmtree(data_dir / "a")
+    with pytest.raises(NewerFormat, match=f"machine version {LATER}"):
+        nodes.open()
+
+
+def test_a_running_node_ends_at_an_entry_of_the_catalog_that_it_does_not_know(nodes: Nodes) -> None:
+    """It would go on accepting access tokens that were removed."""
+    node, sent = node_of(nodes.databases[0]), list[int]()
+    watch = CatalogWatch(node)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "kill", lambda _, number: sent.append(number))
+        watch.check()
+        assert not sent
+        with pytest.raises(OutcomeUnknown, match=f"machine version {LATER}"):
+            node.system.submit(required(RaiseMachine, ("", 0), LATER, LATER), 60)
+        watch.check()
+        watch.check()
+    assert sent == [signal.SIGTERM]
+
+
+def test_a_release_that_names_no_machine_version_knows_the_second() -> None:
+    said = b'{"version": "0.1.0", "time": "2026-01-01T00:00:00Z"}'
+    assert msgspec.json.decode(said, type=ServerState).machine == 2
+
+
+def test_the_last_node_gets_the_later_release(cluster: Cluster) -> None:
+    later = [cluster.begin(name, wrapper=AS_LATER) for name in "ab"]
+    old = cluster.begin("c")
+    for node in *later, old:
+        node.wait_until_ready()
+    url = cluster.url("a")
+
+    def said(command: str) -> Any:
+        answer = run_here("cluster", command, "--url", url, "--json")
+        assert answer.code == 0 or command == "status", answer.err
+        return msgspec.convert(answer.documents[0], ANSWERS[f"cluster {command}"])
+
+    with pyesdb.open(url) as db:
+        shop = db.create_store("shop")
+        shop.append("s", NewEvent("E"), timeout=60)
+        wait_until(lambda: said("status").ok)  # so the old node has applied all entries
+        found = said("status")
+        assert (found.machine, [node.machine for node in found.nodes]) == (
+            TODAY,
+            [LATER, LATER, TODAY],
+        )
+        assert "the nodes run different releases" in run_here("cluster", "status", "--url", url).out
+        refused = run_here("cluster", "upgrade", "--url", cluster.url("c"))
+        assert refused.code
+        assert f"node c knows only {TODAY}" in refused.err
+
+        old.stop()
+        cluster.begin("c", wrapper=AS_LATER).wait_until_ready()
+        wait_until(lambda: "cluster upgrade" in run_here("cluster", "status", "--url", url).out)
+        found = said("upgrade")
+        assert (found.raised, found.before, found.machine) == (True, TODAY, LATER)
+        again = run_here("cluster", "upgrade", "--url", url)
+        assert again.code == 0
+        assert "nothing to raise" in again.out + again.err
+        shop.append("s", NewEvent("E"), timeout=60)
+        wait_until(lambda: said("status").ok)
+        assert said("status").machine == LATER
