@@ -304,3 +304,18 @@ def test_the_commands_say_whether_all_is_well(
         answer = run_here("cluster", "verify", "--store", "shop", "--url", url)
         assert (answer.code, len(answer.lines)) == (1, 3)
         assert answer.lines[-1] == f"node b was not verified: {overview.SILENT}"
+
+
+def test_a_store_that_is_created_meanwhile_is_not_said_to_have_lost_its_log(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real = nodes.replications[0].sizes
+
+    def sizes() -> list[LogSize]:
+        found = real()
+        nodes.databases[0].create_store("shop")
+        return found
+
+    monkeypatch.setattr(nodes.replications[0], "sizes", sizes)
+    monkeypatch.setattr(overview, "AGAIN_S", 0.0)
+    assert [store.store_id for store in of(nodes).describe("*").stores] == ["$system", "default"]

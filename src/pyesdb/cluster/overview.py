@@ -205,6 +205,7 @@ class Overview:
         running = [one for one in self._cluster.others if isinstance(seen[one.name], _Seen)]
         logs: dict[int, LogSize] = {}
         problem, missing = "", f"it has no log. If that lasts, {RECOVER}"
+        before = self._ready()
         try:  # before the copies, which then have at least this
             logs = {log.incarnation: log for log in self._replication.sizes()}
         except Unavailable:
@@ -219,6 +220,9 @@ class Overview:
             time.sleep(AGAIN_S)  # a copy that is only late has caught up then
             copies = self._copies(running)
             stores = self._stores(pattern, copies, logs, missing)
+        if not problem:  # the list of logs may lack those of stores that came or went meanwhile
+            changed = (before ^ self._ready()) - logs.keys()
+            stores = tuple([store for store in stores if store.incarnation not in changed])
         nodes = [self._node(member, seen.get(member.name)) for member in self._cluster.members]
         left = self._left(copies, logs)
         placement = self._replication.placement
@@ -230,6 +234,11 @@ class Overview:
                 nodes[place] = msgspec.structs.replace(node, problem=node.problem or what)
         warnings, machine = placement.warnings(), node_of(self._database).machine()
         return ClusterState(self._cluster.name, tuple(nodes), stores, problem, warnings, machine)
+
+    def _ready(self) -> set[int]:
+        """The incarnations of the stores that exist."""
+        records = node_of(self._database).catalog.records().values()
+        return {record.incarnation for record in records if record.ready}
 
     def _copies(self, others: Sequence[Member]) -> dict[str, list[CopyState] | PyesdbError]:
         """The copies of this node and of others, by node."""
