@@ -392,8 +392,9 @@ def test_a_consumer_of_a_frozen_store_waits_until_it_is_thawed(db: Any) -> None:
     store.append("s", new_events(3))
     store.save_subscription("sub", select.everything)
     with store.consume("sub", window=1) as consumer:
-        consumer.ack(consumer.get(0))
+        event = consumer.get(0)
         db.freeze_store("cold")
+        consumer.ack(event)  # not before: a timer may send it at any moment
         assert consumer.get(0) is None
         with pytest.raises(pyesdb.StoreFrozen):
             consumer.flush()

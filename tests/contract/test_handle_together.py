@@ -30,7 +30,7 @@ def sell(store: Any, target: Any, decide: Any = next_seat) -> tuple[int, int]:
     mine = retries = 0
     while True:
         try:
-            handled = store.handle(SEATS, target, decide)
+            handled = store.handle(SEATS, target, decide, timeout=100)
         except SoldOut:
             return mine, retries
         assert handled.result.count == 1
