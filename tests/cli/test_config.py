@@ -15,7 +15,7 @@ from pyesdb.config.sample import sample, spelled
 from pyesdb.config.settings import BY_NAME, EVERY
 from pyesdb.config.text import duration
 from tests.cli.conftest import Shell, run_here
-from tests.config.samples import stored, toml, word
+from tests.config.samples import ANYWHERE, stored, toml, word
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "settings.md"
 
@@ -51,14 +51,14 @@ def test_the_page_has_a_row_for_every_setting() -> None:
 @pytest.mark.parametrize("form", ["flags", "pairs"])
 def test_every_setting_of_a_store_has_a_flag(form: str, shell: Shell) -> None:
     if form == "flags":
-        words = [part for name in BY_NAME for part in (flag(name), word(name))]
+        words = [part for name in ANYWHERE for part in (flag(name), word(name))]
     else:
-        words = [part for name in BY_NAME for part in ("--set", f"{name}={word(name)}")]
+        words = [part for name in ANYWHERE for part in ("--set", f"{name}={word(name)}")]
     shell("store", "create", "acme", *words)
     (document,) = shell("config", "show", "--store", "acme", "--json").documents
     assert document["settings"] == {
-        name: {"value": stored(name), "origin": "store"} for name in BY_NAME
-    }
+        name: {"value": stored(name), "origin": "store"} for name in ANYWHERE
+    } | {"replicas": {"value": 1, "origin": "default"}}
     assert Path(document["data_dir"]) == shell.data.resolve() / "stores" / "acme"
 
 

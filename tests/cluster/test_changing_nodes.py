@@ -39,7 +39,7 @@ def stream(*current: str, late: str = "", offline: str = "") -> dict[str, Any]:
     replicas = [{"name": name, "current": True} for name in others]
     replicas += [{"name": f"{name}-1", "current": False} for name in late]
     replicas += [{"name": f"{name}-1", "current": True, "offline": True} for name in offline]
-    return {"cluster": {"leader": leader, "replicas": replicas}}
+    return {"config": {"num_replicas": 3}, "cluster": {"leader": leader, "replicas": replicas}}
 
 
 def test_a_log_leaves_one_drained_node_after_the_other() -> None:

@@ -13,6 +13,7 @@ import pytest
 from pyesdb import Corrupt, LimitExceeded, NewEvent, Unavailable
 from pyesdb.cluster import truncation
 from pyesdb.cluster.members import Member, cluster_of
+from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.scrubbing import Scrubbing
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
@@ -304,7 +305,7 @@ def test_damage_that_no_call_meets_is_found_and_repaired(
             nodes.databases[2].backup_store("shop", tmp_path / "backup")
     else:
         for database in nodes.databases:
-            Scrubbing(node_of(database), 3).scrub()
+            Scrubbing(node_of(database), Placement("abc", "a", 3)).scrub()
     assert f"{path} is damaged" in caplog.text
     assert not any(node_of(other).runtime("shop").damaged for other in nodes.databases[:2])
     wait_until(lambda: damaged.ended is not None and are_equal(nodes, "shop"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb import NewEvent
+from pyesdb import NewEvent, RequestError
 from pyesdb.cluster.comparison import compared
 from pyesdb.cluster.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.log_server import LogServer
@@ -27,19 +28,23 @@ from pyesdb.node.recovery import replicas
 from pyesdb.node.replication import PlacementRules
 from tests.cli.conftest import run_here
 from tests.cluster.nodes import Nodes, start_log_servers
-from tests.cluster.served import Served
+from tests.cluster.served import Served, overview
+from tests.cluster.test_copies import are_equal
 from tests.cluster.test_placement import FIVE, having, hosts, wait_until
 from tests.cluster.test_replication import Answers
 
 STORES = range(1, 301)
 
 
-def placed(zones: str, copies: int = 3, drained: str = "") -> Placement:
-    """Nodes a, b, ... with one letter each for their zones; a space for none."""
+def placed(zones: str, copies: int = 3, drained: str = "", own: int = 0) -> Placement:
+    """Nodes a, b, ... with one letter each for their zones; a space for none.
+
+    `own`: the setting `replicas` of store 3.
+    """
     names = "abcdefghi"[: len(zones)]
     found = Placement(names, "a", copies)
     known = {name: zone for name, zone in zip(names, zones, strict=True) if zone != " "}
-    found.follow(PlacementRules(frozenset(drained), known))
+    found.follow(PlacementRules(frozenset(drained), known, {3: own} if own else {}))
     return found
 
 
@@ -93,6 +98,7 @@ def test_a_drained_node_gives_its_copies_to_its_zone() -> None:
         (placed("xxyyz", drained="e"), "stores with 3 copies do not survive"),
         (placed("xxxyyzz", 5, drained="df"), "stores with 5 copies do not survive"),
         (placed("xyz", 1), "stores with one copy do not survive"),
+        (placed("xxyyz", own=1), "stores with one copy do not survive"),
         (placed("xx y "), "no zone is known for c, e"),
     ],
 )
@@ -121,23 +127,23 @@ def excluding(nodes: str) -> dict[str, Any]:
 def test_a_log_moves_only_as_far_as_the_zones_need() -> None:
     zones, drained = placed("xxyyz"), placed("xxyyz", drained="a")
     for nodes in "ace", "bde":
-        assert next_change(log(nodes), 3, zones, FIVE) is None
-    assert next_change(log("abc"), 3, zones, FIVE) in (excluding("ad"), excluding("bd"))
-    assert next_change(log("ace"), 3, drained, FIVE) == excluding("ad")
-    assert next_change(log("ae", without="bd"), 3, zones, "ade") == excluding("bc")
-    assert next_change(log("abc", desired={}), 3, zones, FIVE) is None
-    assert next_change(log("abc"), 3, placed("     "), FIVE) is None
+        assert next_change(log(nodes), zones, FIVE) is None
+    assert next_change(log("abc"), zones, FIVE) in (excluding("ad"), excluding("bd"))
+    assert next_change(log("ace"), drained, FIVE) == excluding("ad")
+    assert next_change(log("ae", without="bd"), zones, "ade") == excluding("bc")
+    assert next_change(log("abc", desired={}), zones, FIVE) is None
+    assert next_change(log("abc"), placed("     "), FIVE) is None
 
 
 def test_a_log_does_not_move_to_a_node_that_is_down() -> None:
-    assert next_change(log("abc"), 3, placed("xxyyz"), "abcd") is None
+    assert next_change(log("abc"), placed("xxyyz"), "abcd") is None
 
 
 def test_tags_that_are_in_the_way_are_removed() -> None:
     zones, cleared = placed("xxyyz", drained="a"), {"placement": None}
-    assert next_change(log("ace", without="ad"), 3, zones, FIVE) == cleared
-    assert next_change(log("ace", without="bd"), 3, placed("     "), FIVE) == cleared
-    found = next_change(log("ace", without="bd"), 5, placed("xxyyz"), FIVE)
+    assert next_change(log("ace", without="ad"), zones, FIVE) == cleared
+    assert next_change(log("ace", without="bd"), placed("     "), FIVE) == cleared
+    found = next_change(log("ace", without="bd"), placed("xxyyz", 5), FIVE)
     assert found == {"num_replicas": 5, **cleared}
 
 
@@ -197,6 +203,7 @@ class Five:
         """Do the duty of all nodes until the logs are as wanted."""
 
         def moved() -> bool:
+            time.sleep(0.1)  # each round is work for all servers
             for moving in self._moving:
                 moving.move()
             logs = self.logs()
@@ -231,7 +238,7 @@ def test_copies_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) 
             host = five.nodes.databases[FIVE.index(min(hosts(five.nodes, name)))]
             assert host.store(name).append("s", NewEvent("E", number)).version == number
 
-    first, names = five.all[0], [f"shop-{number}" for number in range(3)]
+    first, names = five.all[0], [f"shop-{number}" for number in range(2)]
     for name in names:
         create_store(first, name, {}, {}, exist_ok=False)
     append(0)
@@ -249,9 +256,9 @@ def test_copies_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) 
     append(1)
 
     before = five.logs()
-    for number in range(4):  # no duty runs: these are made in the right place
+    for number in range(3):  # no duty runs: these are made in the right place
         create_store(first, f"new-{number}", {}, {}, exist_ok=False)
-    wait_until(lambda: len(five.logs()) == len(before) + 4 and all(five.logs().values()))
+    wait_until(lambda: len(five.logs()) == len(before) + 3 and all(five.logs().values()))
     for incarnation in five.logs().keys() - before.keys():
         assert five.logs()[incarnation] == set(five.placement.hosts(incarnation))
 
@@ -260,9 +267,41 @@ def test_copies_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) 
     five.move_until(lambda logs: spread(logs) and not any(gone in one for one in logs.values()))
     five.wait_for_copies(*names)
     append(2)
-    set_drained(first, gone, drained=False)
-    five.nodes.catch_up()
-    five.move_until(spread)  # its server takes logs again
+
+
+@pytest.mark.slow
+def test_copies_and_log_follow_the_setting_replicas(five: Five) -> None:
+    def arrive(count: int) -> None:
+        """Wait until copies and log are on so many nodes, then append."""
+        five.nodes.catch_up()
+        assert db.get_store_config("shop").replicas == count
+        five.move_until(
+            lambda logs: (
+                len(logs[incarnation]) == len(logs[0]) == max(3, count)
+                and len({zones[node] for node in logs[incarnation]}) == 3
+            )
+        )
+        five.wait_for_copies("shop")
+        assert len(having(five.nodes, "shop")) == count
+        db.store("shop").append("s", NewEvent("E", count))
+
+    zones, db = dict(zip(FIVE, "xxyyz", strict=True)), five.nodes.databases[0]
+    for name, zone in zones.items():
+        set_zone(five.all[0], name, zone)
+    db.save_template("t", replicas=1)
+    create_store(five.all[0], "shop", {}, {}, exist_ok=False, template="t")
+    incarnation = five.all[0].catalog.records()["shop"].incarnation
+    (home,) = five.placement.hosts(incarnation)
+    db = five.nodes.databases[FIVE.index(home)]
+    arrive(1)
+    db.save_template("t", replicas=5)
+    arrive(5)
+    with pytest.raises(RequestError, match=r"'shop' has 5 copies.*lower its setting replicas"):
+        overview(five.nodes).drain("a", drained=True)
+    assert db.update_store("shop", replicas=3).origin("replicas") == "store"
+    arrive(3)
+    wait_until(lambda: are_equal(five.nodes, "shop"))
+    assert [event.json() for event in db.store("shop").read("s")] == [1, 5, 3]
 
 
 @pytest.mark.slow

@@ -6,13 +6,13 @@ import json
 from typing import Any
 
 from pyesdb.config import text
-from pyesdb.config.settings import EVERY
+from pyesdb.config.settings import BY_NAME, EVERY
 from pyesdb.model.errors import InvalidConfig
 
 WORDS: dict[text.Kind, tuple[str, ...]] = {
     "duration": ("1h", "20s"),
     "size": ("2kB",),
-    "int": ("7", "8"),
+    "int": ("7", "8", "3"),
     "list": ("a, b",),
     "text": ("some words",),
 }
@@ -41,3 +41,5 @@ def toml(name: str) -> str:
 
 
 NAMES = sorted(EVERY)
+ANYWHERE = [name for name in BY_NAME if name != "replicas"]
+"""The settings of a store that need no cluster."""

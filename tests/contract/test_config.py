@@ -11,9 +11,9 @@ import pytest
 
 import pyesdb
 from pyesdb.config.load import variable
-from pyesdb.config.settings import BY_NAME, as_tuple
+from pyesdb.config.settings import as_tuple
 from pyesdb.node.catalog.catalog import Catalog
-from tests.config.samples import stored, toml, word
+from tests.config.samples import ANYWHERE, stored, toml, word
 from tests.contract.tools import one
 from tests.stress.tools import children
 
@@ -21,17 +21,17 @@ Says = Callable[[pytest.MonkeyPatch, Path], Any]
 
 
 def in_code(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Any:
-    return {name: stored(name) for name in BY_NAME}
+    return {name: stored(name) for name in ANYWHERE}
 
 
 def in_a_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Any:
     path = tmp_path / "pyesdb.toml"
-    path.write_text("".join(map(toml, BY_NAME)))
+    path.write_text("".join(map(toml, ANYWHERE)))
     return path
 
 
 def in_variables(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Any:
-    for name in BY_NAME:
+    for name in ANYWHERE:
         monkeypatch.setenv(variable(name), word(name))
 
 
@@ -52,7 +52,7 @@ def test_every_setting_reaches_stores_that_are_created_and_no_other(
     assert db.get_store_config("older") == older
     db.create_store("made", description="mine")
     found = db.get_store_config("made")
-    for name in BY_NAME.keys() - {"description"}:
+    for name in set(ANYWHERE) - {"description"}:
         assert getattr(found, name) == as_tuple(stored(name)), name
         assert found.origin(name) == "server", name
     assert (found.description, found.origin("description")) == ("mine", "store")

@@ -235,6 +235,8 @@ BAD_SETTINGS: list[dict[str, Any]] = [
     {"timeout": float("nan")},
     {"durability": "none"},
     {"durability": 1},
+    {"replicas": 2},
+    {"replicas": True},
     {"description": 5},
     {"description": "\ud800"},
     {"tags": "eu"},

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.config.settings import BY_NAME, as_tuple
+from pyesdb.config.settings import as_tuple
 from pyesdb.sqlite import files
-from tests.config.samples import stored
+from tests.config.samples import ANYWHERE, stored
 from tests.contract.other import other
 from tests.contract.test_recovery import core
 from tests.contract.test_stores import BAD_SETTINGS
@@ -56,12 +56,12 @@ def test_every_layer_wins_over_those_below(open_db: Any, data_dir: Path) -> None
 
 
 def test_every_setting_can_be_a_templates(db: Any) -> None:
-    settings = {name: stored(name) for name in BY_NAME}
+    settings = {name: stored(name) for name in ANYWHERE}
     settings["durability"] = "fsync"  # a cluster has no other
     db.save_template("t", **settings)
     db.create_store("a", template="t")
     found = db.get_store_config("a")
-    for name in BY_NAME:
+    for name in ANYWHERE:
         assert getattr(found, name) == as_tuple(settings[name]), name
         assert found.origin(name) == "template", name
 

@@ -13,9 +13,9 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.config.settings import BY_NAME, as_tuple
+from pyesdb.config.settings import as_tuple
 from pyesdb.store.reading import read
-from tests.config.samples import stored
+from tests.config.samples import ANYWHERE, stored
 from tests.contract.other import other
 from tests.contract.test_recovery import core, life
 from tests.contract.test_stores import BAD_SETTINGS
@@ -28,7 +28,7 @@ def test_every_setting_can_be_changed_and_taken_back(open_db: Any, data_dir: Pat
     db = open_db(data_dir, timeout=20, config={"durability": "os", "max_events": 1000})
     db.create_store("a")
     before = db.get_store_config("a")
-    for name in BY_NAME:
+    for name in ANYWHERE:
         value = "fsync" if name == "durability" else stored(name)  # a cluster has no other
         changed = db.update_store("a", **{name: value})
         assert getattr(changed, name) == as_tuple(value), name
@@ -38,7 +38,7 @@ def test_every_setting_can_be_changed_and_taken_back(open_db: Any, data_dir: Pat
     db = open_db(data_dir)
     assert db.get_store_config("a") == changed
     assert db.list_stores()["a"].config == changed
-    back = db.update_store("a", **dict.fromkeys(BY_NAME))
+    back = db.update_store("a", **dict.fromkeys(ANYWHERE))
     assert back == before == db.get_store_config("a")
     assert (back.timeout, back.origin("timeout")) == (20.0, "server")
     assert (back.max_events, back.origin("max_events")) == (1000, "server")

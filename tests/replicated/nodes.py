@@ -20,6 +20,8 @@ from pyesdb.telemetry.clock import now_us
 class Replicated:
     """The logs of one directory, a `node.replication.Replication`. They outlive its nodes."""
 
+    default_replicas = replicas_max = 1
+
     def __init__(self, rates: FaultRates | None = None) -> None:
         self._rates = rates
         self.logs: dict[int, SharedLog] = {}

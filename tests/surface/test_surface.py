@@ -18,7 +18,7 @@ from tests.surface.spec import (
 SURFACE = load_surface()
 PENDING = set(load_pending())
 ERRORS = load_errors()
-PENDING_MAX = 1
+PENDING_MAX = 0
 """How long pending.txt may be; whoever shortens it lowers this."""
 
 CLASSES = [name for name in SURFACE.classes if name not in PENDING]

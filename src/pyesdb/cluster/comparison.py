@@ -44,7 +44,12 @@ def _problem_of(log: LogSize) -> str:
     if not log.leader:
         return "its log has no leader at the moment"
     if log.lacking:
-        return "its log has fewer replicas than --replicas says: give all nodes the same number"
+        return (
+            "its log has fewer replicas than it is to have: if that lasts, give all nodes the same "
+            "release and the same --replicas"
+        )
+    if log.is_moving:
+        return "its log is moving to other nodes"
     if log.is_crowded:
         return "its log is not spread over the zones yet: it moves when the nodes for it run"
     return ""

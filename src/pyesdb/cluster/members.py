@@ -17,7 +17,7 @@ LOG_PORT = 2116
 
 SECRET_MIN = 16
 REPLICAS = 3
-"""How many nodes have a copy of a store, unless `--replicas` says otherwise."""
+"""How many nodes have a copy of a store, unless it or `--replicas` says otherwise."""
 REPLICAS_MAX = 5
 """JetStream has no more copies of a log."""
 
@@ -58,7 +58,7 @@ class Cluster(NamedTuple):
     take_over: bool = False
     """Whether the cluster, if it is new, begins with the stores of the own node's directory."""
     replicas: int = 1
-    """How many nodes have a copy of each store, and how many servers its log."""
+    """How many nodes have a copy of a store without the setting `replicas`."""
     zone: str = ""
     """Where the own node is; "" if that is not known. The catalog has those of the others."""
 

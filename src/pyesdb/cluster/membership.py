@@ -163,7 +163,7 @@ def join(
             database,
             truncation.running(),
             LogScrubbing(replication, truncation).running(),
-            Scrubbing(node, placement.replicas).running(),
+            Scrubbing(node, placement).running(),
             overview.running(),
         ):
             zones.record()

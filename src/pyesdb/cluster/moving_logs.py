@@ -1,13 +1,14 @@
 """Keeps the logs on the servers that are to have them.
 
-The replicas of a log leave a node that is drained, their number follows the setting `--replicas`,
+The replicas of a log leave a node that is drained, their number follows the setting `replicas`,
 and they are spread over the zones. Each node does this for the logs that its server leads.
 
-Without zones JetStream chooses the servers. With zones the `placement` of a stream names them, and
-a change of it makes JetStream move the log: it adds the new replicas before it removes others.
+Without zones JetStream chooses the servers. With zones, and to move a log with one replica, the
+`placement` of a stream names them. A change of it makes JetStream move the log: it adds the new
+replicas before it removes others.
 
-Invariants: a replica is removed only if all others have the whole log; a log moves only to servers
-that are connected.
+Invariants: a replica is removed only if there are others, and all have the whole log; a log moves
+only to servers that are connected; its number of replicas changes only by the newest catalog.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from pyesdb.cluster.connection import API_S, StreamError
 from pyesdb.cluster.log_configuration import node_of, only_on
-from pyesdb.cluster.replication import incarnation_of, nodes_of
+from pyesdb.cluster.replication import incarnation_of, is_moving, nodes_of
 from pyesdb.model.errors import Unavailable
 from pyesdb.telemetry.log import logger
 
@@ -58,14 +59,18 @@ class MovingLogs:
             return
         self._settled_until = 0.0
         try:
-            streams = self._replication.streams(whole=True)
-            having = {name for log in self._replication.sizes(streams) for name in log.nodes}
-            self._server.emptied = frozenset(drained - having)
+            streams, is_whole = self._streams()
+            if is_whole:
+                having = {name for stream in streams for name in nodes_of(stream)}
+                self._server.emptied = drained - having
+            own = self._server.server_name
+            led = [one for one in streams if one.get("cluster", {}).get("leader") == own]
+            if not all(map(self._has_its_replicas, led)):  # or this node's catalog is late
+                self._node.system.catch_up(API_S)
             running = {self._server.cluster.node, *map(node_of, self._server.connected())}
-            for stream in streams:
-                if stream.get("cluster", {}).get("leader") == self._server.server_name:
-                    self._fit(stream, running)
-            if not drained and all(map(self._is_settled, streams)):
+            for stream in led:
+                self._fit(stream, running)
+            if is_whole and not drained and all(map(self._is_settled, streams)):
                 self._settled_for = rules
                 self._settled_until = time.monotonic() + SETTLED_S
         except Unavailable as error:
@@ -81,19 +86,25 @@ class MovingLogs:
         except Unavailable as error:
             logger.debug("the logs get no other leader now: %s", error)
 
+    def _streams(self) -> tuple[list[dict[str, Any]], bool]:
+        """The logs that answer, and whether all do. One whose only node is down stops no other."""
+        try:
+            return self._replication.streams(whole=True), True
+        except Unavailable:
+            return self._replication.streams(), False
+
+    def _has_its_replicas(self, stream: dict[str, Any]) -> bool:
+        wanted = self._replication.placement.log_replicas(incarnation_of(stream))
+        return stream["config"]["num_replicas"] == wanted
+
     def _is_settled(self, stream: dict[str, Any]) -> bool:
-        config, placement = stream["config"], self._replication.placement
-        return (
-            config["num_replicas"] == self._replication.replicas_of(config["name"])
-            and "desired" not in stream.get("cluster", {})
-            and not is_misplaced(stream, placement)
-        )
+        is_due = is_moving(stream) or is_misplaced(stream, self._replication.placement)
+        return self._has_its_replicas(stream) and not is_due
 
     def _fit(self, stream: dict[str, Any], running: Collection[str]) -> None:
         config, placement = stream["config"], self._replication.placement
-        replicas = self._replication.replicas_of(config["name"])
         try:
-            if change := next_change(stream, replicas, placement, running):
+            if change := next_change(stream, placement, running):
                 self._ask(f"STREAM.UPDATE.{config['name']}", config | change)
                 logger.info("the log %s changes: %s", config["name"], change)
             elif not placement.has_zones and (
@@ -109,9 +120,11 @@ class MovingLogs:
 
 
 def is_misplaced(stream: dict[str, Any], placement: Placement) -> bool:
-    """Whether a log has to move because of the zones, or to another node of its zone."""
+    """Whether a log has to move to servers that its tags name."""
     nodes, count = nodes_of(stream), stream["config"]["num_replicas"]
-    return placement.has_zones and (
+    if len(placement.nodes) == 1:
+        return False
+    return (placement.has_zones or count == 1) and (
         placement.is_crowded(nodes, count)
         or not placement.rules.drained.isdisjoint(nodes)
         or len(nodes) < count  # a server was removed, and the stream's tags allow no other
@@ -119,23 +132,22 @@ def is_misplaced(stream: dict[str, Any], placement: Placement) -> bool:
 
 
 def next_change(
-    stream: dict[str, Any], replicas: int, placement: Placement, running: Collection[str]
+    stream: dict[str, Any], placement: Placement, running: Collection[str]
 ) -> dict[str, Any] | None:
     """The settings of a log's stream that are to change now; None for none.
 
     JetStream refuses to move a stream and to change its number of replicas at once.
     """
-    config = stream["config"]
-    tags = config.get("placement", {}).get("tags")
+    config, incarnation, nodes = stream["config"], incarnation_of(stream), nodes_of(stream)
+    tags, replicas = config.get("placement", {}).get("tags"), placement.log_replicas(incarnation)
     if config["num_replicas"] != replicas:
         return {"num_replicas": replicas, "placement": None}
-    if not placement.has_zones:
+    if not placement.has_zones and replicas > 1:
         return {"placement": None} if tags else None
-    if "desired" in stream["cluster"] or not is_misplaced(stream, placement):
-        return None  # "desired": it is moving already
-    nodes = nodes_of(stream)
+    if is_moving(stream) or not is_misplaced(stream, placement):
+        return None
     hosts = placement.log_hosts(
-        incarnation_of(stream), replicas, lambda node: (node not in running, node not in nodes)
+        incarnation, replicas, lambda node: (node not in running, node not in nodes)
     )
     if len(hosts) < replicas or not set(hosts).issubset(running):
         return None
@@ -146,12 +158,15 @@ def next_change(
 def leaving_server(stream: dict[str, Any], drained: Collection[str]) -> str | None:
     """The server that a log leaves next: that of a drained node, if all others have the log.
 
-    One after the other: a new replica must have the log before the next one leaves.
+    One after the other: a new replica must have the log before the next one leaves. The only
+    replica never leaves this way, because JetStream would begin an empty log elsewhere.
     """
     group = stream["cluster"]
     replicas: list[dict[str, Any]] = group.get("replicas") or []
     whole = [each["name"] for each in replicas if each.get("current") and not each.get("offline")]
     names = [*[each["name"] for each in replicas], group["leader"]]
+    if 1 in (len(names), stream["config"]["num_replicas"]):
+        return None
     for name in names:
         if node_of(name) in drained and {*whole, group["leader"]}.issuperset({*names} - {name}):
             return str(name)

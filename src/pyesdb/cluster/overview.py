@@ -120,9 +120,15 @@ class Overview:
         replicas = self._cluster.replicas
         if drained and len(left) < replicas:
             raise RequestError(
-                f"each store has {replicas} copies, and without node {name} only {len(left)} nodes "
+                f"stores have {replicas} copies, and without node {name} only {len(left)} nodes "
                 "are left: add nodes first"
             )
+        for record in node.catalog.records().values() if drained else ():
+            if record.exists and (count := node.config_of(record).replicas) > len(left):
+                raise RequestError(
+                    f"store {record.store_id!r} has {count} copies, and without node {name} only "
+                    f"{len(left)} nodes are left: add nodes first, or lower its setting replicas"
+                )
         set_drained(node, name, drained=drained)
 
     def _left(
@@ -165,7 +171,7 @@ class Overview:
     ) -> list[StoreFigures]:
         """The figures of all visible stores: `own` ones, and of the others what their nodes say."""
         found = {each.store_id: each for each in own}
-        if self._cluster.replicas < len(self._cluster.members):
+        if min(self._replication.placement.counts()) < len(self._cluster.members):
             wanted = ListFigures()
             others = self._cluster.others
             answers = ask_each(others, lambda one: self._peers.ask(one, wanted, ASK_S), ASK_S)
@@ -232,13 +238,26 @@ class Overview:
             if isinstance(error := copies.get(node.name), PyesdbError):
                 what = f"its copies are not known: {error}"
                 nodes[place] = msgspec.structs.replace(node, problem=node.problem or what)
-        warnings, machine = placement.warnings(), node_of(self._database).machine()
+        warnings = (*placement.warnings(), *self._short_of_nodes())
+        machine = node_of(self._database).machine()
         return ClusterState(self._cluster.name, tuple(nodes), stores, problem, warnings, machine)
 
     def _ready(self) -> set[int]:
         """The incarnations of the stores that exist."""
         records = node_of(self._database).catalog.records().values()
         return {record.incarnation for record in records if record.ready}
+
+    def _short_of_nodes(self) -> list[str]:
+        """A warning for each store that has fewer copies than its setting says."""
+        placement = self._replication.placement
+        return [
+            f"store {record.store_id} has {found} of its {wanted} copies, because there are too "
+            "few nodes: add some, or lower its setting replicas"
+            for record in node_of(self._database).catalog.records().values()
+            if record.exists
+            and (wanted := placement.rules.replicas.get(record.incarnation, 0))
+            > (found := placement.replicas_of(record.incarnation))
+        ]
 
     def _copies(self, others: Sequence[Member]) -> dict[str, list[CopyState] | PyesdbError]:
         """The copies of this node and of others, by node."""

@@ -24,6 +24,7 @@ class Placement:
         self.nodes = tuple(sorted(nodes))
         self.own = own
         self.replicas = replicas
+        """How many copies a store has without the setting `replicas`."""
         self.rules = PlacementRules()
         self._known: dict[int, tuple[str, ...]] = {}
 
@@ -40,7 +41,27 @@ class Placement:
         """
         if incarnation == 0:
             return self.nodes
-        return self._ranked(incarnation)[: self.replicas]
+        return self._ranked(incarnation)[: self.replicas_of(incarnation)]
+
+    def replicas_of(self, incarnation: int) -> int:
+        """How many nodes have a copy of a store other than the catalog."""
+        wanted = self.rules.replicas.get(incarnation)
+        return self.replicas if wanted is None else self._possible(wanted)
+
+    def counts(self) -> set[int]:
+        """The numbers of copies that stores have, and the default."""
+        return {self.replicas, *map(self._possible, set(self.rules.replicas.values()))}
+
+    def _possible(self, wanted: int) -> int:
+        """No more copies than there are nodes for: a backup or the trash may ask for more."""
+        most = len(self.taking)
+        return min(wanted, most - 1 + most % 2)
+
+    @property
+    def taking(self) -> Sequence[str]:
+        """The nodes that take stores."""
+        drained = self.rules.drained
+        return [node for node in self.nodes if node not in drained] or self.nodes
 
     def keeps(self, incarnation: int) -> bool:
         """Whether the own node keeps a store."""
@@ -51,9 +72,7 @@ class Placement:
         known = self._known  # first, so that a result of former rules never gets into a new one
         found = known.get(incarnation)
         if found is None:
-            drained = self.rules.drained
-            nodes = [node for node in self.nodes if node not in drained] or self.nodes
-            ranked = sorted(nodes, key=lambda node: _weight(node, incarnation), reverse=True)
+            ranked = sorted(self.taking, key=lambda node: _weight(node, incarnation), reverse=True)
             found = self._spread(ranked)
             if len(known) >= _KNOWN_MAX:
                 known.clear()
@@ -77,10 +96,16 @@ class Placement:
 
     # -- logs
 
-    @property
-    def log_replicas(self) -> int:
-        """How many servers have the log of the catalog, also if stores have one copy only."""
-        return max(self.replicas, min(3, len(self.nodes)))
+    def log_replicas(self, incarnation: int) -> int:
+        """How many servers have a log.
+
+        That of the catalog has as many as any store, and three also if stores have one copy. The
+        setting `replicas` does not take a log below three: JetStream replaces a lost only replica
+        by an empty one, from which a node would make an empty store.
+        """
+        if incarnation == 0:
+            return max(*self.counts(), min(3, len(self.nodes)))
+        return max(self.replicas_of(incarnation), min(3, self.replicas))
 
     @property
     def has_zones(self) -> bool:
@@ -124,8 +149,8 @@ class Placement:
                 f"the cluster does not survive the loss of {zone}, which has {most} of its "
                 f"{len(self.nodes)} nodes: use three zones, each with less than half of the nodes"
             )
-        elif weak := self._weakness(self.replicas):
-            found.append(weak)
+        else:
+            found += filter(None, map(self._weakness, sorted(self.counts())))
         return tuple(found)
 
     def _weakness(self, count: int) -> str:

@@ -61,9 +61,11 @@ class LogSize(NamedTuple):
     nodes: frozenset[str] = frozenset()
     """The nodes whose servers have it."""
     lacking: int = 0
-    """How many more replicas it is to get, because `--replicas` was raised."""
+    """How many more replicas it is to get, because their number was raised."""
     is_crowded: bool = False
     """Whether one zone has more of its replicas than it must."""
+    is_moving: bool = False
+    """Whether JetStream is adding or removing replicas."""
 
 
 class _Outage(NamedTuple):
@@ -136,6 +138,16 @@ class Replication:
 
     # -- for the node
 
+    @property
+    def default_replicas(self) -> int:
+        """See `node.replication.Replication`."""
+        return self.placement.replicas
+
+    @property
+    def replicas_max(self) -> int:
+        """See `node.replication.Replication`."""
+        return len(self.placement.taking)
+
     def create(
         self,
         store_id: str,
@@ -154,7 +166,7 @@ class Replication:
             "subjects": [f"{self._prefix}.log.{incarnation}"],
             "retention": "limits",
             "storage": "file",
-            "num_replicas": self.replicas_of(name),
+            "num_replicas": self.placement.log_replicas(incarnation),
             "discard": "new",
             "max_msg_size": _MESSAGE_BYTES_MAX,
             "allow_direct": True,
@@ -171,12 +183,6 @@ class Replication:
         if after:
             wanted["first_seq"] = after + 1
         return self._connection.call(self._create(name, wanted), 4 * API_S)
-
-    def replicas_of(self, stream: str) -> int:
-        """How many servers are to have a log."""
-        if stream == self._stream_of(0):
-            return self.placement.log_replicas
-        return self.placement.replicas
 
     def facts(self, incarnation: int) -> dict[str, str]:
         """What the log of a store was made with; raises StreamError if there is none."""
@@ -272,7 +278,9 @@ class Replication:
         for stream in self.streams() if streams is None else streams:
             config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
             began = microseconds(state["first_ts"]) if state["messages"] else now_us()
-            leader = group.get("leader", "")
+            leader = (
+                node_of(group.get("leader", "")) if group else self.placement.own
+            )  # it is alone
             nodes = nodes_of(stream)
             size = LogSize(
                 config["metadata"]["store"],
@@ -281,10 +289,13 @@ class Replication:
                 state["last_seq"],
                 state["bytes"],
                 began,
-                node_of(leader),
+                leader,
                 nodes,
-                max(0, self.replicas_of(config["name"]) - config["num_replicas"]),
+                max(
+                    0, self.placement.log_replicas(incarnation_of(stream)) - config["num_replicas"]
+                ),
                 self.placement.is_crowded(nodes, config["num_replicas"]),
+                is_moving(stream),
             )
             found.append(size)
         return found
@@ -397,6 +408,11 @@ class Replication:
 def incarnation_of(stream: Mapping[str, Any]) -> int:
     """The store that a log belongs to."""
     return int(stream["config"]["name"].rpartition("-")[2])
+
+
+def is_moving(stream: Mapping[str, Any]) -> bool:
+    """Whether JetStream is adding replicas to a log, or removing some."""
+    return "desired" in stream.get("cluster", {})
 
 
 def nodes_of(stream: Mapping[str, Any]) -> frozenset[str]:

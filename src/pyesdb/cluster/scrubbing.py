@@ -18,6 +18,7 @@ from pyesdb.store.checking.verify import verify
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
+    from pyesdb.cluster.placement import Placement
     from pyesdb.node.node import Node
     from pyesdb.store.runtime import StoreRuntime
 
@@ -35,8 +36,8 @@ _SUSPECTS = 1000
 class Scrubbing:
     """A thread that checks one copy after the other. A damaged one is replaced by the node."""
 
-    def __init__(self, node: Node, replicas: int) -> None:
-        self._replicas = replicas
+    def __init__(self, node: Node, placement: Placement) -> None:
+        self._placement = placement
         self._node = node
         self._stopped = threading.Event()
         self._due: dict[int, float] = {}
@@ -93,7 +94,7 @@ class Scrubbing:
             return
         if copy is self._node.system:
             logger.error("%s is damaged: %s: restart this node, which repairs it", copy.path, what)
-        elif self._replicas == 1:
+        elif self._placement.replicas_of(copy.incarnation) == 1:
             logger.error("%s is damaged: %s: restore a backup", copy.path, what)
         else:
             copy.give_up_copy(what)

@@ -16,7 +16,7 @@ _HEAD = """\
 # Settings of stores apply to new stores; existing ones keep theirs.
 """
 _INSTEAD = {"duration": '"30d"', "size": '"10GB"', "int": "1000000", "list": "[]", "text": '""'}
-_EXAMPLES = {"backup_to": '"/srv/backups"'}
+_EXAMPLES = {"backup_to": '"/srv/backups"', "replicas": "3"}
 _UNITS = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 

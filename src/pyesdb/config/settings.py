@@ -31,6 +31,15 @@ def _durability(value: object) -> str:
     return str(value)
 
 
+def _replicas(value: object) -> int:
+    if type(value) is not int or value not in (1, 3, 5):
+        raise InvalidConfig(
+            f"replicas must be 1, 3 or 5, not {value!r:.60}: more than half of the copies must "
+            "answer, so an even number survives no more failures than one less"
+        )
+    return value
+
+
 def _file_system(value: object) -> str:
     if value not in ("local", "any"):
         raise InvalidConfig(f'file_system must be "local" or "any", not {value!r:.60}')
@@ -113,6 +122,12 @@ TABLE = (
     Setting("timeout", timeout_s, 15.0, "deadline of a call, at most 120 s"),
     Setting(
         "durability", _durability, "fsync", '"fsync": answered after fsync; "os": survives a kill'
+    ),
+    Setting(
+        "replicas",
+        _replicas,
+        None,
+        "nodes with a copy, in a cluster only: 1, 3 or 5; by default as `serve --replicas` says",
     ),
     Setting("max_events", _number("max_events", 1, _MANY), None, "events a store may hold"),
     Setting("max_bytes", _number("max_bytes", 1, _MANY), None, "bytes of events, as encoded"),
@@ -247,13 +262,14 @@ def effective(
     server: Mapping[str, Any],
     template: Mapping[str, Any],
     store: Mapping[str, Any],
+    replicas: int = 1,
 ) -> StoreConfig:
-    """The effective settings of a store, with the origin of each."""
+    """The effective settings of a store, with the origin of each. `replicas`: their default."""
     values: dict[str, Any] = {}
     origins: dict[str, Origin] = {}
     for setting in TABLE:
         origin: Origin = "default"
-        value = setting.default
+        value = replicas if setting.name == "replicas" else setting.default
         if setting.name in server:
             origin, value = "server", server[setting.name]
         if setting.name in template:

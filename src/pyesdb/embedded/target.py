@@ -16,6 +16,7 @@ from pyesdb.model.errors import InvalidTarget, NoTarget, RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.node import file_systems
 from pyesdb.node.directory import is_database
+from pyesdb.node.lifecycle.settings import check_replicas
 from pyesdb.node.node import Node
 from pyesdb.node.registry import open_memory, open_node
 from pyesdb.node.replication import Replication
@@ -81,6 +82,7 @@ def open_target(
     if read_only and exclusive:
         raise RequestError("read_only and exclusive exclude each other")
     loaded = load(config, os.environ)
+    check_replicas(replication, *loaded.effective("replicas"))
     keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
     server = {**loaded.server(), **_arguments(durability, timeout)}
     max_stores: int | None = loaded.process("max_stores")

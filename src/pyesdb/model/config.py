@@ -14,6 +14,7 @@ class StoreSettings(TypedDict, total=False):
 
     timeout: float | timedelta
     durability: Literal["fsync", "os"]
+    replicas: int
     max_events: int
     max_bytes: int
     max_streams: int
@@ -60,6 +61,7 @@ class StoreConfig(msgspec.Struct, frozen=True):
 
     None: no limit. `snapshots_keep` 0 keeps all. `origin(key)` names the layer of a value.
     `data_dir` is "" through a server, unless the client is an administrator.
+    `replicas` is 1 outside a cluster.
     """
 
     data_dir: str
@@ -81,6 +83,7 @@ class StoreConfig(msgspec.Struct, frozen=True):
     description: str
     tags: tuple[str, ...]
     origins: dict[str, Origin] = {}
+    replicas: int = 1
 
     def origin(self, key: str) -> Origin:
         """The layer of a setting: default < server < template < store; raises InvalidConfig."""

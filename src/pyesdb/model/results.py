@@ -282,7 +282,7 @@ class ClusterState(msgspec.Struct, frozen=True):
     problem: str
     """What is wrong with all logs; "" for nothing."""
     warnings: tuple[str, ...] = ()
-    """Why it may not survive the loss of a zone."""
+    """Why it may not survive the loss of a zone, and stores with fewer copies than they ask for."""
     machine: int = 2
     """The machine version that the cluster follows."""
 

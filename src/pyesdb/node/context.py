@@ -119,7 +119,8 @@ class Context(ABC):
     def _layered(self, record: Record, template: Template | None) -> StoreConfig:
         settings = template.settings if template else {}
         layers = [record.server, settings, record.settings]
-        found = table.effective(self.base, record.store_id, *layers)
+        replicas = self.replication.default_replicas if self.replication else 1
+        found = table.effective(self.base, record.store_id, *layers, replicas=replicas)
         if self.replication is None or found.durability == "fsync":
             return found
         # "os" has come with a backup or a directory, but a shared log is always synced

@@ -27,10 +27,22 @@ class PlacementRules(NamedTuple):
     """The nodes that get no stores."""
     zones: Mapping[str, str] = MappingProxyType({})
     """The zone of each node that has one."""
+    replicas: Mapping[int, int] = MappingProxyType({})
+    """The setting `replicas` of each store that has it, by incarnation."""
 
 
 class Replication(Protocol):
     """The logs that the stores of a directory share with other nodes, `$system` included."""
+
+    @property
+    def default_replicas(self) -> int:
+        """How many nodes have a copy of a store without the setting `replicas`."""
+        ...
+
+    @property
+    def replicas_max(self) -> int:
+        """How many copies a store can have: one on each node that is not drained."""
+        ...
 
     def create(self, store_id: str, incarnation: int, after: int = 0) -> None:
         """Make the log of a new store, whose first entry has the number `after` + 1.

@@ -64,6 +64,9 @@ class Manifest(msgspec.Struct, frozen=True):
     """Key check of an encrypted store's file, which recognizes its key."""
     lives: tuple[int, ...] = ()
     """Earlier incarnations of this history, if the store was restored before."""
+    replicas: dict[str, int] = {}
+    """The setting `replicas`, by the field above that it belongs to. It is not in those fields,
+    because older releases refuse to restore a setting that they do not know."""
 
 
 class Digest:

@@ -45,7 +45,8 @@ _OPTIONS = (
     _option(
         "--replicas",
         metavar="N",
-        help="How many nodes have a copy of each store, the same on each: 1, 3 or 5. [default: 3]",
+        help="How many nodes have a copy of a store without the setting replicas, the same on "
+        "each: 1, 3 or 5. [default: 3]",
     ),
     _option(
         "--cluster-secret-file",

@@ -185,7 +185,8 @@ class ClusterStore(Document):
 class ClusterStatus(Document):
     """Whether all nodes of a cluster run and have the same stores.
 
-    `warnings`: why it may not survive the loss of a zone. They do not change `ok`.
+    `warnings`: why it may not survive the loss of a zone, and stores with fewer copies than they
+    ask for. They do not change `ok`.
     `machine`: the machine version in use.
     """
 

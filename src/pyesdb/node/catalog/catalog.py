@@ -198,10 +198,19 @@ class Fold:
 
     def placement(self) -> PlacementRules:
         """What decides where the stores of a cluster are."""
+        records = (*self.records.values(), *self.trash.values())
+        having_logs = [record for record in records if record.exists or record.in_trash]
         return PlacementRules(
             frozenset([name for name, node in self.nodes.items() if node.drained]),
             {name: found.zone for name, found in self.zones.items() if found.zone},
+            {one.incarnation: count for one in having_logs if (count := self._replicas(one))},
         )
+
+    def _replicas(self, record: Record) -> int | None:
+        """The setting `replicas` of a store, from the highest layer that has it."""
+        template = self.templates.get(record.template or "")
+        layers = record.settings, template.settings if template else {}, record.server
+        return next((layer["replicas"] for layer in layers if "replicas" in layer), None)
 
     def _following(
         self, store_id: str, record: Record | None, event: RecordedEvent

@@ -174,6 +174,14 @@ def _write(
     state, digest = newest_state(moment.all), archive.Digest(part)
     from importlib.metadata import version
 
+    layers = {
+        "settings": dict(record.settings),
+        "server": dict(record.server),
+        "template_settings": dict(template.settings) if template else {},
+    }
+    replicas = {
+        name: found.pop("replicas") for name, found in layers.items() if "replicas" in found
+    }
     manifest = archive.Manifest(
         format=files.FORMAT,
         store_id=store_id,
@@ -188,12 +196,13 @@ def _write(
         pyesdb=version("pyesdb"),
         encrypted=archive.encrypted(part),
         frozen=bool(moment.identity.get("frozen", 0)),
-        settings=record.settings,
-        server=record.server,
+        settings=layers["settings"],
+        server=layers["server"],
         template=record.template,
-        template_settings=template.settings if template else {},
+        template_settings=layers["template_settings"],
         key=cipher.new_check(moment.key) if moment.key else None,
         lives=previous_incarnations(moment.identity),
+        replicas=replicas,
     )
     archive.seal(part, manifest, digest)
     return manifest, digest

@@ -20,6 +20,7 @@ from pyesdb.sqlite.archive import Manifest
 from pyesdb.sqlite.backup import Progress
 from pyesdb.sqlite.cipher import Keys
 from pyesdb.sqlite.new_file import checked_path
+from pyesdb.telemetry.log import logger
 
 
 def restore_backup(
@@ -84,8 +85,8 @@ def _in_two_halves(manifest: Manifest, on_progress: Progress | None) -> Progress
 
 def _settings(node: Node, manifest: Manifest) -> dict[str, Any]:
     """The store's settings. If its template is unknown here, its values become the store's own."""
-    own = dict(manifest.settings)
-    data: dict[str, Any] = {"server": manifest.server}
+    own, server, below = _layers(node, manifest)
+    data: dict[str, Any] = {"server": server}
     if manifest.frozen:
         data["frozen"] = True
     if manifest.template is not None:
@@ -93,8 +94,33 @@ def _settings(node: Node, manifest: Manifest) -> dict[str, Any]:
         if manifest.database == node.database and known is not None:
             data["template"] = manifest.template
         else:
-            own = manifest.template_settings | own
+            own = below | own
     if node.temporary:  # ":memory:" is deleted at exit, so it needs no fsync
         own.pop("durability", None)
-        data["server"] = {**manifest.server, "durability": "os"}
+        data["server"] = {**server, "durability": "os"}
     return data | {"settings": table.checked(own)}
+
+
+def _layers(node: Node, manifest: Manifest) -> list[dict[str, Any]]:
+    """The settings of the store, the server and the template; `replicas` only in a cluster.
+
+    A cluster with too few nodes takes that setting, too: a backup must always be restorable.
+    """
+    layers: list[dict[str, Any]] = []
+    dropped = False
+    for name in "settings", "server", "template_settings":
+        layer = dict(getattr(manifest, name))
+        count = layer.pop(
+            "replicas", manifest.replicas.get(name)
+        )  # there, if an older node wrote it
+        if count is not None and node.replication is not None:
+            layer |= table.checked({"replicas": count})
+        elif count is not None:
+            dropped = True
+        layers.append(layer)
+    if dropped:
+        logger.warning(
+            "store %s is restored without its setting replicas: outside a cluster it has one copy",
+            manifest.store_id,
+        )
+    return layers

@@ -20,6 +20,7 @@ from pyesdb.node.full_disk import append_event
 from pyesdb.node.lifecycle.listing import existing
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import reconcile, replicas
+from pyesdb.node.replication import Replication
 
 
 def update_store(node: Node, store_id: str, settings: Mapping[str, Any]) -> StoreConfig:
@@ -32,7 +33,7 @@ def update_store(node: Node, store_id: str, settings: Mapping[str, Any]) -> Stor
     templates = {"template": given.pop("template")} if "template" in given else {}
     check_template(node, templates.get("template"))
     wanted = table.checked(given, clearing=True)
-    check_durability(node, wanted)
+    check_cluster_settings(node, wanted, templates.get("template"))
 
     def change(record: c.Record) -> tuple[str, dict[str, Any]] | None:
         new = {k: v for k, v in wanted.items() if record.settings.get(k) != v}
@@ -89,7 +90,7 @@ def save_template(node: Node, name: str, settings: Mapping[str, Any]) -> None:
     node.writable()
     check_template_name(name)
     wanted = table.checked(settings)
-    check_durability(node, wanted)
+    check_cluster_settings(node, wanted)
 
     def change(found: c.Template | None) -> tuple[str, dict[str, Any]] | None:
         if found is not None and not found.removed and found.settings == wanted:
@@ -117,12 +118,40 @@ def remove_template(node: Node, name: str) -> None:
     _change_template(node, name, change)
 
 
-def check_durability(node: Node, settings: Mapping[str, Any]) -> None:
-    """Raise InvalidConfig for a durability that a cluster does not have."""
+def check_cluster_settings(
+    node: Node, settings: Mapping[str, Any], template: str | None = None
+) -> None:
+    """Raise InvalidConfig for settings that this cluster, or a single directory, cannot keep.
+
+    `template`: the one that the store gets with them.
+    """
+    below = node.catalog.template(template) if template else None
+    inherited = below.settings.get("replicas") if below else None
+    check_replicas(node.replication, settings.get("replicas") or inherited)
     if node.replication is not None and settings.get("durability") == "os":
         raise InvalidConfig(
             'a cluster has no durability "os": it answers when a majority of the nodes has the '
             "events on disk. Nothing was changed. Leave the setting out"
+        )
+
+
+def check_replicas(replication: Replication | None, count: int | None, origin: str = "") -> None:
+    """Raise InvalidConfig unless a store can have so many copies. None: the setting is not given.
+
+    So only the catalogs of clusters have the setting.
+    """
+    if count is None:
+        return
+    where = f"{origin}: " if origin else ""
+    if replication is None:
+        raise InvalidConfig(
+            f"{where}replicas is a setting of clusters, and this database is not in one: each "
+            "store has one copy. Nothing was changed. Leave the setting out"
+        )
+    if count > replication.replicas_max:
+        raise InvalidConfig(
+            f"{where}replicas={count} needs {count} nodes that are not drained, and this cluster "
+            f"has {replication.replicas_max}. Nothing was changed. Add nodes, or use fewer replicas"
         )
 
 

@@ -26,7 +26,7 @@ from pyesdb.node.full_disk import append_event
 from pyesdb.node.lifecycle.default_store import removed, replace, taken, used
 from pyesdb.node.lifecycle.listing import missing
 from pyesdb.node.lifecycle.quota import append_new_store
-from pyesdb.node.lifecycle.settings import check_durability, check_template
+from pyesdb.node.lifecycle.settings import check_cluster_settings, check_template
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import purging, reconcile, replicas
 from pyesdb.sqlite import replace_directory
@@ -54,8 +54,8 @@ def create_store(
     check_store_id(store_id)
     node.writable()
     wanted = table.checked(settings)
-    check_durability(node, wanted)
     check_template(node, template)
+    check_cluster_settings(node, wanted, template)
     data: dict[str, Any] = {"settings": wanted, "server": dict(server)}
     if template is not None:
         data["template"] = template

@@ -367,10 +367,7 @@ class Follower:
 
     def follow(self) -> None:
         """Bring the copies of all stores in line whose records have changed."""
-        rules = self._node.catalog.placement()
-        if rules != self._rules:
-            self._rules = rules
-            self._known.clear()
+        self._forget_moved()
         reconcile.sweep(self._node)
         for store_id, record in self._node.catalog.records().items():
             if self._stopped:
@@ -398,6 +395,20 @@ class Follower:
                 except Exception as error:  # noqa: BLE001  (as above)
                     logger.warning("store %s cannot be copied yet: %r", store_id, error)
         self._release()
+
+    def _forget_moved(self) -> None:
+        """Follow the stores again that new rules may put on other nodes.
+
+        Their records are the same if a template has changed the number of their copies.
+        """
+        old, new = self._rules, self._node.catalog.placement()
+        self._rules = new
+        if (old.drained, old.zones) != (new.drained, new.zones):
+            self._known.clear()
+        elif changed := dict(old.replicas.items() ^ new.replicas.items()):
+            for store_id, record in self._known.copy().items():
+                if record.incarnation in changed:
+                    self._known.pop(store_id, None)
 
     def _release(self) -> None:
         """Delete the copies that this node is not to have, as far as the others have them."""

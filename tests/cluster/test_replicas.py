@@ -1,0 +1,153 @@
+"""The setting `replicas` of a store. `test_zones` changes it on five nodes."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+import pyesdb
+from pyesdb import InvalidConfig, NewEvent, Unavailable
+from pyesdb.cluster.comparison import compared
+from pyesdb.cluster.moving_logs import MovingLogs, leaving_server, next_change
+from pyesdb.cluster.placement import Placement
+from pyesdb.cluster.replication import Replication
+from pyesdb.embedded.database import node_of
+from pyesdb.node.lifecycle.stores import create_store
+from pyesdb.node.recovery import replicas
+from pyesdb.sqlite import archive
+from tests.cli.conftest import run_here
+from tests.cluster.nodes import Nodes
+from tests.cluster.served import overview
+from tests.cluster.test_placement import FIVE, having, hosts, wait_until
+from tests.cluster.test_zones import excluding, log, placed
+
+NO_ZONES = " " * 5
+
+
+def test_a_store_has_its_own_number_of_copies() -> None:
+    ranked = placed("xxyyz", 5).hosts(3)
+    for own in 1, 3, 5:
+        placement = placed("xxyyz", own=own)
+        assert placement.hosts(3) == ranked[:own]
+        assert len(placement.hosts(4)) == placement.log_replicas(4) == 3
+        assert placement.log_replicas(3) == placement.log_replicas(0) == max(3, own)
+    assert len(placed(NO_ZONES, drained="a", own=5).hosts(3)) == 3
+
+
+def test_the_only_replica_of_a_log_is_moved_and_never_removed() -> None:
+    for moving in log("a", 1), log("a", 3), log("ab", 1):
+        for replica in moving["cluster"]["replicas"]:
+            replica["current"] = True
+        assert leaving_server(moving, {"a"}) is None
+    assert next_change(log("a", 1), placed(NO_ZONES, 1, "a"), "ab") == excluding("acde")
+    for node in FIVE:  # as before there were zones and the setting
+        assert next_change(log(node, 1), placed(NO_ZONES, 1), FIVE) is None
+
+
+def test_a_node_that_is_alone_leads_its_logs() -> None:
+    rest: Any = None
+    stream = log("a", 1)
+    del stream["cluster"]
+    with closing(Replication(rest, placed("x", 1), rest)) as logs:
+        (found,) = logs.sizes([stream])
+    assert compared(("shop", 3), {}, [], found, "").problem == ""
+
+
+def test_all_is_not_well_until_the_new_replicas_have_the_log() -> None:
+    rest: Any = None
+    with closing(Replication(rest, placed(NO_ZONES, own=5), rest)) as logs:
+        found = logs.sizes([log("abc"), log(FIVE, 5, desired={}), log(FIVE, 5)])
+    problems = [compared(("shop", 3), {}, [], one, "").problem for one in found]
+    assert list(map(bool, problems)) == [True, True, False]
+
+
+def moving(placement: Placement, streams: Any) -> tuple[MovingLogs, Mock, Mock]:
+    """The duty of node a, its node, and what it asks JetStream."""
+    server = Mock(server_name="a-1", connected=set, emptied=frozenset())
+    node, connection = Mock(), Mock()
+    node.catalog.placement = lambda: placement.rules
+    found = MovingLogs(server, connection, Mock(placement=placement, streams=streams), node)
+    return found, node, connection.ask
+
+
+def test_a_node_reads_the_newest_catalog_before_it_changes_the_number() -> None:
+    placement = placed(NO_ZONES)
+    duty, node, asked = moving(placement, lambda **_: [log(FIVE, 5)])
+    node.system.catch_up = lambda _: placement.follow(placed(NO_ZONES, own=5).rules)
+    duty.move()
+    asked.assert_not_called()
+
+
+def test_a_log_that_does_not_answer_stops_no_other() -> None:
+    def streams(*, whole: bool = False) -> list[dict[str, Any]]:
+        if whole:
+            raise Unavailable("some logs do not answer at the moment")
+        return [log("abc")]
+
+    duty, _, asked = moving(placed("       ", drained="d", own=5), streams)
+    duty.move()
+    assert asked.call_args.args[1]["num_replicas"] == 5
+    assert not duty._server.emptied  # the other log may be on d
+
+
+def test_a_directory_refuses_the_setting(tmp_path: Path) -> None:
+    said = "replicas is a setting of clusters"
+    with pytest.raises(InvalidConfig, match=f"config=: {said}"):
+        pyesdb.open(tmp_path / "data", config={"replicas": 3})
+    assert not (tmp_path / "data").exists()
+    with pyesdb.open(tmp_path / "data") as db:
+        calls = (db.create_store, "a"), (db.update_store, "default"), (db.save_template, "t")
+        for call, name in calls:
+            with pytest.raises(InvalidConfig, match=said):
+                call(name, replicas=3)
+        assert (list(db.list_stores()), db.templates()) == (["default"], {})
+        assert db.get_store_config("default").replicas == 1
+    answer = run_here("store", "create", "a", "--replicas", "3", "--data", str(tmp_path / "data"))
+    assert (answer.code, said in answer.err) == (2, True)
+
+
+@pytest.mark.slow
+def test_three_nodes(
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Too many copies are refused, a template changes them, and backups keep the setting."""
+    monkeypatch.setattr(replicas, "_AGAIN_S", 0.1)
+    db = nodes.databases[0]
+    config = db.get_store_config("default")
+    assert (config.replicas, config.origin("replicas")) == (3, "default")
+    for call, name in (db.create_store, "a"), (db.update_store, "default"), (db.save_template, "t"):
+        with pytest.raises(InvalidConfig, match=r"needs 5 nodes.*this cluster has 3"):
+            call(name, replicas=5)
+
+    db.save_template("t", replicas=1)
+    create_store(node_of(db), "shop", {}, {}, exist_ok=False, template="t")
+    (home,) = hosts(nodes, "shop")
+    db = nodes.databases[nodes.names.index(home)]
+    db.store("shop").append("s", NewEvent("E"))
+    nodes.catch_up()
+    followers: list[Any] = [node_of(each).follower for each in nodes.databases]
+    wait_until(lambda: all(getattr(f._known.get("shop"), "ready", False) for f in followers))
+    assert having(nodes, "shop") == {home}
+    db.save_template("t", replicas=3)
+    wait_until(lambda: having(nodes, "shop") == set(nodes.names))
+
+    db.update_store("shop", replicas=1)
+    db.backup_store("shop", tmp_path / "backup")
+    manifest = archive.read_manifest(tmp_path / "backup")
+    assert (manifest.settings, manifest.template_settings) == ({}, {})
+    with pyesdb.open(tmp_path / "local") as local:
+        assert local.restore_backup(tmp_path / "backup").read("s").first()
+        assert local.get_store_config("shop").origin("replicas") == "default"
+    assert "restored without its setting replicas" in caplog.text
+    assert manifest.replicas == {"settings": 1, "template_settings": 3}
+    real, five = archive.read_manifest, {"settings": 5}
+    monkeypatch.setattr(archive, "read_manifest", lambda path: replace(real(path), replicas=five))
+    db.restore_backup(tmp_path / "backup", as_="five")
+    assert db.get_store_config("five").replicas == 5
+    (warning,) = overview(nodes, nodes.names.index(home)).describe("").warnings
+    assert warning.startswith("store five has 3 of its 5 copies")
