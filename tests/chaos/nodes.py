@@ -101,9 +101,13 @@ class Nodes:
                 node.process.stdout.close()
 
     def address(self, first: int = 0) -> str:
-        """The address of all nodes, which names another one first."""
-        first %= len(self.names)
-        return self._url(self.names[first:] + self.names[:first])
+        """The address of all nodes, which names another one first.
+
+        With an even number the client stays there, so that a store is written through all nodes.
+        """
+        turn = first % len(self.names)
+        url = self._url(self.names[turn:] + self.names[:turn])
+        return url if first % 2 else f"{url}{'&' if '?' in url else '?'}spread=off"
 
     def _url(self, names: Sequence[str]) -> str:
         members = {member.name: member for member in self._cluster.members}

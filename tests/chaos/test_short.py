@@ -1,4 +1,4 @@
-"""The quickest fault, with all checks. `make chaos` has the others: each takes 10 s or more."""
+"""Three faults, with all checks. `make chaos` has the others: each takes 10 s or more."""
 
 from __future__ import annotations
 
@@ -18,5 +18,6 @@ def test_no_event_is_lost_or_doubled_when_nodes_are_killed(program: Path, tmp_pa
     """
     assert program.exists()
     said: list[str] = []
-    run(tmp_path, 1, 0, said.append, ["kill_node"], pause_max_s=600, tenants=3)
-    assert any("killed the process" in line for line in said), said
+    faults = ["kill_node", "kill_leader", "damage_store"]
+    run(tmp_path, 1, 0, said.append, faults, pause_max_s=600, tenants=3)
+    assert sum("; all nodes run after" in line for line in said) == len(faults), said
