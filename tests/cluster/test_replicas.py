@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,9 @@ from pyesdb.cluster.comparison import compared
 from pyesdb.cluster.moving_logs import MovingLogs, leaving_server, next_change
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.replication import Replication
+from pyesdb.cluster.take_over import TakeOver
 from pyesdb.embedded.database import node_of
+from pyesdb.node.lifecycle.nodes import set_drained
 from pyesdb.node.lifecycle.stores import create_store
 from pyesdb.node.recovery import replicas
 from pyesdb.sqlite import archive
@@ -24,7 +27,7 @@ from tests.cli.conftest import run_here
 from tests.cluster.nodes import Nodes
 from tests.cluster.served import overview
 from tests.cluster.test_placement import FIVE, having, hosts, wait_until
-from tests.cluster.test_zones import excluding, log, placed
+from tests.cluster.test_zones import log, placed
 
 NO_ZONES = " " * 5
 
@@ -37,16 +40,16 @@ def test_a_store_has_its_own_number_of_copies() -> None:
         assert len(placement.hosts(4)) == placement.log_replicas(4) == 3
         assert placement.log_replicas(3) == placement.log_replicas(0) == max(3, own)
     assert len(placed(NO_ZONES, drained="a", own=5).hosts(3)) == 3
+    assert [Placement(nodes, "a", 1).log_replicas(3) for nodes in ("a", "abc")] == [1, 3]
 
 
-def test_the_only_replica_of_a_log_is_moved_and_never_removed() -> None:
+def test_the_only_replica_of_a_log_gets_others_and_is_never_removed() -> None:
     for moving in log("a", 1), log("a", 3), log("ab", 1):
         for replica in moving["cluster"]["replicas"]:
             replica["current"] = True
         assert leaving_server(moving, {"a"}) is None
-    assert next_change(log("a", 1), placed(NO_ZONES, 1, "a"), "ab") == excluding("acde")
-    for node in FIVE:  # as before there were zones and the setting
-        assert next_change(log(node, 1), placed(NO_ZONES, 1), FIVE) is None
+    more = {"num_replicas": 3, "placement": None}
+    assert next_change(log("a", 1), placed(NO_ZONES, 1, "a"), FIVE) == more
 
 
 def test_a_node_that_is_alone_leads_its_logs() -> None:
@@ -78,7 +81,9 @@ def moving(placement: Placement, streams: Any) -> tuple[MovingLogs, Mock, Mock]:
 def test_a_node_reads_the_newest_catalog_before_it_changes_the_number() -> None:
     placement = placed(NO_ZONES)
     duty, node, asked = moving(placement, lambda **_: [log(FIVE, 5)])
-    node.system.catch_up = lambda _: placement.follow(placed(NO_ZONES, own=5).rules)
+    rules = [placement.rules]
+    node.system.catch_up = lambda _: rules.append(placed(NO_ZONES, own=5).rules)
+    node.catalog.placement = lambda: placement.follow(rules[-1]) or rules[-1]
     duty.move()
     asked.assert_not_called()
 
@@ -93,6 +98,48 @@ def test_a_log_that_does_not_answer_stops_no_other() -> None:
     duty.move()
     assert asked.call_args.args[1]["num_replicas"] == 5
     assert not duty._server.emptied  # the other log may be on d
+
+
+def test_the_settings_of_a_node_can_take_over_a_directory_and_look_at_it(tmp_path: Path) -> None:
+    pyesdb.open(tmp_path / "data").close()
+    TakeOver(tmp_path / "data", {"replicas": 3}).close()
+    with pyesdb.open(tmp_path / "data", read_only=True, config={"replicas": 3}) as db:
+        assert db.get_store_config("default").replicas == 1
+
+
+@pytest.mark.slow
+def test_two_nodes_do_not_delete_their_copies_because_of_each_other(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The only node that is to have a store is drained, just after it has said that it keeps it."""
+    nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
+    wait_until(lambda: having(nodes, "shop") == set("abc"))
+    by_name: dict[str, Any] = dict(zip("abc", map(node_of, nodes.databases), strict=True))
+    for node in by_name.values():
+        node.follower.stop()
+
+    def agree() -> None:
+        nodes.catch_up()
+        for node in by_name.values():
+            node.catalog.placement()
+
+    nodes.databases[0].update_store("shop", replicas=1)
+    agree()
+    record, end = by_name["a"].catalog.get("shop"), time.monotonic() + 120
+    home, second, third = nodes.replications[0].placement._ranked(record.incarnation)
+    wait_until(lambda: replicas.release(by_name[third], record, end))
+    real = by_name[second].replication.is_kept
+
+    def is_kept(copy: Any) -> bool:
+        wait_until(lambda: real(copy))
+        set_drained(by_name[third], home, drained=True)
+        agree()
+        replicas.release(by_name[home], record, end)
+        return True
+
+    monkeypatch.setattr(by_name[second].replication, "is_kept", is_kept)
+    assert replicas.release(by_name[second], record, end)
+    assert having(nodes, "shop") == {home}
 
 
 def test_a_directory_refuses_the_setting(tmp_path: Path) -> None:

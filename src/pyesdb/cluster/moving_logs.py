@@ -3,12 +3,12 @@
 The replicas of a log leave a node that is drained, their number follows the setting `replicas`,
 and they are spread over the zones. Each node does this for the logs that its server leads.
 
-Without zones JetStream chooses the servers. With zones, and to move a log with one replica, the
-`placement` of a stream names them. A change of it makes JetStream move the log: it adds the new
-replicas before it removes others.
+Without zones JetStream chooses the servers. With zones the `placement` of a stream names them. A
+change of it makes JetStream move the log: it adds the new replicas before it removes others.
 
-Invariants: a replica is removed only if there are others, and all have the whole log; a log moves
-only to servers that are connected; its number of replicas changes only by the newest catalog.
+Invariants: a replica leaves a drained node only if there are others, and all have the whole log; a
+log moves only to servers that are connected; its number of replicas changes only by the newest
+catalog.
 """
 
 from __future__ import annotations
@@ -67,6 +67,7 @@ class MovingLogs:
             led = [one for one in streams if one.get("cluster", {}).get("leader") == own]
             if not all(map(self._has_its_replicas, led)):  # or this node's catalog is late
                 self._node.system.catch_up(API_S)
+                rules = self._node.catalog.placement()  # which the placement follows now
             running = {self._server.cluster.node, *map(node_of, self._server.connected())}
             for stream in led:
                 self._fit(stream, running)
@@ -124,7 +125,7 @@ def is_misplaced(stream: dict[str, Any], placement: Placement) -> bool:
     nodes, count = nodes_of(stream), stream["config"]["num_replicas"]
     if len(placement.nodes) == 1:
         return False
-    return (placement.has_zones or count == 1) and (
+    return placement.has_zones and (
         placement.is_crowded(nodes, count)
         or not placement.rules.drained.isdisjoint(nodes)
         or len(nodes) < count  # a server was removed, and the stream's tags allow no other
@@ -142,7 +143,7 @@ def next_change(
     tags, replicas = config.get("placement", {}).get("tags"), placement.log_replicas(incarnation)
     if config["num_replicas"] != replicas:
         return {"num_replicas": replicas, "placement": None}
-    if not placement.has_zones and replicas > 1:
+    if not placement.has_zones:
         return {"placement": None} if tags else None
     if is_moving(stream) or not is_misplaced(stream, placement):
         return None

@@ -117,11 +117,11 @@ class Overview:
         node = node_of(self._database)
         known = [other for other, found in node.catalog.nodes().items() if found.drained]
         left = {one.name for one in self._cluster.members}.difference(known, [name])
-        replicas = self._cluster.replicas
+        replicas = max(self._cluster.replicas, min(3, len(self._cluster.members)))  # as logs have
         if drained and len(left) < replicas:
             raise RequestError(
-                f"stores have {replicas} copies, and without node {name} only {len(left)} nodes "
-                "are left: add nodes first"
+                f"stores or their logs have {replicas} copies, and without node {name} only "
+                f"{len(left)} nodes are left: add nodes first"
             )
         for record in node.catalog.records().values() if drained else ():
             if record.exists and (count := node.config_of(record).replicas) > len(left):

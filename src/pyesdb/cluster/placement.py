@@ -99,13 +99,12 @@ class Placement:
     def log_replicas(self, incarnation: int) -> int:
         """How many servers have a log.
 
-        That of the catalog has as many as any store, and three also if stores have one copy. The
-        setting `replicas` does not take a log below three: JetStream replaces a lost only replica
-        by an empty one, from which a node would make an empty store.
+        That of the catalog has as many as any store. A store with one copy has three, too:
+        JetStream replaces a lost only replica by an empty one, from which a node would make an
+        empty store.
         """
-        if incarnation == 0:
-            return max(*self.counts(), min(3, len(self.nodes)))
-        return max(self.replicas_of(incarnation), min(3, self.replicas))
+        copies = self.counts() if incarnation == 0 else [self.replicas_of(incarnation)]
+        return max(*copies, min(3, len(self.nodes)))
 
     @property
     def has_zones(self) -> bool:

@@ -84,6 +84,7 @@ class TakeOver:
                 durability="fsync",
                 timeout=15.0,
                 config=config,
+                taking_over=True,
             )
         except DatabaseLocked as error:
             raise DatabaseLocked(

@@ -73,8 +73,12 @@ def open_target(
     timeout: Any,
     config: Config | None,
     replication: Replication | None = None,
+    taking_over: bool = False,
 ) -> Opened:
-    """The node of a target, and the defaults for stores that are created through this handle."""
+    """The node of a target, and the defaults for stores that are created through this handle.
+
+    `taking_over`: whether the settings are those of a cluster that is about to get the directory.
+    """
     place = parse(target)
     check_bool(create, "create")
     check_bool(read_only, "read_only")
@@ -82,9 +86,12 @@ def open_target(
     if read_only and exclusive:
         raise RequestError("read_only and exclusive exclude each other")
     loaded = load(config, os.environ)
-    check_replicas(replication, *loaded.effective("replicas"))
     keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
     server = {**loaded.server(), **_arguments(durability, timeout)}
+    if taking_over or read_only:  # no store is made with the setting
+        server.pop("replicas", None)
+    else:
+        check_replicas(replication, *loaded.effective("replicas"))
     max_stores: int | None = loaded.process("max_stores")
     if place == ":memory:":
         server["durability"] = "os"

@@ -41,6 +41,8 @@ class Context(ABC):
         self.exclusive = exclusive
         self.replication: Replication | None = None
         """None: only this directory has these stores."""
+        self.leaving: set[int] = set()
+        """The incarnations whose copies this node may be about to delete."""
         self.opened = OpenStores(read_only=read_only)
         self._mutex = threading.RLock()
         self._runtimes: WeakValueDictionary[str, StoreRuntime] = WeakValueDictionary()

@@ -41,6 +41,7 @@ from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.node.context import Context
+    from pyesdb.node.replication import Replication
     from pyesdb.store.runtime import StoreRuntime
 
 _STEP_S = 15.0
@@ -148,12 +149,21 @@ def _exists(node: Context, record: c.Record) -> bool:
 def release(node: Context, record: c.Record, deadline: float) -> bool:
     """Delete this node's copy of a store that it is not to have, once the others have all of it.
 
-    Returns whether it was deleted.
+    Returns whether it was deleted. Meanwhile no other node relies on this copy: the placement may
+    change, and two nodes would delete theirs because of each other.
     """
-    if node.replication is None:
+    if node.replication is None or node.replication.keeps(record.incarnation):
         return False
+    node.leaving.add(record.incarnation)
+    try:
+        return _release(node, node.replication, record, deadline)
+    finally:
+        node.leaving.discard(record.incarnation)
+
+
+def _release(node: Context, replication: Replication, record: c.Record, deadline: float) -> bool:
     found = copies(node, ListCopies(record.store_id, durable=True, marks=True))
-    if not found or found[0].kept or not node.replication.is_kept(found[0]):
+    if not found or not replication.is_kept(found[0]):
         return False
     error = StoreStarting(f"store {record.store_id!r} has moved to other nodes: try again")
     node.close_removed(record, error)
@@ -320,6 +330,7 @@ def _state(node: Context, runtime: StoreRuntime, wanted: ListCopies) -> CopyStat
         return CopyState(runtime.store_id, runtime.incarnation, 0, "", str(error))
     names = runtime.store_id, runtime.incarnation
     kept = node.replication is None or node.replication.keeps(runtime.incarnation)
+    kept = kept and runtime.incarnation not in node.leaving
     return CopyState(*names, state.seq, state.chain.hex(), runtime.failure, marks, kept)
 
 
