@@ -11,7 +11,9 @@ from pathlib import Path
 from pyesdb.cluster.log_process import PID
 from pyesdb.cluster.log_server import end_left_server
 from pyesdb.cluster.members import Member
+from pyesdb.cluster.ports import LOOPBACK
 from tests.cluster.conftest import SECRET, three
+from tests.cluster.ports import free_ports
 
 
 class Node:
@@ -55,6 +57,11 @@ class Cluster:
         self.secret = folder / "secret"
         self.secret.write_text(SECRET)
 
+    def have_five(self) -> None:
+        """Before the start: let it have the nodes a to e."""
+        ports = free_ports(10)
+        self.members = {name: Member(name, LOOPBACK, ports.pop(), ports.pop()) for name in "abcde"}
+
     def begin(
         self,
         name: str,
@@ -90,6 +97,10 @@ class Cluster:
     def url(self, member: Member | str) -> str:
         found = self.members[member] if isinstance(member, str) else member
         return f"pyesdb://{found.host}:{found.port}"
+
+    def address(self, names: str) -> str:
+        """The address of several nodes."""
+        return "pyesdb://" + ",".join(self.url(name).removeprefix("pyesdb://") for name in names)
 
     def stop(self) -> None:
         """End all that runs."""

@@ -206,11 +206,9 @@ def test_two_nodes_leave_and_two_others_come_while_the_stores_are_in_use(
             nodes[name].wait_until_ready()
             until_well(cluster.url("a"))
 
-    ports = free_ports(10)
-    cluster.members = {name: Member(name, LOOPBACK, ports.pop(), ports.pop()) for name in "abcde"}
+    cluster.have_five()
     nodes = cluster.start()
-    places = [cluster.url(name).removeprefix("pyesdb://") for name in "abc"]
-    writer = Writer(f"pyesdb://{','.join(places)}")
+    writer = Writer(cluster.address("abc"))
     try:
         assert run("cluster", "drain", "d", "e", "--url", cluster.url("b")) == 0
         for name in "de":

@@ -6,10 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.members import Member
-from pyesdb.cluster.ports import LOOPBACK
 from pyesdb.operations.cluster import describe
-from tests.cluster.ports import free_ports
 from tests.cluster.serving import Cluster
 from tests.cluster.test_changing_nodes import Writer, until_well
 from tests.cluster.test_copies import wait_until
@@ -18,11 +15,9 @@ from tests.cluster.test_copies import wait_until
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_three_copies_become_five_and_survive_the_loss_of_two_nodes(cluster: Cluster) -> None:
-    ports = free_ports(10)
-    cluster.members = {name: Member(name, LOOPBACK, ports.pop(), ports.pop()) for name in "abcde"}
+    cluster.have_five()
     nodes = cluster.start()
-    places = [cluster.url(name).removeprefix("pyesdb://") for name in "abc"]
-    writer = Writer(f"pyesdb://{','.join(places)}")
+    writer = Writer(cluster.address("abc"))
     try:
         wait_until(lambda: all(writer.stored.values()))
         for name in "abcde":

@@ -1,0 +1,43 @@
+"""Five real nodes in three zones, of which one is lost at once."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.cluster.log_process import process_of
+from pyesdb.operations.cluster import describe
+from tests.cluster.serving import Cluster
+from tests.cluster.test_changing_nodes import until_well
+
+ZONES = dict(zip("abcde", "xxyyz", strict=True))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_all_stores_go_on_when_a_zone_is_lost(cluster: Cluster) -> None:
+    cluster.have_five()
+    nodes = {name: cluster.begin(name, "--zone", zone) for name, zone in ZONES.items()}
+    for node in nodes.values():
+        node.wait_until_ready()
+    with pyesdb.open(cluster.address("abcde"), timeout=60) as db:
+        stores = [db.create_store(f"shop-{number}", timeout=60) for number in range(8)]
+        for store in stores:
+            store.append("s", NewEvent("E", 0))
+        until_well(cluster.url("e"))
+        found = describe(db, "shop-*").stores
+        assert [sorted(ZONES[host] for host in one.hosts) for one in found] == [[*"xyz"]] * 8
+        homes = db._backend.connection.homes  # type: ignore[attr-defined]
+        assert len({homes.of(store.id) for store in stores}) > 1
+        for name in "ab":
+            log_server = process_of(cluster.folder / name / "log")
+            assert log_server is not None
+            nodes[name].stop(signal.SIGKILL)
+            os.kill(log_server, signal.SIGKILL)
+        for store in stores:
+            store.append("s", NewEvent("E", 1))
+            assert [event.json() for event in store.read("s")] == [0, 1]
