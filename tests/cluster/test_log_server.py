@@ -20,7 +20,7 @@ from pyesdb.cluster.log_process import process_of
 from pyesdb.cluster.log_program import find_program
 from pyesdb.cluster.log_server import LogServer
 from pyesdb.cluster.members import Member, cluster_of
-from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.cluster.ports import LOOPBACK, OF_NODES
 from pyesdb.model.errors import Fault
 from tests.cluster.conftest import SECRET, Make, three
 from tests.cluster.ports import free_ports
@@ -192,6 +192,7 @@ def test_ports_that_are_taken_are_replaced(make: Make) -> None:
     server.start()
     server.stop()
     port = int(server.url.rpartition(":")[2])
+    assert port not in OF_NODES  # `cluster dev` may have chosen it for a node that starts later
     with socket.create_server((LOOPBACK, port)):
         server.start()
         server.wait_until_formed(20)

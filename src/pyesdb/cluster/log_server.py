@@ -41,7 +41,7 @@ from pyesdb.cluster.log_monitoring import ask
 from pyesdb.cluster.log_process import CONFIGURATION, end_process, process_of
 from pyesdb.cluster.log_program import find_program
 from pyesdb.cluster.members import Cluster, Member, in_url, listen_host
-from pyesdb.cluster.ports import LOOPBACK, free_ports
+from pyesdb.cluster.ports import LOOPBACK, OF_LOG_SERVERS, free_ports
 from pyesdb.cluster.private_files import write_private
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import DatabaseLocked, Fault, InvalidConfig, LeaderUnavailable, PyesdbError
@@ -362,7 +362,7 @@ class LogServer:
         kept.max_file = max(kept.max_file, MAX_FILE_MIN, free // 4 * 3)
         reason = ""
         for _ in range(ATTEMPTS):
-            ports = free_ports(kept.port, kept.monitor_port)
+            ports = free_ports(kept.port, kept.monitor_port, among=OF_LOG_SERVERS)
             if not move and ports != [kept.port, kept.monitor_port]:
                 raise Fault(f"another program uses port {kept.port} or {kept.monitor_port}")
             kept.port, kept.monitor_port = ports

@@ -2,23 +2,24 @@
 
 import socket
 from contextlib import ExitStack
-from random import randrange
+from random import choice
 
 LOOPBACK = "127.0.0.1"
-_RANGE = 20_000, 32_768
+OF_NODES, OF_LOG_SERVERS = range(20_000, 26_000), range(26_000, 32_768)
 """From here they are chosen. Systems take higher ones for connections, at any moment, so a server
-that begins a little later, or starts again, would often find its port taken."""
+that begins a little later, or starts again, would often find its port taken. For the same reason
+a log server does not choose its own ports where those of a node that starts later may be."""
 _TRIES = 100
 
 
-def free_ports(*wanted: int) -> list[int]:
+def free_ports(*wanted: int, among: range = OF_NODES) -> list[int]:
     """Free ports: the wanted ones, or others for those that are taken or 0."""
     with ExitStack() as stack:
         ports: list[int] = []
         for port in wanted:
             trial = stack.enter_context(socket.socket())
             trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            others = [randrange(*_RANGE) for _ in range(_TRIES)]
+            others = [choice(among) for _ in range(_TRIES)]
             for one in (port, *others) if port else others:
                 if one not in ports and _is_free(trial, one):
                     ports.append(one)
