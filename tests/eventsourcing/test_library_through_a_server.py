@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -33,6 +34,7 @@ class Served(local.InFolder):
             yield
             for datastore in self.opened:
                 datastore.close()
+            gc.collect()  # some leave applications open, whose warning would fail a later test
 
 
 class TestAggregateRecorder(Served, local.TestAggregateRecorder):
