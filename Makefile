@@ -87,7 +87,7 @@ test: $(VENV)/.test ## every test but those of `make slow` and `make stress`; at
 
 slow: $(VENV)/.test ## the tests that `make test` leaves out: rarer kinds of stores, kills that take seconds
 	tools/other-pythons.sh --prepare $(PYTHONS)
-	TESTS_REPLAY=1 $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup -m 'slow or (longer and not stress)' --ignore tests/docs
+	TESTS_REPLAY=1 $(BIN)/python -m pytest -q --durations=10 -n $$(($(JOBS) + 1)) --dist loadgroup -m 'slow or (longer and not stress)' --ignore tests/docs
 	TESTS_REPLICATED=1 TESTS_KINDS=default $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup tests/contract
 	TESTS_FACES=bytes TESTS_KINDS=default $(BIN)/python -m pytest -q $(AS_BYTES)
 
@@ -130,8 +130,8 @@ generated: $(VENV)/.check $(VENV)/.demo ## regenerate what is generated and comp
 	$(BIN)/python tools/generated.py --check
 	$(BIN)/python tools/make_flights.py --check
 
-mutants: $(VENV)/.test ## every change of tests/mutants must make its test fail; THIRD=1, 2 or 3: a part
-	$(BIN)/python tests/mutants/run.py $(if $(THIRD),--third $(THIRD))
+mutants: $(VENV)/.test ## every change of tests/mutants must make its test fail; PART=1 to 5: a fifth
+	$(BIN)/python tests/mutants/run.py $(if $(PART),--part $(PART))
 
 docs: $(VENV)/.check ## build the docs with warnings as errors and run every example
 	$(BIN)/python -m sphinx -W --keep-going -q -b html docs build/docs
@@ -156,15 +156,14 @@ lowest: .venv-lowest/.made ## what uses each library, with the oldest releases t
 		tests/server/test_serve.py tests/cluster/test_log_server.py tests/cluster/test_replication.py \
 		tests/cluster/test_stream_log.py
 
-# Those of one process each run two at a time.
-check: ## everything but `make lowest` that CI runs, about 25 minutes on 2 cores
+# Those of one process each, and those that often wait, run two at a time.
+check: ## everything but `make lowest` that CI runs, about 30 minutes on 2 cores
 	tools/other-pythons.sh --prepare $(PYTHONS)
 	TESTS_REPLAY=4 $(MAKE) test
 	$(MAKE) slow
 	$(MAKE) $(VENV)/.check $(VENV)/.demo
 	$(MAKE) -j2 --output-sync=target lint types imports generated docs wheel
-	$(MAKE) mutants
-	$(MAKE) encryption
+	$(MAKE) -j2 --output-sync=target mutants encryption
 	$(MAKE) pythons
 	@echo "check: all of it passed"
 

@@ -22,6 +22,11 @@ if [ "$1" = --prepare ]; then
     shift
 fi
 
+# they mostly wait for nats-server; `make chaos` runs nodes on each version
+without_real_nodes=$(for name in changing_nodes log_server misfits recovery take_over upgrade; do
+    echo "--ignore tests/cluster/test_$name.py"
+done)
+
 ran="" absent="" newest=""
 for version in "$@"; do newest=$version; done
 for version in "$@"; do
@@ -43,7 +48,7 @@ for version in "$@"; do
     echo "pythons: $("$env/bin/python" --version)"
     # between the oldest and the newest one: only what depends on threads, event loops and forks
     tests="tests/contract tests/projections"
-    [ "$version" != "$newest" ] || tests=tests
+    [ "$version" != "$newest" ] || tests="tests $without_real_nodes"
     # shellcheck disable=SC2086  # one word for each folder
     TESTS_KINDS=default TESTS_FACES=async "$env/bin/python" -m pytest -q -n "${JOBS:-2}" --dist loadgroup -m "not stress and not slow" \
         --ignore tests/docs --ignore tests/cli --ignore tests/verify --ignore tests/operations \

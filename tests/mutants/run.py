@@ -5,10 +5,10 @@ of the form that mutant.py describes) is written into a copy of src, and its tes
 assertion, an exception of the test or their timeout; an import error, a collection error or a
 mutant whose place is not found is an error of the mutant, not a success.
 
-    python tests/mutants/run.py [--encryption] [--third N] [NAME ...]
+    python tests/mutants/run.py [--encryption] [--part N] [NAME ...]
 
 With `--encryption`, those that need it, and no others: their tests need the apsw of
-`make encryption`. With `--third`, one of three parts: any three numbers in a row give all.
+`make encryption`. With `--part`, one of five parts: any five numbers in a row give all.
 """
 
 import multiprocessing
@@ -24,8 +24,10 @@ from typing import NamedTuple
 from mutant import HERE, SRC, Mutant, MutantError, load
 
 ROOT = HERE.parents[1]
-WORKERS, PARALLEL = 3, 6
+WORKERS, PARALLEL = 4, 6
 """Of the clean run; and mutants at a time: some hang until they are stopped, and need no core."""
+
+PARTS = 5
 
 TIMEOUT_S = 30
 """How long the test of one mutant may run; a mutant that hangs is noticed as well."""
@@ -40,10 +42,10 @@ PASSED, FAILED = 0, 1
 
 def chosen(names: list[str]) -> list[Mutant]:
     """The mutants of this folder, or those named; see above for the options."""
-    third = None
-    if "--third" in names:
-        place = names.index("--third")
-        third = int(names[place + 1]) % 3
+    part = None
+    if "--part" in names:
+        place = names.index("--part")
+        part = int(names[place + 1]) % PARTS
         names = names[:place] + names[place + 2 :]
     needs = "encryption" if "--encryption" in names else None
     names = [name for name in names if name != "--encryption"]
@@ -55,8 +57,8 @@ def chosen(names: list[str]) -> list[Mutant]:
     unknown = set(names) - {mutant.name for mutant in found}
     if unknown:
         raise SystemExit(f"no such mutant: {', '.join(sorted(unknown))}")
-    if third is not None:
-        found = found[third::3]
+    if part is not None:
+        found = found[part::PARTS]
     return [mutant for mutant in found if not names or mutant.name in names]
 
 
