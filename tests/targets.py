@@ -63,6 +63,9 @@ LONGER = (
     "cli/test_bench",
     "cli/test_demo",
     "cli/test_flights",
+    "cli/test_process",
+    "cli/test_terminal",
+    "cli/test_url",
     "cluster/test_changing_nodes",
     "cluster/test_forwarding",
     "cluster/test_homes",
@@ -74,6 +77,7 @@ LONGER = (
     "cluster/test_recovery",
     "cluster/test_stores_elsewhere",
     "cluster/test_take_over",
+    "cluster/test_upgrade",
     "crash/lab/",
     "crash/test_power_failing",
     "docs/",
@@ -87,6 +91,7 @@ LONGER = (
     "projections/test_kills",
     "projections/test_lost_databases",
     "projections/test_many_tenants",
+    "projections/test_undone",
     "property/",
     "scale/",
     "server/test_clients_that_end",
@@ -101,6 +106,7 @@ LONGER = (
     "testing/test_plugin",
     "tidy/test_mutants",
     "versions/test_imports",
+    "versions/test_one_directory",
 )
 """Beginnings of the paths of tests that start many processes or try many cases. `make test` leaves
 them to `make slow`. Unlike slow tests, they also run on other interpreters and older libraries."""
