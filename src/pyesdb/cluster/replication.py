@@ -278,22 +278,19 @@ class Replication:
         for stream in self.streams() if streams is None else streams:
             config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
             began = microseconds(state["first_ts"]) if state["messages"] else now_us()
-            leader = (
-                node_of(group.get("leader", "")) if group else self.placement.own
-            )  # it is alone
-            nodes = nodes_of(stream)
+            # the log of a node that is alone has no group
+            leader = node_of(group.get("leader", "")) if group else self.placement.own
+            nodes, incarnation = nodes_of(stream), incarnation_of(stream)
             size = LogSize(
                 config["metadata"]["store"],
-                incarnation_of(stream),
+                incarnation,
                 state["first_seq"],
                 state["last_seq"],
                 state["bytes"],
                 began,
                 leader,
                 nodes,
-                max(
-                    0, self.placement.log_replicas(incarnation_of(stream)) - config["num_replicas"]
-                ),
+                max(0, self.placement.log_replicas(incarnation) - config["num_replicas"]),
                 self.placement.is_crowded(nodes, config["num_replicas"]),
                 is_moving(stream),
             )

@@ -21,7 +21,7 @@ EVERY_S = 10.0
 
 
 class Zones:
-    """What one node does for that."""
+    """Records the zone of one node, and logs each warning about the layout once."""
 
     def __init__(self, cluster: Cluster, placement: Placement, node: Context) -> None:
         self._cluster = cluster

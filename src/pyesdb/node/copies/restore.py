@@ -110,9 +110,8 @@ def _layers(node: Node, manifest: Manifest) -> list[dict[str, Any]]:
     dropped = False
     for name in "settings", "server", "template_settings":
         layer = dict(getattr(manifest, name))
-        count = layer.pop(
-            "replicas", manifest.replicas.get(name)
-        )  # there, if an older node wrote it
+        # a node that does not know the setting leaves it among the others
+        count = layer.pop("replicas", manifest.replicas.get(name))
         if count is not None and node.replication is not None:
             layer |= table.checked({"replicas": count})
         elif count is not None:
