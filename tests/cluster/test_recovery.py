@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Collection, Iterator
 from pathlib import Path
+from signal import SIGCONT, SIGKILL, SIGSTOP
 from types import SimpleNamespace
 from typing import Any
 from uuid import uuid4
@@ -20,6 +21,9 @@ from pyesdb import NewEvent
 from pyesdb.cluster import recovery as recovery_module
 from pyesdb.cluster.connection import Connection
 from pyesdb.cluster.log_generation import LogGeneration
+from pyesdb.cluster.log_monitoring import ask
+from pyesdb.cluster.log_process import process_of
+from pyesdb.cluster.log_server import end_left_server
 from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.recovery import Recovery, chosen
@@ -333,6 +337,33 @@ class Shop:
         for name in names:
             self.nodes[name] = self.cluster.begin(name)
 
+    def group(self) -> dict[str, Any]:
+        """The group of all log servers, as that of node a sees it."""
+        kept = json.loads((self.cluster.folder / "a" / "log" / "server.json").read_text())
+        return (ask(kept["monitor_port"], "/jsz") or {}).get("meta_cluster") or {}
+
+    def lose_one_log_after_the_other(self) -> None:
+        """Node b loses its logs when c has a new log server, and its former one still counts.
+
+        Nodes remove a former server within a second, so they are paused. Their log servers go on.
+        """
+        self.lose("c", "log")
+        try:
+            for name in "ab":
+                self.nodes[name].process.send_signal(SIGSTOP)
+            self.start("c")
+            wait_until(lambda: process_of(self.cluster.folder / "c" / "log") is not None)
+            self.nodes["c"].process.send_signal(SIGSTOP)
+            wait_until(lambda: self.group().get("cluster_size") == 4)
+            self.nodes["b"].stop(SIGKILL)
+            end_left_server(self.cluster.folder / "b" / "log")
+            shutil.rmtree(self.cluster.folder / "b" / "log")
+            wait_until(lambda: (group := self.group()) != {} and not group.get("leader"))
+        finally:
+            for node in self.nodes.values():
+                node.process.send_signal(SIGCONT)
+        self.start("b")
+
     def check(self, expected: list[Any], doubtful: Collection[str] = ()) -> None:
         """Every node takes events again, and all have the same ones."""
         for name in "abc":
@@ -353,9 +384,7 @@ def test_two_of_three_nodes_have_lost_their_logs(cluster: Cluster, how: str) -> 
         shop.lose("bc")
         shop.start("bc")
     else:
-        for name in "cb":  # the log server of c has not got its logs yet when b loses its own
-            shop.lose(name, "log")
-            shop.start(name)
+        shop.lose_one_log_after_the_other()
     doubtful = shop.append_in_vain()
     time.sleep(3)
     code, planned = recover(cluster.url("a"))
