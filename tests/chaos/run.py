@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from itertools import pairwise
 from pathlib import Path
 from random import Random
 
@@ -16,7 +15,6 @@ from tests.chaos.faults import FAULTS
 from tests.chaos.history import (
     Broken,
     Event,
-    Wait,
     check_events,
     check_order,
     longest_pause,
@@ -26,15 +24,12 @@ from tests.chaos.load import CONSUMED, SHARED, Load, as_event
 from tests.chaos.machines import Machines
 from tests.chaos.nodes import Nodes
 from tests.chaos.take_over import TAKE_OVER, take_over
-from tests.chaos.tenants import EVERY_S, STORES
+from tests.chaos.tenants import STORES
 
 SETTLE_S = 60.0
 """How long the nodes may take to have the same entries after the last fault."""
 PAUSE_MAX_S = 10.0
 """How long a store may take no writes while a majority is healthy."""
-RETURN_FACTOR = 3
-"""How much longer single stores may take when a majority is back. The server that was left alone
-has counted up its term, so the first elections of the others fail. Each takes 4 to 9 s."""
 
 
 def run(
@@ -76,28 +71,12 @@ def run(
         say(f"the longest pause of all writes with a healthy majority: {pause:.1f} s")
         if pause > pause_max_s:
             raise Broken(f"no write for {pause:.1f} s, from {at:.1f} on, though two nodes ran")
-        _check_waits(load.tenants.waits, healthy, pause_max_s, say)
+        pause, store = longest_wait(load.tenants.waits, healthy)
+        say(f"the longest pause of one store with a healthy majority: {pause:.1f} s")
+        if pause > pause_max_s:
+            raise Broken(f"{store} took no write for {pause:.1f} s, though two nodes ran")
     finally:
         nodes.stop()
-
-
-def _check_waits(
-    waits: Sequence[Wait],
-    healthy: Sequence[tuple[float, float]],
-    pause_max_s: float,
-    say: Callable[[str], None],
-) -> None:
-    """Each single store takes writes again in time."""
-    outages = [(end, begin + 2 * EVERY_S) for (_, end), (begin, _) in pairwise(healthy)]
-    first = {one for one in waits for lost, back in outages if one.end > lost and one.begin < back}
-    for when, found, most in (
-        ("while a majority ran", set(waits) - first, pause_max_s),
-        ("after a majority was back", first, RETURN_FACTOR * pause_max_s),
-    ):
-        wait, store = longest_wait(found, healthy)
-        say(f"the longest pause of one store {when}: {wait:.1f} s")
-        if wait > most:
-            raise Broken(f"{store} took no write for {wait:.1f} s {when}")
 
 
 def _inject(

@@ -57,8 +57,9 @@ TIDY_S = 30.0
 WATCH_S = 0.5
 """How often to see whether the server runs, and whether another one must leave the group. The
 group makes one change at a time."""
-DISK_S = 2.0
-"""How often to see whether the server has stopped for want of disk space."""
+STATE_S = 2.0
+"""How often to see whether the server has stopped for want of disk space, or has lost all others.
+Its first election comes 3 s after that loss at the earliest."""
 PORT_S = 1.0
 """How long a server that was ended may still have its port."""
 
@@ -116,6 +117,8 @@ class LogServer:
         """Nodes that were drained, and whose servers have no logs any more."""
         self._disabled = 0
         """How often in a row the server has said that it takes no entries."""
+        self._had_others = False
+        """Whether the server has been connected to another one since it started."""
         self._certified: tuple[int, ...] = ()
         """The stamps of the certificate that the server has."""
 
@@ -354,6 +357,7 @@ class LogServer:
 
         Without `move` it is an error if another program uses one of them.
         """
+        self._had_others = False
         self._wait_for_log_port()
         for former in map(self._streams_of, range(1, self.generation)):
             if former.exists():  # nothing else: an administrator may have made copies beside them
@@ -455,8 +459,9 @@ class LogServer:
         tidied = asked = -inf
         while not stopping.wait(WATCH_S):
             try:
-                if time.monotonic() > asked + DISK_S:
+                if time.monotonic() > asked + STATE_S:
                     self._end_if_disabled()
+                    self._start_again_if_alone()
                     asked = time.monotonic()
                 with self._changing:
                     runs = self._pid() is not None
@@ -497,6 +502,22 @@ class LogServer:
                 "room: then it goes on by itself",
                 self.folder,
             )
+
+    def _start_again_if_alone(self) -> None:
+        """Keep a server that has lost all others from holding elections until one is back.
+
+        Each election counts up its term. With a higher term it would depose the first leaders that
+        the others elect, which doubles the pause. A new process waits for a connection first.
+        """
+        routes = ask(self._monitor_port, "/routez") if self.cluster.others else None
+        if routes is None:
+            return
+        had_others, self._had_others = self._had_others, bool(routes.get("routes"))
+        if had_others and not self._had_others:
+            logger.warning("nats-server has lost all others, and is started again to wait for them")
+            with self._changing:
+                self._end()
+                self._start_again()
 
     def _report_end(self) -> None:
         status = None if self._process is None else self._process.returncode
