@@ -89,9 +89,9 @@ class Replication(Protocol):
         ...
 
     def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:
-        """Wait until a majority of the nodes that keep a store have a copy. This one has made it.
+        """Wait until a majority of the nodes that keep a store have a copy; raises Unavailable.
 
-        Raises Unavailable.
+        If this node is one of them, it must have its copy already.
         """
         ...
 

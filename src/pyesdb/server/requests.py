@@ -19,6 +19,7 @@ from pyesdb.model import queries as q
 from pyesdb.model.errors import Unavailable
 from pyesdb.node.catalog import first_event
 from pyesdb.node.catalog.catalog import CREATE_FAILED, CREATED, ERASED, PREFIX, REMOVED
+from pyesdb.node.lifecycle.stores import wait_for_copies
 from pyesdb.node.recovery import purging
 from pyesdb.node.recovery.reconcile import reconcile
 from pyesdb.server.forwarding import may_be_forwarded
@@ -113,6 +114,8 @@ def _finish(node: Node, request: a.Request[Any], event: _Event) -> bool:
     reconcile(node, event.store_id, time.monotonic() + _FINISH_S)
     if isinstance(request, a.RemoveStore) and request.purge:
         purging.purge(node, event.store_id, event.position)
+    if event.type == CREATED:
+        wait_for_copies(node, event.store_id, event.position)
     record = node.catalog.get(event.store_id)
     return record is None or (record.incarnation, record.last) != (event.position, CREATE_FAILED)
 

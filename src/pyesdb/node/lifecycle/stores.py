@@ -17,6 +17,7 @@ from pyesdb.model.errors import (
     StoreNotFound,
     StoreRemoved,
     StoreStarting,
+    Unavailable,
     WrongExpectedVersion,
 )
 from pyesdb.model.names import SYSTEM, check_store_id
@@ -34,6 +35,9 @@ from pyesdb.telemetry.clock import now_us
 
 _TIMEOUT_S = 15.0
 _COPIES_S = 600.0
+_ROUND_S = 60.0
+"""How long to wait for other nodes before checking again where a store is to be, if anywhere."""
+_POLL_S = 0.05
 
 
 def create_store(
@@ -80,8 +84,32 @@ def create_from_draft(
         raise taken(store_id, default)
     reconcile.hook("noted StoreCreated")
     _finish_creation(node, store_id, made)
-    if node.replication:  # until then its content is on this node only
-        node.replication.wait_for_copies(store_id, made, _COPIES_S)
+    wait_for_copies(node, store_id, made)
+
+
+def wait_for_copies(node: Node, store_id: str, incarnation: int) -> None:
+    """Wait until a majority of a store's nodes has it, if it was made from a draft on any node.
+
+    Its log lacks that content, so until then the loss of one node would lose it. The wait ends if
+    the store is removed. Raises Unavailable.
+    """
+    end = time.monotonic() + _COPIES_S
+    while node.replication is not None:
+        record = node.catalog.get(store_id)
+        if record is None or record.incarnation != incarnation:
+            return
+        if not record.exists or not record.draft:
+            return
+        if not node.replication.keeps(incarnation) or replicas.is_here(node, record):
+            with suppress(Unavailable):
+                node.replication.wait_for_copies(store_id, incarnation, _ROUND_S)
+                return
+        if time.monotonic() >= end:
+            raise Unavailable(
+                f"store {store_id!r} exists, but too few nodes have a copy of it yet. They make it "
+                "when they run: check `pyesdb cluster status`"
+            )
+        time.sleep(_POLL_S)
 
 
 def check_free(node: Node, store_id: str, default: str) -> None:

@@ -1,0 +1,127 @@
+"""A restore or a copy is sent again, to a node that finds it in the catalog."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pyesdb import Database, NewEvent, Unavailable
+from pyesdb.embedded.database import node_of
+from pyesdb.model import administration as a
+from pyesdb.node.lifecycle import stores
+from pyesdb.node.recovery import replicas
+from pyesdb.store.reading import answers
+from tests.cluster.nodes import Nodes
+from tests.cluster.test_placement import having, hosts, wait_until
+from tests.server.test_repeated_requests import answer, carrying_out
+
+POLLS = 10
+"""A thread that has checked so often whether a node has a copy is waiting for one."""
+
+
+class SlowCopies:
+    """Nodes get no copy from another one until `go` is set."""
+
+    def __init__(self, nodes: Nodes, patch: pytest.MonkeyPatch) -> None:
+        self.nodes = nodes
+        self.go = threading.Event()
+        self.pool = ThreadPoolExecutor(2)
+        self._polls: Counter[int] = Counter()
+        fetch, is_here = nodes.fetch, replicas.is_here
+
+        def slow(*args: Any) -> None:
+            assert self.go.wait(60)
+            fetch(*args)
+
+        def counted(*args: Any) -> bool:
+            self._polls[threading.get_ident()] += 1
+            return is_here(*args)
+
+        patch.setattr(nodes, "fetch", slow)
+        patch.setattr(replicas, "is_here", counted)
+
+    def send_twice(self, request: a.Request[Any]) -> Future[set[str]]:
+        """Send a request to the two nodes that would not keep the only copy of its store.
+
+        Returns when the second one waits or has answered. Its result: the nodes that have the store
+        at that answer.
+        """
+        nodes = self.nodes
+        nodes.catch_up()
+        incarnation = node_of(nodes.databases[0]).system.ask(answers.head) + 1
+        _, *names = nodes.replications[0].placement.log_hosts(incarnation, 3)
+        first, second = [nodes.databases[nodes.names.index(name)] for name in names]
+        self.pool.submit(carrying_out(first, request))
+        wait_until(lambda: getattr(node_of(first).catalog.get("new"), "ready", False))
+        threads: list[int] = []
+
+        def again() -> set[str]:
+            threads.append(threading.get_ident())
+            answer(second, request, carrying_out(second, request), again=True)
+            return having(nodes, "new")
+
+        found = self.pool.submit(again)
+        wait_until(lambda: found.done() or any(self._polls[one] >= POLLS for one in threads))
+        return found
+
+
+@pytest.fixture
+def slow(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowCopies]:
+    made = SlowCopies(nodes, monkeypatch)
+    with made.pool:
+        yield made
+        made.go.set()
+
+
+def shop(nodes: Nodes, copies: int) -> Database:
+    """Make a store with an event. Returns a node that keeps it."""
+    nodes.databases[0]._backend.administer(a.CreateStore("shop", {"replicas": copies}))
+    nodes.catch_up()
+    database = nodes.databases[nodes.names.index(min(hosts(nodes, "shop")))]
+    database.store("shop").append("s", NewEvent("E"))
+    return database
+
+
+def test_a_repeated_copy_is_answered_when_a_majority_has_it(nodes: Nodes, slow: SlowCopies) -> None:
+    shop(nodes, 3)
+    answered = slow.send_twice(a.CopyStore("shop", "new", None, None))
+    slow.go.set()
+    assert len(answered.result(60)) >= 2
+
+
+def test_a_node_that_does_not_keep_a_restored_store_waits_for_those_that_do(
+    nodes: Nodes, slow: SlowCopies, tmp_path: Path
+) -> None:
+    shop(nodes, 1).backup_store("shop", tmp_path / "backup")
+    answered = slow.send_twice(a.RestoreBackup(tmp_path / "backup", "new"))
+    slow.go.set()
+    assert answered.result(60) >= hosts(nodes, "new")
+
+
+def test_a_copy_that_stays_on_one_node_is_not_answered_as_done(
+    nodes: Nodes, slow: SlowCopies, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stores, "_COPIES_S", 0.0)
+    shop(nodes, 3)
+    with pytest.raises(Unavailable, match="too few nodes have a copy"):
+        slow.send_twice(a.CopyStore("shop", "new", None, None)).result(60)
+
+
+def test_no_copies_of_a_removed_store_are_waited_for(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    database = shop(nodes, 3)
+
+    def removed_meanwhile(*_: Any) -> None:
+        database.remove_store("new")
+        raise Unavailable("the other nodes have no copy")
+
+    monkeypatch.setattr(nodes, "wait_for_copies", removed_meanwhile)
+    database._backend.administer(a.CopyStore("shop", "new", None, None))
+    assert "new" not in database.list_stores()
