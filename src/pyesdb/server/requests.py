@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
-from pyesdb.model.errors import Unavailable
+from pyesdb.model.errors import StoreStarting, Unavailable
 from pyesdb.node.catalog import first_event
 from pyesdb.node.catalog.catalog import CREATE_FAILED, CREATED, ERASED, PREFIX, REMOVED
 from pyesdb.node.lifecycle.stores import wait_for_copies
@@ -151,6 +151,11 @@ class Request:
                 return
         on_value(*self._answer)
 
+    @property
+    def is_postponed(self) -> bool:
+        """Whether it was answered with the advice to try again."""
+        return self._answer is not None and isinstance(self._answer[1], StoreStarting)
+
     def told(self, done: int, total: int) -> None:
         """Report progress."""
         for _, on_step in list(self._waiting):
@@ -173,11 +178,15 @@ class Requests:
         self._known: dict[tuple[str, bytes], Request] = {}
 
     def get(self, client: str, id_: bytes) -> tuple[Request, bool]:
-        """The request with an id, and whether it is new, so that the caller carries it out."""
+        """The request with an id, and whether it is new, so that the caller carries it out.
+
+        One that was postponed is new again: a node that forwards it repeats it under the same id.
+        """
         with self._mutex:
             found = self._known.get((client, id_))
-            if found is not None:
+            if found is not None and not found.is_postponed:
                 return found, False
+            self._known.pop((client, id_), None)  # it gets the last place
             self._forget()
             made = self._known[client, id_] = Request()
             return made, True

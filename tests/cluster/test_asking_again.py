@@ -1,0 +1,42 @@
+"""A request goes to the same nodes again, because each has said to try again."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import StoreAlreadyExists, StoreStarting
+from pyesdb.server.requests import Requests
+from pyesdb.server.service import Service
+from tests.cluster.served import Served
+from tests.cluster.test_stores_elsewhere import shop
+
+
+@pytest.mark.slow
+def test_a_copy_is_made_when_the_nodes_of_its_source_can_make_it_again(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keeping, (own, _) = shop(served)
+    late, real = [served.servers[node].app.service for node in keeping], Service.catch_up_for
+
+    def once_too_late(service: Service, request: Any, *, is_last: bool) -> None:
+        if service in late:
+            late.remove(service)
+            raise StoreStarting("the last events may be missing: try again")
+        real(service, request, is_last=is_last)
+
+    monkeypatch.setattr(Service, "catch_up_for", once_too_late)
+    with pyesdb.open(served.url(own), timeout=60) as db:
+        assert [event.type for event in db.copy_store("shop", "new").read("s")] == ["E"]
+    assert not late
+
+
+def test_only_the_advice_to_try_again_is_not_kept() -> None:
+    requests = Requests()
+    for error in StoreStarting("try again"), StoreAlreadyExists("it exists"):
+        request, is_new = requests.get("client", b"id")
+        assert is_new
+        request.answer(b"", error)
+    assert not requests.get("client", b"id")[1]
