@@ -78,9 +78,10 @@ class LogScrubbing:
     def _last_gap(self, log: LogSize) -> int:
         """The last entry that a replica leaves out although it has a later one; 0: none."""
         gap, first = 0, max(1, log.first)
+        replicas = max(1, len(log.nodes))  # the log of a node that is alone names none
         while first <= log.last:
             reached = first - 1
-            for _ in range(READS * len(log.nodes)):
+            for _ in range(READS * replicas):
                 if self._stopped.wait(PAUSE_S):
                     return 0
                 numbers = self._replication.numbers_from(log.incarnation, first)

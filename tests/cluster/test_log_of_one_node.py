@@ -1,0 +1,31 @@
+"""The logs of a cluster of one node, which have no group of replicas."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from typing import Any
+
+import pytest
+
+from pyesdb.cluster import log_scrubbing
+from pyesdb.cluster.connection import Connection
+from pyesdb.cluster.log_scrubbing import LogScrubbing
+from pyesdb.cluster.placement import Placement
+from pyesdb.cluster.replication import Replication
+from tests.cluster.nodes import start_log_servers
+
+
+@pytest.mark.usefixtures("program")
+def test_they_are_checked_for_lost_entries_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    unused: Any = None
+    with ExitStack() as stack:
+        [server] = start_log_servers("a", stack)
+        connection = Connection(server.url, server.user, server.password)
+        connection.open(60)
+        stack.callback(connection.close)
+        logs = Replication(connection, Placement("a", "a", 1), unused)
+        logs.create("shop", 1)
+        [log] = logs.sizes()
+    monkeypatch.setattr(log_scrubbing, "PAUSE_S", 0.0)
+    monkeypatch.setattr(logs, "numbers_from", lambda *_: [1, 3])
+    assert LogScrubbing(logs, unused)._last_gap(log._replace(first=1, last=3)) == 2
