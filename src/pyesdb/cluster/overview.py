@@ -117,7 +117,7 @@ class Overview:
         node = node_of(self._database)
         known = [other for other, found in node.catalog.nodes().items() if found.drained]
         left = {one.name for one in self._cluster.members}.difference(known, [name])
-        replicas = max(self._cluster.replicas, min(3, len(self._cluster.members)))  # as logs have
+        replicas = max(self._cluster.replicas, self._replication.placement.log_replicas_min)
         if drained and len(left) < replicas:
             raise RequestError(
                 f"stores or their logs have {replicas} copies, and without node {name} only "

@@ -96,15 +96,19 @@ class Placement:
 
     # -- logs
 
-    def log_replicas(self, incarnation: int) -> int:
-        """How many servers have a log.
+    @property
+    def log_replicas_min(self) -> int:
+        """How many servers have the log of a store with one copy.
 
-        That of the catalog has as many as any store. A store with one copy has three, too:
         JetStream replaces a lost only replica by an empty one, from which a node would make an
         empty store.
         """
+        return min(3, len(self.nodes))
+
+    def log_replicas(self, incarnation: int) -> int:
+        """How many servers have a log. That of the catalog has as many as any store."""
         copies = self.counts() if incarnation == 0 else [self.replicas_of(incarnation)]
-        return max(*copies, min(3, len(self.nodes)))
+        return max(*copies, self.log_replicas_min)
 
     @property
     def has_zones(self) -> bool:
