@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
-from pyesdb.model.errors import StoreStarting, Unavailable
+from pyesdb.model.errors import StoreNotFound, StoreRemoved, StoreStarting, Unavailable
 from pyesdb.node.catalog import first_event
 from pyesdb.node.catalog.catalog import CREATE_FAILED, CREATED, ERASED, PREFIX, REMOVED
+from pyesdb.node.lifecycle.settings import apply_to_store
 from pyesdb.node.lifecycle.stores import wait_for_copies
-from pyesdb.node.recovery import purging
+from pyesdb.node.recovery import purging, replicas
 from pyesdb.node.recovery.reconcile import reconcile
 from pyesdb.server.forwarding import may_be_forwarded
 from pyesdb.store.reading import answers
@@ -109,6 +110,8 @@ class RecordedRequests:
 
 def _finish(node: Node, request: a.Request[Any], event: _Event) -> bool:
     """Do what must follow the last event of a request. Returns False if the request has failed."""
+    if node.replication is not None:
+        _reach_log(node, request, event)
     if event.type not in (CREATED, REMOVED, ERASED):
         return event.type != CREATE_FAILED
     reconcile(node, event.store_id, time.monotonic() + _FINISH_S)
@@ -118,6 +121,22 @@ def _finish(node: Node, request: a.Request[Any], event: _Event) -> bool:
         wait_for_copies(node, event.store_id, event.position)
     record = node.catalog.get(event.store_id)
     return record is None or (record.incarnation, record.last) != (event.position, CREATE_FAILED)
+
+
+def _reach_log(node: Node, request: a.Request[Any], event: _Event) -> None:
+    """Put a change of a store into its own log, because the catalogs of other nodes may be late.
+
+    Only a node with a copy can do that; others raise StoreElsewhere. `reconcile` adds a seal.
+    """
+    record = node.catalog.get(event.store_id)
+    if record is None or record.incarnation > event.position:  # the id is used again
+        return
+    if record.in_trash and record.removal == event.position:
+        replicas.check_here(node, record)
+    elif record.ready and isinstance(request, (a.UpdateStore, a.SetFrozen)):
+        replicas.check_here(node, record)
+        with suppress(StoreNotFound, StoreRemoved):  # it was removed meanwhile
+            apply_to_store(node, event.store_id)
 
 
 def _answer(database: EmbeddedDatabase, request: a.Request[Any], event: _Event) -> Any:

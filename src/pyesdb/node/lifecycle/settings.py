@@ -75,6 +75,11 @@ def _change(
             continue
         reconcile.hook(f"noted {found[0]}")
         break
+    return apply_to_store(node, store_id)
+
+
+def apply_to_store(node: Node, store_id: str) -> c.Record:
+    """Record the catalog's settings and freeze in a store itself; returns its record."""
     runtime = node.runtime(store_id)
     if not node.apply_record(runtime, record := existing(node, store_id)):
         runtime.barrier()

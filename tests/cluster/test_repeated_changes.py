@@ -1,0 +1,46 @@
+"""A node was killed after it recorded a change in the catalog, and another one gets the request.
+
+Until the change is in the log of the store, a node whose catalog is late accepts appends.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from pyesdb.embedded.database import node_of
+from pyesdb.model import administration as a
+from pyesdb.node.node import Node
+from pyesdb.node.recovery.replicas import Follower
+from pyesdb.node.replication import StoreElsewhere
+from tests.cluster.nodes import Nodes
+from tests.cluster.test_repeated_restore import shop
+from tests.server.test_repeated_requests import answer, begin, carrying_out
+
+
+@pytest.fixture(autouse=True)
+def late_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No node acts on the catalog by itself."""
+    monkeypatch.setattr(Follower, "follow", lambda _: None)
+    monkeypatch.setattr(Node, "refresh", lambda _: None)
+
+
+def test_a_repeated_freeze_is_answered_when_the_log_of_the_store_has_it(nodes: Nodes) -> None:
+    first, second, freeze = shop(nodes, 3), nodes.databases[1], a.SetFrozen("shop", frozen=True)
+    runtime = node_of(second).runtime("shop")
+    begin(first, freeze)
+    answer(second, freeze, carrying_out(second, freeze), again=True)
+    assert runtime.peek(lambda reader: dict(reader.all("meta")).get("frozen"))
+
+
+@pytest.mark.parametrize(
+    "change",
+    [a.SetFrozen("shop", frozen=True), a.RemoveStore("shop", missing_ok=False, purge=False)],
+)
+def test_a_node_without_a_copy_leaves_the_answer_to_one_that_has_it(
+    nodes: Nodes, change: a.Request[None]
+) -> None:
+    first = shop(nodes, 1)
+    second = next(database for database in nodes.databases if database is not first)
+    begin(first, change)
+    with pytest.raises(StoreElsewhere):
+        answer(second, change, carrying_out(second, change), again=True)
