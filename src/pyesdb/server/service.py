@@ -18,6 +18,7 @@ from pyesdb.node import full_disk
 from pyesdb.node.recovery import replicas
 from pyesdb.server.metrics import Meter
 from pyesdb.server.paths import Paths
+from pyesdb.server.quick_queries import QuickQueries
 from pyesdb.server.refusals import Refusals
 from pyesdb.server.requests import RecordedRequests, Requests
 from pyesdb.server.shares import THREADS, Shares
@@ -56,6 +57,7 @@ class Service:
         self.database = database
         self.pool = Workers(THREADS)
         self.shares = Shares(self.pool)
+        self.quick_queries = QuickQueries()
         self.refusals = Refusals(database.node)
         self.paths = Paths(database.node)
         self._stores: dict[str, EmbeddedStore] = {}

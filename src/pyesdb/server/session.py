@@ -1,8 +1,8 @@
 """One connection of a client: takes its calls and gives the answers without blocking.
 
 Commands go into the write queue of their store and are answered by its leader, so calls of many
-clients share a commit. Queries run on a pool of threads. What is answered within one turn of the
-event loop is sent as one message.
+clients share a commit. Queries run on a pool of threads, unless they are quick. What is answered
+within one turn of the event loop is sent as one message.
 
 Invariants:
 - Each call is answered once.
@@ -81,6 +81,8 @@ SMALL_BYTES_MAX = 64 << 10
 """The largest call of those that are always decoded on the event loop."""
 AT_ONCE = 64
 """Larger messages, and those with more calls, are taken by a task, which gives others a turn."""
+QUICK_CALLS = 8
+"""With more unanswered calls, a client has all its queries answered by threads."""
 HELLO_S, PATIENCE_S = 10.0, 60.0
 """How long a client may take to begin, and to read a frame."""
 AGAIN_S = 0.5
@@ -139,6 +141,7 @@ class Session:
         self._service = service
         self.identity = identity
         self._loop = asyncio.get_running_loop()
+        self._thread = threading.get_ident()
         self._address = address
         self._share = service.shares.join(identity)
         self._version, self._protocol = "", m.PROTOCOL
@@ -435,7 +438,10 @@ class Session:
                 return
             self._waking = True
         try:
-            self._loop.call_soon_threadsafe(self._take_answers)
+            if threading.get_ident() == self._thread:  # the loop needs not be woken
+                self._loop.call_soon(self._take_answers)
+            else:
+                self._loop.call_soon_threadsafe(self._take_answers)
         except RuntimeError:
             pass  # the loop is closed, and so is the connection
 
@@ -581,7 +587,8 @@ class Session:
             case "watch":
                 self._watching(call)
             case "query":
-                self._in_pool(call, self._query)
+                if not self._query_at_once(call):
+                    self._in_pool(call, self._query)
             case "find":
                 self._in_pool(call, self._find)
             case "request" if len(call.body) > LARGE_BYTES:
@@ -742,6 +749,25 @@ class Session:
             raise RequestError(f"these are no hosts: {error}") from None
         places = self._service.places(store.incarnation)
         return next((hosts.index(place) for place in places if place in hosts), None)
+
+    def _query_at_once(self, call: m.Call) -> bool:
+        """Answer a quick query without a thread; returns whether it did.
+
+        Not on the event loop of another application, and not for a client that delays others.
+        """
+        if self._direct is None or len(self._begun) > QUICK_CALLS or len(call.body) > LARGE_BYTES:
+            return False
+        store = self._service.known(call.store, call.incarnation)
+        if store is None or call.applied > store.runtime.applier.newest:
+            return False
+        if self._owed or self._share.gives_way():
+            return False
+        query = codec.decode_query(call.body)
+        self._guard(query, call.store)
+        value = self._service.quick_queries.answer(store.runtime, query)
+        if value is not None:
+            self._done(call.n, value, store.runtime)
+        return value is not None
 
     def _query(self, call: m.Call) -> None:
         query = codec.decode_query(call.body)

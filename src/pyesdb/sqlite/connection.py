@@ -18,6 +18,8 @@ from pyesdb.model.errors import Forked
 from pyesdb.sqlite import descriptor_locks, forking
 from pyesdb.sqlite.forking import in_sqlite
 
+BUSY_MS = 5000
+"""How long a statement waits for a lock of SQLite."""
 _STEPS, _SELDOM = 20_000, 1_000_000
 """Number of SQLite's steps after which a statement checks whether a fork waits. The second value is
 for connections with short statements, because each check needs the interpreter's lock."""
@@ -141,6 +143,16 @@ class Connection(apsw.Connection):
         """Leave it to the caller to be `in_sqlite`, so that cursors need not take the lock."""
         self.cursor_factory = apsw.Cursor
         self.set_progress_handler(forking.pause_for_fork, _SELDOM)
+
+    def impatient(self, value_bytes: int) -> int:
+        """Let statements fail at a lock, and at a larger value. Returns what `patient` needs."""
+        self.set_busy_timeout(0)
+        return self.limit(apsw.SQLITE_LIMIT_LENGTH, value_bytes)
+
+    def patient(self, value_bytes: int) -> None:
+        """Undo `impatient`."""
+        self.limit(apsw.SQLITE_LIMIT_LENGTH, value_bytes)
+        self.set_busy_timeout(BUSY_MS)
 
     def hold(self) -> bool:
         """Mark the file as in use by a store, with locks that other closes cannot drop.

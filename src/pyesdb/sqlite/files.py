@@ -29,7 +29,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.keys import Key
 from pyesdb.sqlite import cipher
-from pyesdb.sqlite.connection import Connection
+from pyesdb.sqlite.connection import BUSY_MS, Connection
 from pyesdb.sqlite.errors import index_is_not_ready, typed_errors
 from pyesdb.sqlite.flushing import flush
 from pyesdb.sqlite.forking import in_sqlite
@@ -111,7 +111,7 @@ def _writer(path: Path, key: Key | None, durability: str) -> Connection:
                 raise AccessDenied(f"{path} cannot be written: check its owner and mode")
             _persist_wal(connection)
             _keep_plans(connection)
-            connection.set_busy_timeout(5000)
+            connection.set_busy_timeout(BUSY_MS)
             synchronous = "FULL" if durability == "fsync" else "NORMAL"
             for pragma in (
                 f"synchronous={synchronous}",
@@ -236,7 +236,7 @@ def _reader(path: Path, key: Key | None, mode: str, *, checked: bool = True) -> 
             if not read_only:
                 _persist_wal(connection)
             _keep_plans(connection)
-            connection.set_busy_timeout(5000)
+            connection.set_busy_timeout(BUSY_MS)
             if not checked:
                 connection.execute("PRAGMA checksum_verification=OFF").fetchall()
             for pragma in ("query_only=1", "cache_size=-1000", "temp_store=MEMORY"):

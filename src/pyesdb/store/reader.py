@@ -1,9 +1,9 @@
 """One read connection, and a cache of the names that its rows have numbers for."""
 
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from pyesdb.machine.erased import MARK, erased_name
 from pyesdb.sqlite import files
@@ -11,6 +11,7 @@ from pyesdb.sqlite.cipher import Keys
 from pyesdb.sqlite.errors import FAILURES, ClosedError
 from pyesdb.sqlite.statements import ROWS, rows, texts
 
+T = TypeVar("T")
 NAMES_MAX = 200_000
 """Names of streams in memory."""
 
@@ -48,6 +49,14 @@ class Reader:
     def torn(self, path: Path) -> bool:
         """Whether another process may have written meanwhile, so that a read was torn."""
         return self.immutable and not files.never_written(path)
+
+    def at_once(self, question: Callable[["Reader"], T], value_bytes: int) -> T:
+        """Call a question, whose statements fail at a lock, and at a value of more bytes."""
+        before = self.connection.impatient(value_bytes)
+        try:
+            return question(self)
+        finally:
+            self.connection.patient(before)
 
     def all(self, name: str, *args: Any) -> list[tuple[Any, ...]]:
         """All rows of a named statement with these parameters."""

@@ -355,6 +355,11 @@ class StoreRuntime:
             self._set_failure(error)
             raise
 
+    def ask_at_once(self, question: Callable[[Reader], T], value_bytes: int) -> T:
+        """Do the same, or raise NotAtOnceError; see `ReaderPool.read_at_once`."""
+        self.used = time.monotonic()
+        return self.readers.read_at_once(question, value_bytes)
+
     def check_log(self) -> None:
         """Raise Corrupt if commits follow a damaged frame of the log."""
         try:

@@ -20,6 +20,10 @@ KEPT = 4
 """Idle connections that are kept open."""
 
 
+class NotAtOnceError(Exception):
+    """A question needs more than `ReaderPool.read_at_once` does. `read` gives answer or error."""
+
+
 class ReaderPool:
     """The read connections of a store.
 
@@ -109,6 +113,29 @@ class ReaderPool:
                 self._give_back(reader)
                 if not (reader.immutable and reader.torn(self._path)):
                     return found
+
+    def read_at_once(self, question: Callable[[Reader], T], value_bytes: int) -> T:
+        """Do the same without opening, waiting or repairing, and without a larger value.
+
+        Raises NotAtOnceError instead, and for every error.
+        """
+        try:
+            if self._closed is not None or (self._shared and not self._is_in_place()):
+                raise NotAtOnceError
+            reader = self._idle.pop()
+        except (IndexError, OSError):
+            raise NotAtOnceError from None
+        try:
+            with in_sqlite():
+                return reader.at_once(question, value_bytes)
+        except (*FAILURES, PyesdbError):
+            raise NotAtOnceError from None
+        finally:
+            self._give_back(reader)
+
+    def _is_in_place(self) -> bool:
+        found = os.stat(self._name)
+        return (found.st_dev, found.st_ino) == self._inode
 
     def check_log(self) -> None:
         """Raise Corrupt if commits follow a damaged frame of the log.
