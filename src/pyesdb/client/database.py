@@ -141,7 +141,9 @@ class RemoteDatabase:
         return connection.known(store_id, found)
 
     def _answer(self, request: Request[T], value: Value) -> T:
-        self.connection.catalog = max(self.connection.catalog, value.applied)
+        connection, applied = self.connection, value.applied
+        if applied > connection.catalog:  # noqa: PLR1730  (as in `RemoteStore._saw`)
+            connection.catalog = applied
         return cast(T, codec.decode_answer(request, value.body, Origin(SYSTEM, 0)))
 
 

@@ -112,7 +112,9 @@ class RemoteStore:
         return self._call("query", codec.encode_query(q.Progress()), timeout_s, applied=m.LATEST)
 
     def _saw(self, applied: int) -> None:
-        self.known.seen.entry = max(self.known.seen.entry, applied)
+        seen = self.known.seen
+        if applied > seen.entry:  # noqa: PLR1730  (after a call of max, another thread may run)
+            seen.entry = applied
 
     def _outcome(self, command: Command, value: Value) -> Outcome:
         self._saw(value.applied)
