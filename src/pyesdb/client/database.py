@@ -142,7 +142,7 @@ class RemoteDatabase:
 
     def _answer(self, request: Request[T], value: Value) -> T:
         connection, applied = self.connection, value.applied
-        if applied > connection.catalog:  # noqa: PLR1730  (as in `RemoteStore._saw`)
+        if applied > connection.catalog:  # not max(), as in `RemoteStore._saw`
             connection.catalog = applied
         return cast(T, codec.decode_answer(request, value.body, Origin(SYSTEM, 0)))
 

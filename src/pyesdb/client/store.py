@@ -113,7 +113,7 @@ class RemoteStore:
 
     def _saw(self, applied: int) -> None:
         seen = self.known.seen
-        if applied > seen.entry:  # noqa: PLR1730  (after a call of max, another thread may run)
+        if applied > seen.entry:  # not max(): another thread may run after a call
             seen.entry = applied
 
     def _outcome(self, command: Command, value: Value) -> Outcome:
