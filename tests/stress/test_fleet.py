@@ -41,16 +41,28 @@ def handled(consumer: Child, count: int) -> dict[str, Any]:
     return found
 
 
-def idle(consumer: Child) -> dict[str, Any]:
+def write(writers: list[Child], count: int) -> float:
+    """Let each append so many events; returns the processor time of all of them so far."""
+    for writer in writers:
+        writer.go(str(count))
+    return sum(float(writer.line()) for writer in writers)
+
+
+def idle(consumer: Child, writers: list[Child]) -> dict[str, Any]:
     """The same when all processes have closed the stores that they had open: nothing is left to do.
 
-    With the share of a core that it uses then.
+    With the share of a core that it and the writers use then, together.
     """
-    after = state_of(consumer)
+
+    def state() -> dict[str, Any]:
+        found = state_of(consumer)
+        return {**found, "cpu_s": found["cpu_s"] + write(writers, 0)}
+
+    after = state()
     for _ in range(WINDOWS):
         before = after
         time.sleep(IDLE_S)
-        after = state_of(consumer)
+        after = state()
         used = (after["cpu_s"] - before["cpu_s"]) / (after["at_s"] - before["at_s"])
         if used < CORE_MOST:
             break
@@ -71,13 +83,10 @@ def test_idle_tenants_cost_nothing_and_nothing_grows(data_dir: Path, tmp_path: P
         children(WRITERS, "fleet_writer", data_dir) as writers,
     ):
         while time.monotonic() < end or len(rounds) < 4:
-            for writer in writers:
-                writer.go(str(EVENTS))
-            for writer in writers:
-                writer.expect("done")
+            write(writers, EVENTS)
             sent += WRITERS * EVENTS
             handled(consumer, sent)
-            rounds.append(idle(consumer))
+            rounds.append(idle(consumer, writers))
             print({name: rounds[-1][name] for name in ("core", "memory", "descriptors", "again")})
         with pyesdb.open(data_dir, read_only=True) as db:
             backups = back_up(db, tmp_path / "backups")

@@ -1,6 +1,10 @@
-"""Appends as many events as each line says, one at a time, to stores drawn at random."""
+"""Appends as many events as each line says, one at a time, to stores drawn at random.
+
+Then it prints the processor time that it has used so far.
+"""
 
 import sys
+import time
 from random import Random
 
 import pyesdb
@@ -16,7 +20,7 @@ def main(directory: str, name: str) -> None:
                 number += 1
                 data = {"id": f"{name}-{number}"}
                 db.store(random.choice(ids)).append(f"mail-{name}", pyesdb.NewEvent("Mail", data))
-            print("done", flush=True)
+            print(time.process_time(), flush=True)
 
 
 if __name__ == "__main__":
