@@ -57,6 +57,14 @@ def unrecorded(replayed: Recorder) -> Iterator[None]:  # noqa: F811
     replayed.paused = False
 
 
+@pytest.fixture
+def no_quick_queries(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Threads answer all queries of a server. For tests that count them there, and those that call
+    the server in the middle of a query, which would wait for its own event loop.
+    """
+    monkeypatch.setattr("pyesdb.server.quick_queries.is_quick", lambda _: False)
+
+
 MEMORY = Path("/dev/shm")
 ROOM_BYTES = 4 << 30
 

@@ -781,6 +781,7 @@ def behind_the_look(monkeypatch: pytest.MonkeyPatch, meddle: Callable[[], Any]) 
     monkeypatch.setattr(answers, "snapshot_to_load", meddled)
 
 
+@pytest.mark.usefixtures("no_quick_queries")
 def test_a_snapshot_of_one_life_is_not_continued_with_events_of_the_next(
     own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -796,6 +797,7 @@ def test_a_snapshot_of_one_life_is_not_continued_with_events_of_the_next(
     assert handled.state == Seats([7, 8])
 
 
+@pytest.mark.usefixtures("no_quick_queries")
 def test_a_snapshot_is_not_continued_across_a_gap_that_comes_meanwhile(
     own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -37,7 +37,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 @pytest.fixture
-def behind(monkeypatch: pytest.MonkeyPatch) -> Meanwhile:
+def behind(monkeypatch: pytest.MonkeyPatch, no_quick_queries: None) -> Meanwhile:
     """Do something, once, between a statement of a reader and its next one."""
 
     def arrange(statement: str, change: Callable[[], object]) -> None:

@@ -17,6 +17,8 @@ from pyesdb.store.reading import read
 from tests.server.test_lost_connections import wait_for
 from tests.server.tools import serving
 
+pytestmark = pytest.mark.usefixtures("no_quick_queries")
+
 PAGE = 64
 EVENTS = 10 * PAGE
 
