@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 from collections.abc import Iterator
 from math import inf
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
+from pyesdb.model import queries as q
 from pyesdb.server import quick_queries
 from pyesdb.server.access import Identity
 from pyesdb.server.session import Session
@@ -106,6 +109,37 @@ def test_after_a_slow_query_threads_answer(
     now[0] = quick_queries.PAUSE_FACTOR
     assert store.version("s") == 2
     assert len(on_threads) == 2
+
+
+def test_many_queries_do_not_make_one_turn_of_the_loop_long(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """As when all connections of a token have one. None of them is slow by itself."""
+    now = [0.0]
+
+    def ask_at_once(*_: Any) -> int:
+        now[0] += 0.4 * quick_queries.TURN_S
+        return 0
+
+    runtime, quick = Mock(ask_at_once=ask_at_once), quick_queries.QuickQueries()
+    monkeypatch.setattr(quick_queries, "perf_counter", lambda: now[0])
+
+    async def turn() -> int:
+        await asyncio.sleep(0)
+        return sum(quick.answer(runtime, q.Head()) is not None for _ in range(100))
+
+    async def turns() -> list[int]:
+        return [await turn(), await turn()]
+
+    assert asyncio.run(turns()) == [3, 3]
+
+
+def test_a_read_looks_up_only_the_types_of_its_events(store: pyesdb.Store, database: Any) -> None:
+    """A store may have any number of types, and the event loop must not read them all."""
+    store.append("many", [NewEvent(f"T{number}") for number in range(100)])
+    store.append("one", NewEvent("New"))
+    assert [event.type for event in store.read("one")] == ["New"]
+    assert set(node_of(database).runtime("default").names.types.values()) == {"E", "New"}
 
 
 def test_a_quick_query_needs_the_right_to_read(store: pyesdb.Store, url: str) -> None:

@@ -5,10 +5,12 @@ Invariants:
 - Whatever is unusual, errors included, is left to a thread, which asks again.
 - Queries that turn out slow (a cold disk, a busy machine) take a twentieth of the loop's time at
   most.
+- However many clients send them, they add little to one turn of the loop.
 """
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 from time import perf_counter
 from typing import TYPE_CHECKING, Any
@@ -25,6 +27,8 @@ VALUE_BYTES = 8 << 10
 """The size of an event's data, of a snapshot, and of every other value at most."""
 SLOW_S, PAUSE_FACTOR = 0.001, 20
 """After a query that took longer, threads answer all for so many times as long."""
+TURN_S = 0.002
+"""When they have taken so long in one turn of the loop, threads answer the others of that turn."""
 
 _OF_ONE_ROW = q.LastVersion, q.Head, q.Progress, q.TrackedPosition, q.SnapshotToLoad
 
@@ -41,11 +45,18 @@ class QuickQueries:
 
     def __init__(self) -> None:
         self._not_before = 0.0
+        self._spent: float | None = None
+        """The seconds that they have taken in this turn of the loop; None before the first one."""
 
     def answer(self, runtime: StoreRuntime, query: q.Query[Any]) -> bytes | None:
         """The encoded answer; None if a thread must give it."""
         began = perf_counter()
         if began < self._not_before or not is_quick(query):
+            return None
+        if self._spent is None:
+            self._spent = 0.0
+            asyncio.get_running_loop().call_soon(self._end_turn)
+        elif self._spent > TURN_S:
             return None
         question = partial(answer, runtime, runtime.clock, query)
         try:
@@ -53,5 +64,10 @@ class QuickQueries:
         except NotAtOnceError:
             return None
         finally:
-            if (took := perf_counter() - began) > SLOW_S:
+            took = perf_counter() - began
+            self._spent += took
+            if took > SLOW_S:
                 self._not_before = began + PAUSE_FACTOR * took
+
+    def _end_turn(self) -> None:
+        self._spent = None

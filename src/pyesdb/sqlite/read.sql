@@ -19,6 +19,9 @@ SELECT EXISTS (SELECT 1 FROM tracking);
 -- name: stream_names
 SELECT id, name FROM stream WHERE id IN (?);
 
+-- name: types_at
+SELECT id, name FROM type WHERE id IN (?);
+
 -- name: type_names
 SELECT id, name FROM type;
 

@@ -105,7 +105,7 @@ class NameCache:
         self.types: dict[int, str] = {}
 
     def load(self, reader: Reader, stream_ids: set[int], type_ids: set[int]) -> None:
-        """Load the names of these streams, and those of all types if one of these is unknown.
+        """Load the names of these streams and types, and no others: there may be any number.
 
         The placeholder of an erased name is not cached, because an append restores the name.
         """
@@ -113,8 +113,8 @@ class NameCache:
             self.streams = {}
         missing = [id_ for id_ in stream_ids if id_ not in self.streams]
         self.streams.update(_in_use(reader.find("stream_names", missing)))
-        if not type_ids <= self.types.keys():
-            self.types.update(_in_use(reader.all("type_names")))
+        missing = [id_ for id_ in type_ids if id_ not in self.types]
+        self.types.update(_in_use(reader.find("types_at", missing)))
 
 
 def _in_use(found: list[tuple[Any, ...]]) -> dict[int, str]:
