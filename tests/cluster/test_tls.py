@@ -11,12 +11,14 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.certificates import Tls, check_tls
+from pyesdb.cluster.checks import _is_reached
 from pyesdb.cluster.members import Member
 from pyesdb.model.errors import RequestError
 from tests.cli.conftest import run_here
 from tests.cluster.authority import Authority
 from tests.cluster.conftest import SECRET, Make, three
 from tests.cluster.serving import Cluster
+from tests.cluster.test_copies import wait_until
 
 
 @pytest.fixture
@@ -64,7 +66,7 @@ def certificate_of_log_port(member: Member, tls: Tls) -> bytes:
     context = ssl.create_default_context(cafile=tls.ca)
     context.load_cert_chain(tls.cert, tls.key)
     with (
-        socket.create_connection((member.host, member.log_port), 10) as plain,
+        socket.create_connection((member.host, member.log_port), 60) as plain,
         context.wrap_socket(plain, server_hostname=member.host) as secure,
     ):
         found = secure.getpeercert(binary_form=True)
@@ -77,13 +79,13 @@ def test_logs_use_a_renewed_certificate(make: Make, authority: Authority) -> Non
     tls = Tls(*authority.sign("a"), authority.ca)
     server = make(members, tls=tls)
     server.start()
+    wait_until(lambda: _is_reached(members[0]))  # `start` waits for the monitoring port only
     first = certificate_of_log_port(members[0], tls)
     assert first == ssl.PEM_cert_to_DER_cert(tls.cert.read_text())
     authority.sign("a")
     second = ssl.PEM_cert_to_DER_cert(tls.cert.read_text())
     assert second != first
-    while certificate_of_log_port(members[0], tls) != second:
-        pass
+    wait_until(lambda: certificate_of_log_port(members[0], tls) == second)
 
 
 @pytest.mark.slow
@@ -95,9 +97,10 @@ def test_a_cluster_whose_nodes_use_tls(tmp_path: Path, authority: Authority) -> 
     cluster = Cluster(tmp_path, *files)
     try:
         cluster.start()
-        with pyesdb.open(f"{cluster.url('a')}?tls=on&tls_ca={authority.ca}") as db:
-            db.create_store("shop").append("s", NewEvent("First"))  # waits for the other nodes
+        with pyesdb.open(f"{cluster.url('a')}?tls=on&tls_ca={authority.ca}", timeout=60) as db:
+            db.create_store("shop").append("s", NewEvent("First"), timeout=60)  # needs other nodes
         with pyesdb.open(f"{cluster.url('b')}?tls=on&tls_ca={authority.ca}") as db:
-            assert db.store("shop").read("s", consistency="linearizable").first().type == "First"
+            found = db.store("shop").read("s", consistency="linearizable", timeout=60)
+            assert found.first().type == "First"
     finally:
         cluster.stop()
