@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import shutil
-import time
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.cluster.checks import Checks, is_outvoted
+from pyesdb.cluster.checks import Checks, _is_reached, is_outvoted
 from pyesdb.cluster.log_configuration import configuration
 from pyesdb.cluster.log_monitoring import ask
 from pyesdb.cluster.log_server import LogServer
@@ -19,7 +20,7 @@ from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.membership import join
 from pyesdb.cluster.ports import LOOPBACK
 from pyesdb.embedded.database import node_of
-from pyesdb.model.errors import InvalidConfig
+from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.telemetry import clock
 from tests.cli.conftest import run_here
 from tests.cluster.conftest import SECRET, Make, three
@@ -36,12 +37,13 @@ def compared(make: Make, members: tuple[Member, ...], **of_c: str) -> list[Check
     servers = [make(members, name, **(of_c if name == "c" else {})) for name in "abc"]
     for server in servers:
         server.start()
+    wait_until(lambda: all(map(_is_reached, members)))  # else a check takes one for switched off
     return [Checks(server) for server in servers]
 
 
 def group_size(server: LogServer) -> int:
-    state: Any = ask(server._monitor_port, "/jsz")
-    return int(state["meta_cluster"].get("cluster_size", 0))
+    state = ask(server._monitor_port, "/jsz") or {}
+    return int(state.get("meta_cluster", {}).get("cluster_size", 0))
 
 
 def test_nodes_that_fit_find_nothing(make: Make) -> None:
@@ -63,13 +65,20 @@ def test_a_node_with_another_secret_is_the_one_that_ends(
 
 @pytest.mark.parametrize(("seconds", "said"), [(-60, "60 s behind"), (60, "60 s ahead of")])
 def test_a_node_whose_clock_is_wrong(make: Make, seconds: int, said: str) -> None:
+    def is_refused() -> bool:
+        """The time that answers take is left out of the difference, so late ones give 59 s."""
+        try:
+            node.check_clock()
+        except InvalidConfig as error:
+            return bool(re.search(f"{said} that of b .* and c .*synchronize", str(error)))
+        return False
+
     (node, *_) = compared(make, three())
     node.wait()
     before = clock.set_source(None)
     clock.set_source(lambda: before() + seconds * 10**9)
     try:
-        with pytest.raises(InvalidConfig, match=f"{said} that of b .* and c .*synchronize"):
-            node.check_clock()
+        wait_until(is_refused)
     finally:
         clock.set_source(before)
 
@@ -85,6 +94,13 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Node a runs in this process, whose clock can be moved."""
+
+    def have_left() -> bool:
+        try:
+            return {log.leader for log in logs.sizes()} <= {"b", "c"}
+        except Unavailable:  # during an election the list takes nearly all the time that it has
+            return False
+
     monkeypatch.setattr("pyesdb.cluster.membership.CLOCK_EVERY_S", 0.2)
     others = [cluster.begin(name) for name in "bc"]
     own = cluster_of("shop", "a", cluster.members.values(), SECRET)
@@ -95,12 +111,13 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
         told = [-1]
         joined.heartbeats.report_to(told.append)
         wait_until(lambda: told[-1] == 0)
+        numbers = count()
         while "a" not in {log.leader for log in logs.sizes()}:
-            joined.database.create_store(f"shop-{len(logs.sizes())}")
+            joined.database.create_store(f"shop-{next(numbers)}")
         before = clock.set_source(None)
         clock.set_source(lambda: before() - 300 * 10**9)
         try:
-            wait_until(lambda: {log.leader for log in logs.sizes()} <= {"b", "c"})
+            wait_until(have_left)
             wait_until(lambda: told[-1] == 1)  # clients move to a node that tells less
         finally:
             clock.set_source(before)
@@ -118,10 +135,11 @@ def test_two_nodes_of_one_name(make: Make, tmp_path: Path, monkeypatch: pytest.M
     (tmp_path / "more").mkdir()
     second = make((Member("a", LOOPBACK, *free_ports(2)), *members[1:]), "a", folder="more/a")
     second.start()
+    # the first one hears of it from the others, and `wait` waits for those only
+    wait_until(lambda: nodes[0].server.server_name in second.connected())
     with pytest.raises(InvalidConfig, match="another node with the name a runs"):
         Checks(second).wait()
-    while group_size(second) != 4:
-        time.sleep(0.01)
+    wait_until(lambda: group_size(second) == 4)
     second.stop()
     for node in nodes:  # else all three would be needed for a majority of four
         node.server.wait_until_formed(60)
@@ -178,15 +196,16 @@ def test_the_directory_of_another_cluster_of_the_same_name_is_refused(tmp_path: 
 def test_a_running_cluster_and_misfits(cluster: Cluster, tmp_path: Path) -> None:
     """Each says what is wrong and ends, and the others go on."""
     nodes = cluster.start()
-    with pyesdb.open(cluster.url("a")) as db:
-        db.create_store("shop").append("s", NewEvent("First"))
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        db.create_store("shop").append("s", NewEvent("First"), timeout=60)
     nodes["c"].stop()
     assert "different secrets" in cluster.begin("c", secret=OTHER).wait_for_refusal()
     said = cluster.begin("c", name_of_cluster="other").wait_for_refusal()
     assert "belongs to node 'c' of cluster 'shop', not to node 'c' of 'other'" in said
     cluster.begin("c").wait_until_ready()
     with pyesdb.open(cluster.url("c")) as db:
-        assert db.store("shop").read("s", consistency="linearizable").first().type == "First"
+        found = db.store("shop").read("s", consistency="linearizable", timeout=60)
+        assert found.first().type == "First"
 
 
 def test_without_tokens_only_the_secret_opens_a_cluster(
