@@ -23,10 +23,17 @@ from pyesdb.model.administration import ListCopies
 from pyesdb.model.results import ClusterState, CopyState
 from tests.cli.conftest import run_here
 from tests.cluster.nodes import NAMES, Nodes
+from tests.cluster.test_placement import wait_for_followers
 from tests.contract.remote import Serving
 
 MEMBERS = [Member(name, "127.0.0.1", 1 + n, 10 + n) for n, name in enumerate(NAMES)]
 LONGEST_S = 60
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node is silent here only if a test says so, not because this process was paused."""
+    monkeypatch.setattr(overview, "ASK_S", LONGEST_S)
 
 
 def of(nodes: Nodes, name: str = "a") -> overview.Overview:
@@ -120,10 +127,11 @@ def test_copies_of_a_store_in_use_are_equal(nodes: Nodes) -> None:
         writer.start()
     try:
         end = time.monotonic() + LONGEST_S
-        while True:  # a busy machine may let a node be late for a second
+        while True:  # on a busy machine a node may be late, or the log without a leader
             [store] = of(nodes).describe("shop").stores
             assert False not in [found.equal for found in store.copies]
-            if store.last > 20 and {found.equal for found in store.copies} == {True}:
+            are_equal = {found.equal for found in store.copies} == {True}
+            if store.last > 20 and are_equal and store.leader:
                 break
             assert time.monotonic() < end
     finally:
@@ -135,11 +143,13 @@ def test_copies_of_a_store_in_use_are_equal(nodes: Nodes) -> None:
 
 
 def settled(nodes: Nodes) -> ClusterState:
-    """The cluster when all nodes have all copies."""
+    """The cluster when all nodes have all copies, and all logs a leader."""
+    wait_for_followers(nodes, *nodes.databases[0].list_stores())
     end = time.monotonic() + LONGEST_S
     while True:
         found = of(nodes).describe("*")
-        if not [each for store in found.stores for each in store.copies if each.problem]:
+        parts = [found, *found.stores, *[each for store in found.stores for each in store.copies]]
+        if not any(part.problem for part in parts):
             return found
         assert time.monotonic() < end
 

@@ -46,6 +46,21 @@ def wait_until(true: Callable[[], object]) -> None:
         time.sleep(0.01)
 
 
+def wait_for_followers(nodes: Nodes, *store_ids: str) -> None:
+    """Wait until each node has made its copies of these new stores, if it is to have any.
+
+    A node appends an empty entry to the log of a store after it has made the file.
+    """
+    followers: list[Any] = [node_of(database).follower for database in nodes.databases]
+    wait_until(
+        lambda: all(
+            getattr(follower._known.get(store_id), "ready", False)
+            for follower in followers
+            for store_id in store_ids
+        )
+    )
+
+
 def having(nodes: Nodes, store_id: str) -> set[str]:
     """The nodes that have the files of a store."""
     return {name for name in nodes.names if (nodes.base / name / "stores" / store_id).exists()}
@@ -53,7 +68,10 @@ def having(nodes: Nodes, store_id: str) -> set[str]:
 
 def hosts(nodes: Nodes, store_id: str) -> set[str]:
     """The nodes that are to have them."""
-    record = node_of(nodes.databases[0]).catalog.get(store_id)
+    node = node_of(nodes.databases[0])
+    if node.catalog.get(store_id) is None:  # another node has created it
+        node.system.catch_up(LONGEST_S)
+    record = node.catalog.get(store_id)
     assert record is not None
     return set(nodes.replications[0].placement.hosts(record.incarnation))
 
@@ -65,6 +83,11 @@ def problems(nodes: Nodes) -> list[str]:
 
 
 def test_every_node_answers_for_every_store(served: Served) -> None:
+    def has_all_figures(client: pyesdb.Database) -> bool:
+        """Those of a store that is elsewhere are from any of its nodes, which may be late."""
+        figures = {each.store_id: each.events for each in sample(client).stores}
+        return [figures.get(name) for name in names] == [6] * 6
+
     nodes = served.nodes
     names = [f"shop-{number}" for number in range(6)]
     clients = [pyesdb.open(served.url(number)) for number in range(5)]
@@ -78,8 +101,7 @@ def test_every_node_answers_for_every_store(served: Served) -> None:
             found = client.store(name).read("s", consistency="linearizable")
             assert [event.json() for event in found] == [*range(6)]
             assert client.get_store_status(name) == "running"
-        figures = {each.store_id: each.events for each in sample(client).stores}
-        assert [figures[name] for name in names] == [6] * 6
+        wait_until(partial(has_all_figures, client))
     for name in names:
         wait_until(lambda: having(nodes, name) == hosts(nodes, name))  # noqa: B023
         assert len(hosts(nodes, name)) == 3
@@ -209,6 +231,7 @@ def test_a_log_is_shortened_to_what_the_nodes_with_its_store_have(
         store = db.create_store("shop")
         for number in range(20):
             store.append("s", NewEvent("E", number))
+        wait_for_followers(nodes, "shop")
         wait_until(lambda: having(nodes, "shop") == hosts(nodes, "shop"))
         wait_until(lambda: not problems(nodes))
         truncate(nodes, monkeypatch)

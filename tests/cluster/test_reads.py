@@ -19,6 +19,7 @@ from pyesdb.server import shares
 from pyesdb.server.access import Identity
 from tests.cluster.nodes import Nodes
 from tests.cluster.test_copies import wait_until
+from tests.cluster.test_placement import wait_for_followers
 from tests.server import tools
 
 pytestmark = pytest.mark.slow
@@ -74,6 +75,7 @@ def test_reads_that_wait_for_the_log_delay_no_others(
     urls: list[str], nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     count = 2 * shares.THREADS
+    wait_for_followers(nodes, "default")  # their entries would be counted below
     nodes.databases[0].store().append("s", NewEvent("E"))
     queue: Any = node_of(nodes.databases[0]).runtime("default").queue
 

@@ -26,7 +26,7 @@ from pyesdb.sqlite import archive
 from tests.cli.conftest import run_here
 from tests.cluster.nodes import Nodes
 from tests.cluster.served import overview
-from tests.cluster.test_placement import FIVE, having, hosts, wait_until
+from tests.cluster.test_placement import FIVE, having, hosts, wait_for_followers, wait_until
 from tests.cluster.test_zones import log, placed
 
 NO_ZONES = " " * 5
@@ -177,8 +177,7 @@ def test_three_nodes(
     db = nodes.databases[nodes.names.index(home)]
     db.store("shop").append("s", NewEvent("E"))
     nodes.catch_up()
-    followers: list[Any] = [node_of(each).follower for each in nodes.databases]
-    wait_until(lambda: all(getattr(f._known.get("shop"), "ready", False) for f in followers))
+    wait_for_followers(nodes, "shop")
     assert having(nodes, "shop") == {home}
     db.save_template("t", replicas=3)
     wait_until(lambda: having(nodes, "shop") == set(nodes.names))
