@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb import NewEvent, RequestError
+from pyesdb import NewEvent, RequestError, Unavailable
 from pyesdb.cluster.comparison import compared
 from pyesdb.cluster.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.log_server import LogServer
@@ -34,6 +34,7 @@ from tests.cluster.test_placement import FIVE, having, hosts, wait_until
 from tests.cluster.test_replication import Answers
 
 STORES = range(1, 301)
+Logs = dict[int, frozenset[str]]
 
 
 def placed(zones: str, copies: int = 3, drained: str = "", own: int = 0) -> Placement:
@@ -190,26 +191,38 @@ class Five:
             for server, replication, node in zip(servers, nodes.replications, self.all, strict=True)
         ]
 
-    def logs(self) -> dict[int, frozenset[str]]:
-        """The nodes of each log; none for one that is moving or has no leader."""
+    def logs(self) -> Logs:
+        """The nodes of each log that answers; none for one that is moving or has no leader."""
+        try:
+            streams = self.nodes.replications[0].streams()
+        except Unavailable:  # during an election the list takes nearly all the time that it has
+            return {}
         return {
             incarnation_of(one): nodes_of(one)
             if one["cluster"].get("leader") and "desired" not in one["cluster"]
             else frozenset()
-            for one in self.nodes.replications[0].streams()
+            for one in streams
         }
 
-    def move_until(self, true: Callable[[dict[int, frozenset[str]]], bool]) -> None:
-        """Do the duty of all nodes until the logs are as wanted."""
+    def logs_when(self, true: Callable[[Logs], bool], *, move: bool = False) -> Logs:
+        """All logs, once they are as wanted. A later list may lack one that elects a leader."""
+        logs: Logs = {}
 
-        def moved() -> bool:
-            time.sleep(0.1)  # each round is work for all servers
-            for moving in self._moving:
-                moving.move()
+        def are_as_wanted() -> bool:
+            nonlocal logs
+            if move:
+                time.sleep(0.1)  # each round is work for all servers
+                for moving in self._moving:
+                    moving.move()
             logs = self.logs()
             return len(logs) == 1 + len(self.all[0].catalog.records()) and true(logs)
 
-        wait_until(moved)
+        wait_until(are_as_wanted)
+        return logs
+
+    def move_until(self, true: Callable[[Logs], bool]) -> Logs:
+        """Do the duty of all nodes until the logs are as wanted."""
+        return self.logs_when(true, move=True)
 
     def wait_for_copies(self, *store_ids: str) -> None:
         wait_until(lambda: all(having(self.nodes, s) == hosts(self.nodes, s) for s in store_ids))
@@ -230,7 +243,7 @@ def five(
 
 @pytest.mark.slow
 def test_copies_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) -> None:
-    def spread(logs: dict[int, frozenset[str]]) -> bool:
+    def spread(logs: Logs) -> bool:
         return all(sorted(zones[node] for node in nodes) == [*"xyz"] for nodes in logs.values())
 
     def append(number: int) -> None:
@@ -242,25 +255,24 @@ def test_copies_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) 
     for name in names:
         create_store(first, name, {}, {}, exist_ok=False)
     append(0)
-    five.move_until(lambda logs: all(logs.values()))
+    at_first = five.move_until(lambda logs: all(logs.values()))
     # two replicas of the catalog's log get into one zone
-    order = sorted(FIVE, key=five.logs()[0].__contains__, reverse=True)
+    order = sorted(FIVE, key=at_first[0].__contains__, reverse=True)
     zones = dict(zip(order, "xxyyz", strict=True))
     for server, node in zip(servers, five.all, strict=True):
         cluster = server.cluster._replace(zone=zones[server.cluster.node])
         Zones(cluster, five.placement, node).record()
     five.nodes.catch_up()
-    five.move_until(spread)
+    before = five.move_until(spread)
     five.wait_for_copies(*names)
     assert all(survives(having(five.nodes, name), five.placement) for name in names)
     append(1)
 
-    before = five.logs()
     for number in range(3):  # no duty runs: these are made in the right place
         create_store(first, f"new-{number}", {}, {}, exist_ok=False)
-    wait_until(lambda: len(five.logs()) == len(before) + 3 and all(five.logs().values()))
-    for incarnation in five.logs().keys() - before.keys():
-        assert five.logs()[incarnation] == set(five.placement.hosts(incarnation))
+    after = five.logs_when(lambda logs: len(logs) == len(before) + 3 and all(logs.values()))
+    for incarnation in after.keys() - before.keys():
+        assert after[incarnation] == set(five.placement.hosts(incarnation))
 
     gone = min(node for node in before[0] if zones[node] == "x")
     set_drained(first, gone, drained=True)
