@@ -30,15 +30,25 @@ def run(*words: str) -> int:
     return subprocess.run(command, check=False, capture_output=True).returncode
 
 
+def wait_until_well(url: str) -> None:
+    """Wait until all logs have a leader, and all nodes their copies."""
+    while run("cluster", "status", "--url", url):
+        time.sleep(0.5)
+
+
 def types(url: str) -> list[str]:
     with pyesdb.open(url) as db:
-        return [event.type for event in db.store("shop").read("s", consistency="linearizable")]
+        found = db.store("shop").read("s", consistency="linearizable", timeout=60)
+        return [event.type for event in found]
 
 
 def append(url: str, kind: str) -> None:
-    """Append an event. A new leader may need longer than a call waits on a busy machine."""
+    """Append an event. A new leader may need longer than a call waits on a busy machine.
+
+    The timeout of `open` is for requests about stores. It does not apply to the calls of a store.
+    """
     with pyesdb.open(url, timeout=60) as db:
-        db.create_store("shop", exist_ok=True).append("s", NewEvent(kind))
+        db.create_store("shop", exist_ok=True).append("s", NewEvent(kind), timeout=60)
 
 
 def test_a_machine_is_replaced_by_one_with_another_address(
@@ -55,8 +65,7 @@ def test_a_machine_is_replaced_by_one_with_another_address(
     append(cluster.url("c"), "Second")
     cluster.begin("b").wait_until_ready()
     assert types(cluster.url("b")) == ["First", "Second"]
-    while run("cluster", "status", "--url", cluster.url("b")):
-        time.sleep(0.5)
+    wait_until_well(cluster.url("b"))
 
 
 def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path: Path) -> None:
@@ -64,7 +73,7 @@ def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path:
     settings.write_text(f'backup_to = "{backups}"\nbackup_every = "1d"\n')
     nodes = cluster.start()
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
-        db.store().append("s", NewEvent("InDefault"))
+        db.store().append("s", NewEvent("InDefault"), timeout=60)
     append(cluster.url("a"), "First")
     nodes["a"].stop()
     cluster.begin("a", "--config", str(settings)).wait_until_ready()
@@ -78,8 +87,9 @@ def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path:
     assert run("store", "restore", "--from", backups, "--url", cluster.url("a")) == 0
     assert types(cluster.url("c")) == ["First"]
     with pyesdb.open(cluster.url("b")) as db:
-        default = db.store().read("s", consistency="linearizable")
+        default = db.store().read("s", consistency="linearizable", timeout=60)
         assert [event.type for event in default] == ["InDefault"]
+    wait_until_well(cluster.url("b"))  # a restore waits only until a majority has a copy
     assert run("cluster", "verify", "--url", cluster.url("b")) == 0
 
 
@@ -90,7 +100,7 @@ def test_clients_leave_a_node_whose_log_server_hangs(cluster: Cluster, tmp_path:
     assert pid is not None
     with pyesdb.open(f"pyesdb://{hosts}", timeout=60) as db:
         store = db.create_store("shop")
-        store.append("s", NewEvent("First"))
+        store.append("s", NewEvent("First"), timeout=60)
         os.kill(pid, signal.SIGSTOP)
         try:
             store.append("s", NewEvent("Second"), timeout=60)

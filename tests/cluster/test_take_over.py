@@ -5,7 +5,6 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -36,7 +35,7 @@ from pyesdb.store.offline.commit import last_entry
 from tests.cluster.conftest import SECRET, three
 from tests.cluster.nodes import log_servers
 from tests.cluster.serving import Cluster
-from tests.cluster.test_operating import run
+from tests.cluster.test_operating import run, wait_until_well
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -74,24 +73,23 @@ def test_everything_stays(cluster: Cluster, tmp_path: Path) -> None:
     )
     for name in "abc":
         with pyesdb.open(cluster.url(name).replace("//", f"//{token}@"), timeout=60) as db:
-            db.store("shop").append("s", NewEvent("E", name))
+            db.store("shop").append("s", NewEvent("E", name), timeout=60)
     for name in "abc":
         with pyesdb.open(cluster.url(name), timeout=60) as db:
-            found = db.store("shop").read("s", consistency="linearizable")
+            found = db.store("shop").read("s", consistency="linearizable", timeout=60)
             assert [event.json() for event in found] == [0, 1, 2, 3, "a", "b", "c"]
             assert next(db.store("shop").follow(after=pyesdb.Cursor.parse(cursor))).json() == 1
             assert db.store("shop").subscription_info("invoices").lag == 6
             audit = [(event.position, event.type) for event in db.audit()]
             assert audit[: len(before)] == before
             assert db.store("quick").info().config.durability == "fsync"
-            db.store("unused").append("s", NewEvent(name))
+            db.store("unused").append("s", NewEvent(name), timeout=60)
     with pyesdb.open(cluster.url("b"), timeout=60) as db:
-        db.recover_store("gone").append("s", NewEvent("Back"))
+        db.recover_store("gone").append("s", NewEvent("Back"), timeout=60)
     with pyesdb.open(cluster.url("c"), timeout=60) as db:
-        found = db.store("gone").read("s", consistency="linearizable")
+        found = db.store("gone").read("s", consistency="linearizable", timeout=60)
         assert [event.type for event in found] == ["Gone", "Back"]
-    while run("cluster", "status", "--url", cluster.url("b")):
-        time.sleep(0.5)
+    wait_until_well(cluster.url("b"))
     assert run("cluster", "verify", "--url", cluster.url("b")) == 0
     backups, back = str(tmp_path / "backups"), tmp_path / "back"
     assert run("store", "backup", "--all", "--dir", backups, "--url", cluster.url("b")) == 0
@@ -119,7 +117,7 @@ def test_after_a_refusal_the_others_begin_with_empty_directories(
     for started in nodes.values():
         started.wait_until_ready()
     with pyesdb.open(cluster.url("c"), timeout=60) as db:
-        assert len(list(db.store("shop").read("s", consistency="linearizable"))) == 4
+        assert len(list(db.store("shop").read("s", consistency="linearizable", timeout=60))) == 4
 
 
 class Interrupted:

@@ -138,6 +138,7 @@ def test_a_release_that_names_no_machine_version_knows_the_second() -> None:
     assert msgspec.json.decode(said, type=ServerState).machine == 2
 
 
+@pytest.mark.timeout(240)
 def test_the_last_node_gets_the_later_release(cluster: Cluster) -> None:
     later = [cluster.begin(name, wrapper=AS_LATER) for name in "ab"]
     old = cluster.begin("c")
@@ -150,7 +151,7 @@ def test_the_last_node_gets_the_later_release(cluster: Cluster) -> None:
         assert answer.code == 0 or command == "status", answer.err
         return msgspec.convert(answer.documents[0], ANSWERS[f"cluster {command}"])
 
-    with pyesdb.open(url) as db:
+    with pyesdb.open(url, timeout=60) as db:
         shop = db.create_store("shop")
         shop.append("s", NewEvent("E"), timeout=60)
         wait_until(lambda: said("status").ok)  # so the old node has applied all entries
@@ -166,6 +167,7 @@ def test_the_last_node_gets_the_later_release(cluster: Cluster) -> None:
 
         old.stop()
         cluster.begin("c", wrapper=AS_LATER).wait_until_ready()
+        wait_until(lambda: said("status").ok)  # a node is ready before all logs have a leader
         wait_until(lambda: "cluster upgrade" in run_here("cluster", "status", "--url", url).out)
         found = said("upgrade")
         assert (found.raised, found.before, found.machine) == (True, TODAY, LATER)

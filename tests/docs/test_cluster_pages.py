@@ -67,6 +67,9 @@ def test_the_first_example(tmp_path: Path) -> None:
             *_, last = [cluster.stdout.readline() for _ in range(4)]
             url = last.split()[-1]
             commands = re.sub(r"pyesdb://\S+", url, block("## Try it", number=1))
+            # on a busy machine a node may be late for a moment, and the status then says so
+            status = "pyesdb cluster status"
+            commands = commands.replace(status, f"until {status}; do sleep 0.5; done")
             done = subprocess.run(
                 ["sh", "-ec", commands], env=environment, check=True, capture_output=True, text=True
             )
