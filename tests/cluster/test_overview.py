@@ -19,11 +19,12 @@ from pyesdb.cluster import overview
 from pyesdb.cluster.comparison import compared
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.replication import LogSize
+from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.results import ClusterState, CopyState
 from tests.cli.conftest import run_here
 from tests.cluster.nodes import NAMES, Nodes
-from tests.cluster.test_placement import wait_for_followers
+from tests.cluster.test_placement import wait_for_followers, wait_until
 from tests.contract.remote import Serving
 
 MEMBERS = [Member(name, "127.0.0.1", 1 + n, 10 + n) for n, name in enumerate(NAMES)]
@@ -231,18 +232,14 @@ def test_a_damaged_copy_is_found_and_replaced(nodes: Nodes, data_dir: Path) -> N
     settled(nodes)
     seen = of(nodes)
     assert seen.verify("c", "shop", None).ok
+    follower: Any = node_of(nodes.databases[2]).follower
+    damaged = follower._kept["shop"]
     damage(data_dir / "c" / "stores" / "shop" / "store.db")
     assert not seen.verify("c", "shop", None).ok
     assert seen.verify("b", "shop", None).ok
-    end = time.monotonic() + LONGEST_S
-    while True:
-        try:
-            if seen.verify("c", "shop", None).ok:
-                break
-        except Unavailable:  # it is being replaced
-            pass
-        assert time.monotonic() < end
-        time.sleep(0.1)
+    # a call fails in several ways while the files are exchanged
+    wait_until(lambda: follower._kept["shop"] is not damaged)
+    assert seen.verify("c", "shop", None).ok
     assert seen.verify("a", "$system", None).ok
     with pytest.raises(RequestError, match="'d' is not one of the nodes of this cluster: a, b, c"):
         seen.verify("d", "shop", None)
