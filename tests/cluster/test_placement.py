@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.placement import Placement
 from pyesdb.embedded.database import node_of
-from pyesdb.node.recovery import replicas
+from pyesdb.node.recovery import reconcile, replicas
 from pyesdb.operations.activity import sample
 from tests.cluster.nodes import Nodes
 from tests.cluster.served import Served, overview
@@ -238,3 +238,25 @@ def test_a_log_is_shortened_to_what_the_nodes_with_its_store_have(
         (log,) = [log for log in nodes.replications[0].sizes() if log.store_id == "shop"]
         assert log.first == log.last > 20
         assert store.append("s", NewEvent("E", 20)).version == 20
+
+
+def test_a_call_finds_a_copy_whose_file_is_replaced_at_that_moment(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It must not be told that the store is lost."""
+    nodes.databases[0].create_store("shop").append("s", NewEvent("E", 0))
+    wait_for_followers(nodes, "shop")
+    node: Any = node_of(nodes.databases[2])
+    node.follower.stop()
+    node.close_removed(node.catalog.get("shop"), pyesdb.StoreStarting("it is replaced"))
+    real = reconcile.check_present
+
+    def check_present(*args: Any) -> None:
+        if args[0] is node:
+            monkeypatch.setattr(reconcile, "check_present", real)
+            reconcile.discard(node, "shop")
+        real(*args)
+
+    monkeypatch.setattr(reconcile, "check_present", check_present)
+    assert [event.json() for event in nodes.databases[2].store("shop").read("s")] == [0]
+    assert reconcile.check_present is real

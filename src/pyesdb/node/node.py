@@ -263,7 +263,9 @@ class Node(Context):
             reconcile.check_present(self, record)
         except StoreFailed as error:
             replicas.check_here(self, record)  # it may have left this node a moment ago
-            if self._is_file_missing(record):
+            # it was here a moment ago, so the copy of another node is taking its place
+            is_replaced = self.replication and not made and not replicas.is_here(self, record)
+            if not is_replaced and self._is_file_missing(record):
                 if record.incarnation not in self._missing:
                     self._missing.add(record.incarnation)
                     logger.error("%s", error)
