@@ -63,8 +63,9 @@ def open(  # noqa: A001  (binding name)
     """Open a directory as a database, making it if it is missing; ":memory:" is a private one.
 
     "pyesdb://[TOKEN@]HOST[:PORT][/STORE]" is the database of a server (`pyesdb serve`); of the
-    arguments only `read_only` and `timeout` apply then. `target` None: PYESDB_URL, else
-    PYESDB_DATA_DIR. `durability` and `timeout` (seconds, at most
+    arguments only `read_only` and `timeout` apply then. A `timeout` other than 15 is the deadline
+    of all calls that give none, in place of each store's setting. `target` None: PYESDB_URL, else
+    PYESDB_DATA_DIR. For a directory, `durability` and `timeout` (seconds, at most
     120) are defaults for stores created through this handle; `config` holds more of them: a
     mapping of ServerSettings, or the path of a TOML file (None: PYESDB_CONFIG). `exclusive`: no
     other process may open it meanwhile. `read_only`: no file is created or changed.

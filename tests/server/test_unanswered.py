@@ -15,6 +15,7 @@ import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.client.connection import Known
 from pyesdb.server.requests import Requests
+from pyesdb.server.session import Session
 from tests.server.tools import Serving, serving
 
 SOON_S = 30.0
@@ -228,3 +229,29 @@ def test_a_request_does_not_meet_its_own_success_after_a_restart(
         db.create_store("a")
         with pytest.raises(pyesdb.StoreAlreadyExists):
             db.create_store("a")
+
+
+@pytest.mark.parametrize(("given", "least", "most"), [({}, 15, 60), ({"timeout": 120}, 60, 120)])
+def test_the_timeout_of_a_client_goes_before_that_of_the_store(
+    database: Any,
+    server: Serving,
+    monkeypatch: pytest.MonkeyPatch,
+    given: Any,
+    least: int,
+    most: int,
+) -> None:
+    database.create_store("shop", timeout=60)
+    real, left = Session._call, []
+
+    def call(session: Session, sent: Any) -> None:
+        if sent.kind in ("command", "query"):
+            left.append(sent.left_ms / 1000)
+        real(session, sent)
+
+    monkeypatch.setattr(Session, "_call", call)
+    token = operations.add_token(database, "app", stores=["*"], may=["read", "write"])
+    with pyesdb.open(server.url(token), **given) as db:
+        db.store("shop").append("s", NewEvent("E"))
+        assert db.store("shop").version("s") == 0
+    assert len(left) == 2
+    assert all(least < seconds <= most for seconds in left)

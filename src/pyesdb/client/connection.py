@@ -87,6 +87,8 @@ class Connection:
         self.address = address
         self.loop = loop
         self.read_only = False
+        self.timeout_s: float | None = None
+        """The deadline of calls on stores that give none; None: the setting of each store."""
         self.catalog = 0
         """The last entry of the catalog that this client has seen, on any node."""
         self.lanes: dict[Link, Lane] = {}

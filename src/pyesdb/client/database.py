@@ -21,6 +21,7 @@ from pyesdb.client.lane import Lane
 from pyesdb.client.reconnecting import Call
 from pyesdb.client.store import AsyncRemoteStore, SyncRemoteStore
 from pyesdb.concurrency.loops import Loop
+from pyesdb.config.settings import BY_NAME
 from pyesdb.model.administration import (
     Audit,
     BackUpStore,
@@ -48,7 +49,7 @@ if TYPE_CHECKING:
     from pyesdb.model.administration import Request
 
 T = TypeVar("T")
-_FIND_S = 15.0
+_DEFAULT_S = BY_NAME["timeout"].default
 _LONG_S = 24 * 3600.0
 _found = msgspec.msgpack.Decoder(m.Found)
 _READS = Audit, DescribeStore, ListStores, ListTemplates, ListTokens, ListTrash
@@ -64,6 +65,7 @@ class RemoteDatabase:
         if welcome is None:
             raise DatabaseClosed
         connection.read_only = read_only
+        connection.timeout_s = None if timeout_s == _DEFAULT_S else timeout_s
         self.identity = welcome.database
         self.default = connection.address.default or welcome.default
         self._timeout_s = timeout_s
@@ -121,7 +123,7 @@ class RemoteDatabase:
     def _finding(self, store_id: str, timeout_s: float | None) -> Generator[Call, Value, Known]:
         """The calls that find a store at its home. Usually that is known, and one is enough."""
         connection, homes = self.connection, self.connection.homes
-        end = time.monotonic() + (_FIND_S if timeout_s is None else timeout_s)
+        end = time.monotonic() + (self._timeout_s if timeout_s is None else timeout_s)
 
         def find(body: bytes = b"") -> Generator[Call, Value, m.Found]:
             left = max(0.001, end - time.monotonic())

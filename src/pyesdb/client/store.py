@@ -44,7 +44,7 @@ class RemoteStore:
         self.store_id = known.store_id
         self.incarnation = known.incarnation
         self.changes = known.changes
-        self.timeout_s = known.timeout_s
+        self.timeout_s = connection.timeout_s or known.timeout_s
         self._origin = Origin(known.store_id, known.incarnation, types)
 
     @property
