@@ -47,6 +47,17 @@ def are_equal(nodes: Nodes, store_id: str) -> bool:
     return len(found) == len(NAMES) and len(set(found)) == 1 and not nodes.renewals
 
 
+def last_entry(nodes: Nodes, store_id: str) -> int:
+    """Wait until all nodes have made their copies of a new store; returns the entry of all.
+
+    A node adds an entry to the log after it has made its copy, so equal copies may still go on.
+    """
+    followers: list[Any] = [node_of(database).follower for database in nodes.databases]
+    wait_until(lambda: all(store_id in follower._kept for follower in followers))
+    wait_until(lambda: are_equal(nodes, store_id))
+    return int(copies(nodes, store_id)[0][0])
+
+
 def fill(nodes: Nodes, count: int, size: int = 10) -> None:
     store = nodes.databases[0].create_store("shop", exist_ok=True)
     for _ in range(count):
@@ -83,8 +94,7 @@ def test_a_log_is_shortened_to_what_all_nodes_have(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 20)
-    wait_until(lambda: are_equal(nodes, "shop"))
-    last = copies(nodes, "shop")[0][0]
+    last = last_entry(nodes, "shop")
     truncate(nodes, monkeypatch)
     assert firsts(nodes)["shop"] == last
     assert firsts(nodes)["$system"] == 1  # new nodes read it from the beginning
@@ -136,6 +146,7 @@ def test_the_log_of_a_removed_store_costs_nothing_all_the_time(
 
 def test_a_lost_copy_is_made_from_the_log(nodes: Nodes, data_dir: Path) -> None:
     fill(nodes, 20)
+    wait_until(lambda: are_equal(nodes, "shop"))
     nodes.close()
     shutil.rmtree(data_dir / "c" / "stores" / "shop")
     nodes.open()

@@ -12,7 +12,7 @@ from pyesdb import NewEvent, StoreFailed
 from pyesdb.cluster import stream_log
 from pyesdb.embedded.database import node_of
 from tests.cluster.nodes import Nodes
-from tests.cluster.test_copies import are_equal, copies, fill, wait_until
+from tests.cluster.test_copies import are_equal, fill, last_entry, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -20,8 +20,7 @@ pytestmark = pytest.mark.slow
 def cut(nodes: Nodes, data_dir: Path) -> int:
     """Let the log and two nodes lose the last event; returns the number of the last entry left."""
     fill(nodes, 3)
-    wait_until(lambda: are_equal(nodes, "shop"))
-    last = copies(nodes, "shop")[0][0]
+    last = last_entry(nodes, "shop")
     nodes.close()
     for name in "ab":
         shutil.copytree(data_dir / name / "stores" / "shop", data_dir / f"{name}-old")
@@ -36,7 +35,7 @@ def cut(nodes: Nodes, data_dir: Path) -> int:
     for name in "ab":
         shutil.rmtree(data_dir / name / "stores" / "shop")
         (data_dir / f"{name}-old").rename(data_dir / name / "stores" / "shop")
-    return int(last)
+    return last
 
 
 @pytest.mark.parametrize("goes_on", [False, True])

@@ -22,13 +22,14 @@ from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.model.access import Secret
 from pyesdb.node.recovery import replicas
-from pyesdb.server import session
+from pyesdb.server import forwarding, session
 from pyesdb.server.access import Identity
 from pyesdb.server.forwarding import Forwarder, Forwarding, may_be_forwarded
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.cluster.nodes import Nodes
 from tests.cluster.served import PEER, SECRET, Served
+from tests.cluster.test_copies import last_entry
 from tests.server import tools
 from tests.server.test_limits import HELLO, raw
 
@@ -43,7 +44,8 @@ def wait_until(true: Callable[[], object]) -> None:
 
 
 @pytest.fixture
-def served(nodes: Nodes) -> Iterator[Served]:
+def served(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[Served]:
+    monkeypatch.setattr(forwarding, "CONNECT_S", LONGEST_S)  # else a busy machine skips a node
     with ExitStack() as stack:
         yield Served(nodes, stack)
 
@@ -147,6 +149,7 @@ def test_the_caller_has_its_own_rights_and_name_on_another_node(served: Served) 
     with pyesdb.open(served.url(0)) as db:
         for name in ("tenant-1", "tenant-2"):
             db.create_store(name).append("s", NewEvent("E"))
+            last_entry(served.nodes, name)  # a new client reads what the other nodes have
             served.halt(0, name)
         token = operations.add_token(db, "ada", stores=["tenant-1"], may=["manage"])
         with pyesdb.open(served.servers[0].url(token)) as own:
@@ -189,6 +192,7 @@ def test_a_store_that_this_node_has_not_copied_yet_is_used_on_another(
         db.create_store("shop").append("s", NewEvent("E"))
         monkeypatch.setattr(replicas, "_fetch", fetch)
         db.copy_store("shop", "again")
+        served.nodes.catch_up()  # a node that learns of the store by a call makes its copy for it
         again = there.store("again")
         again.append("s", NewEvent("E"))
         assert len(list(again.read("s"))) == 2
@@ -246,6 +250,7 @@ def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
     with pyesdb.open(served.url(0)) as db:
         store = db.create_store("shop")
         store.append("s", [NewEvent("E", {"text": "x" * 1000}) for _ in range(1000)])
+        last_entry(served.nodes, "shop")  # a late copy would give small answers
         served.halt(0)
         number = node_of(served.nodes.databases[0]).runtime("shop").incarnation
         query = codec.encode_query(q.ReadAll())
@@ -254,12 +259,14 @@ def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
             client.send(m.frame([HELLO]))
             client.send(m.frame([m.encode(call) for call in calls]))
 
-            def waiting() -> list[Any]:
-                sessions = [one for one in served.servers[0].app.sessions if one._forwarder]
-                return [one for one in sessions if one._forwarder._queries and one._is_slow]
+            def is_waiting() -> bool:
+                """That may end again, until the buffers of the sockets are full."""
+                sessions = [one for one in list(served.servers[0].app.sessions) if one._forwarder]
+                waiting = [one for one in sessions if one._forwarder._queries and one._is_slow]
+                assert all(one._owed < 10 << 20 for one in waiting)
+                return any(not one._forwarder._asked for one in waiting)
 
-            wait_until(lambda: any(not one._forwarder._asked for one in waiting()))
-            assert max(one._owed for one in waiting()) < 10 << 20
+            wait_until(is_waiting)
             answered: set[int] = set()
             while len(answered) < len(calls):
                 found = m.from_server(client.recv(decode=False))

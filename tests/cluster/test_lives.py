@@ -17,7 +17,7 @@ from pyesdb.model.administration import RecoverStore
 from pyesdb.node.recovery import reconcile, replicas
 from pyesdb.store.reading import answers
 from tests.cluster.nodes import Nodes
-from tests.cluster.test_copies import are_equal, wait_until
+from tests.cluster.test_copies import are_equal, last_entry, wait_until
 from tests.server.tools import serving
 
 pytestmark = pytest.mark.slow
@@ -92,7 +92,7 @@ def test_an_erased_store_leaves_nodes_that_were_away(data_dir: Path, program: Pa
         wait_until(lambda: [folder for folder in folders if folder.exists()] == having)
         wait_until(is_erased)
     finally:
-        nodes.close()
+        nodes.discard()
 
 
 def test_a_node_without_its_copy_removes_a_store_for_all(nodes: Nodes) -> None:
@@ -113,12 +113,13 @@ def test_copies_that_were_set_aside_are_erased_on_every_node(nodes: Nodes) -> No
     first, second, _ = nodes.databases
     for name in ("shop", "other"):
         first.create_store(name).append("s", NewEvent("E"))
-        wait_until((nodes.base / "b" / "stores" / name).exists)
+        last_entry(nodes, name)
         replicas.set_aside(node_of(second), name, node_of(first).runtime(name).incarnation)
         wait_until((nodes.base / "b" / "stores" / name).exists)
     trash = nodes.base / "b" / "trash"
     assert len(list(trash.iterdir())) == 2
     first.remove_store("shop", purge=True)
+    wait_until(lambda: not (nodes.base / "b" / "stores" / "shop").exists())  # by way of the trash
     wait_until(lambda: len(list(trash.iterdir())) == 1)
     assert next(trash.iterdir()).name.startswith("other.unknown.")
 
