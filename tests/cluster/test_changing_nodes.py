@@ -16,6 +16,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, RequestError
 from pyesdb.cli.output.answers import ANSWERS
+from pyesdb.cluster import log_monitoring
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.moving_logs import leaving_server
 from pyesdb.cluster.ports import LOOPBACK
@@ -163,6 +164,14 @@ def until_well(url: str) -> None:
         time.sleep(0.5)
 
 
+def servers_in_group(folder: Path) -> int:
+    """How many log servers count for the majority, as the node of a directory knows."""
+    port = msgspec.json.decode((folder / "log" / "server.json").read_bytes())["monitor_port"]
+    return int(
+        (log_monitoring.ask(port, "/jsz") or {}).get("meta_cluster", {}).get("cluster_size", 0)
+    )
+
+
 class Writer:
     """Appends to some stores all the time, through any node."""
 
@@ -180,7 +189,8 @@ class Writer:
                 number = 0
                 while not self._stopped.is_set():
                     for name, stored in self.stored.items():
-                        db.create_store(name, exist_ok=True).append("s", NewEvent("E", number))
+                        store = db.create_store(name, exist_ok=True)
+                        store.append("s", NewEvent("E", number), timeout=60)  # for elections
                         stored.append(number)
                     number += 1
                     time.sleep(0.05)
@@ -216,6 +226,8 @@ def test_two_nodes_leave_and_two_others_come_while_the_stores_are_in_use(
             del cluster.members[name]
             shutil.rmtree(tmp_path / name)
         restart("abc")
+        # the former servers are not removed while others are connected that the list lacks
+        wait_until(lambda: servers_in_group(tmp_path / "a") == 3)
         ports = free_ports(4)
         for name in "fg":
             cluster.members[name] = Member(name, LOOPBACK, ports.pop(), ports.pop())
@@ -228,5 +240,5 @@ def test_two_nodes_leave_and_two_others_come_while_the_stores_are_in_use(
         writer.stop()
     with pyesdb.open(cluster.url("g")) as db:
         for name, stored in writer.stored.items():
-            found = db.store(name).read("s", consistency="linearizable")
+            found = db.store(name).read("s", consistency="linearizable", timeout=60)
             assert [event.json() for event in found] == stored

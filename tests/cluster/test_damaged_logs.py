@@ -51,6 +51,15 @@ def damage_a_replica(nodes: Nodes, damage: Callable[[bytes], bytes]) -> None:
     server.wait_until_formed(60)
 
 
+def all_have_leaders(nodes: Nodes) -> bool:
+    """Whether the elections are over that the restart of a server has caused."""
+    try:
+        logs = nodes.replications[0].streams(whole=True)
+    except Unavailable:
+        return False
+    return all(log["cluster"].get("leader") for log in logs)
+
+
 def scrubbing_of(nodes: Nodes) -> LogScrubbing:
     logs, peers = nodes.replications[0], nodes
     parts: Any = log_servers()[0].cluster, logs, peers, nodes.databases[0]
@@ -76,6 +85,7 @@ def test_it_is_never_served_and_is_reported_and_removed(
         events = database.store("shop").read("s")
         assert [event.json()["mark"] for event in events] == [*MARKS, "later"]
 
+    wait_until(lambda: all_have_leaders(nodes))  # else `scrub` raises Unavailable
     scrubbing = scrubbing_of(nodes)
 
     def is_reported() -> bool:

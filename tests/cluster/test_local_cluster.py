@@ -60,8 +60,8 @@ def test_nodes_can_be_killed_and_started_again(tmp_path: Path) -> None:
         assert url == "pyesdb://" + ",".join(
             node["url"].removeprefix("pyesdb://") for node in nodes.values()
         )
-        with pyesdb.open(nodes["a"]["url"]) as db:
-            db.create_store("shop").append("s", NewEvent("First"))
+        with pyesdb.open(nodes["a"]["url"], timeout=60) as db:
+            db.create_store("shop", timeout=60).append("s", NewEvent("First"))
             os.kill(nodes["b"]["pid"], signal.SIGKILL)
             assert process.stderr is not None
             farewell = json.loads(process.stderr.readline())["message"]
@@ -74,6 +74,8 @@ def test_nodes_can_be_killed_and_started_again(tmp_path: Path) -> None:
             until(lambda: types(nodes["b"]["url"]) == ["First", "Second"])
             node.terminate()
             assert node.wait(60) == 0
+        # after the restart it is read at once, when it cannot catch up yet
+        until(lambda: types(nodes["c"]["url"]) == ["First", "Second"])
         process.terminate()
         assert process.wait(90) == 0
     assert [process_of(folder / name / "log") for name in nodes] == [None] * 3

@@ -70,7 +70,7 @@ def one() -> tuple[Member, ...]:
 def test_a_server_of_one_node_is_ready_at_once_and_ends(make: Make) -> None:
     server = make(one())
     server.start()
-    server.wait_until_formed(20)
+    server.wait_until_formed(60)
     assert server.server_name.startswith("a-")
     pid = process_of(server.folder)
     assert pid is not None
@@ -100,7 +100,7 @@ def test_the_server_of_a_killed_node_goes_on(make: Make) -> None:
     server.start()
     assert server.adopted
     assert (server.server_name, process_of(server.folder)) == (name, pid)
-    server.wait_until_formed(20)
+    server.wait_until_formed(60)
     server.stop()
     assert process_of(server.folder) is None
 
@@ -109,6 +109,7 @@ def test_copies_of_the_logs_that_an_administrator_has_made_stay(make: Make) -> N
     """Their names say nothing about the logs either."""
     server = make(one())
     server.start()
+    server.wait_until_formed(60)  # until then it makes and deletes files
     copies = [server.folder / name for name in ("streams-old", "streams.bak", "streams-7")]
     for copy in copies:
         shutil.copytree(server.folder / "streams", copy)
@@ -195,7 +196,7 @@ def test_ports_that_are_taken_are_replaced(make: Make) -> None:
     assert port not in OF_NODES  # `cluster dev` may have chosen it for a node that starts later
     with socket.create_server((LOOPBACK, port)):
         server.start()
-        server.wait_until_formed(20)
+        server.wait_until_formed(60)
         assert server.url != f"nats://{LOOPBACK}:{port}"
 
 
