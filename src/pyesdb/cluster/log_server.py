@@ -509,13 +509,14 @@ class LogServer:
         Each election counts up its term. With a higher term it would depose the first leaders that
         the others elect, which doubles the pause. A new process waits for a connection first.
         """
+        asked = self._process
         routes = ask(self._monitor_port, "/routez") if self.cluster.others else None
-        if routes is None:
-            return
-        had_others, self._had_others = self._had_others, bool(routes.get("routes"))
-        if had_others and not self._had_others:
-            logger.warning("nats-server has lost all others, and is started again to wait for them")
-            with self._changing:
+        with self._changing:
+            if routes is None or asked is not self._process:  # `begin_again` has replaced it
+                return
+            had_others, self._had_others = self._had_others, bool(routes.get("routes"))
+            if had_others and not self._had_others:
+                logger.warning("nats-server has lost all others, and starts again to wait for them")
                 self._end()
                 self._start_again()
 
