@@ -81,7 +81,8 @@ def tell(path: Path | None, *, year: bool, keep: bool) -> int:
             starting = Watch()
             cluster.start()
             seconds = starting.seconds
-            with pyesdb.open(cluster.url) as db:
+            # else the events may be counted on the node that has just come back, and is late
+            with pyesdb.open(f"{cluster.url}?consistency=linearizable", timeout=TIMEOUT_S) as db:
                 again = claim(db, chosen)
                 airlines = {code: code for code in expected.types} | source.airlines()
                 run = Run(db, data, chosen, expected, airlines, reporter, data, again)
