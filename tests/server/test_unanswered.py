@@ -14,8 +14,10 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.client.connection import Known
+from pyesdb.client.websocket import WebSocket
 from pyesdb.server.requests import Requests
 from pyesdb.server.session import Session
+from pyesdb.wire import messages
 from tests.server.tools import Serving, serving
 
 SOON_S = 30.0
@@ -255,3 +257,25 @@ def test_the_timeout_of_a_client_goes_before_that_of_the_store(
         assert db.store("shop").version("s") == 0
     assert len(left) == 2
     assert all(least < seconds <= most for seconds in left)
+
+
+def test_a_database_that_is_closed_while_its_connection_ends_leaves_no_socket(
+    database: Any, server: Serving, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    closing: list[WebSocket] = []
+
+    async def unanswered(socket: WebSocket) -> None:
+        closing.append(socket)
+        await asyncio.sleep(SOON_S)
+
+    def garbled(*_: object) -> None:
+        raise ValueError
+
+    token = operations.add_token(database, "app", stores=["*"], may=["read"])
+    with pyesdb.open(server.url(token)) as db:
+        monkeypatch.setattr(WebSocket, "close", unanswered)
+        monkeypatch.setattr(messages, "from_server", garbled)
+        caller = Caller(db.list_stores)
+        until(lambda: closing)
+    caller.join()
+    assert closing[0].transport.get_extra_info("socket").fileno() == -1

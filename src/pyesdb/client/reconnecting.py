@@ -604,7 +604,7 @@ class Link:
             self.moving.stop()
             self._socket = None
             self._resend()
-            await socket.close()
+            await socket.end()
 
     def _would_go_elsewhere(self) -> bool:
         """Whether calls wait that another node can take."""

@@ -77,6 +77,16 @@ class WebSocket(ClientConnection):
             for data in frames:
                 self.transport.write(binary(data, masked=True))
 
+    async def end(self) -> None:
+        """Close the connection. If this is cancelled, it ends without the server's answer."""
+        try:
+            await self.close()
+        except asyncio.CancelledError:  # the loop may end next, and would leave the socket open
+            if self.protocol.state is not State.CLOSED:
+                self.transport.abort()
+            await self.wait_closed()
+            raise
+
     async def end_when_silent(
         self, is_awaited: Callable[[], bool], unanswered_bytes: Callable[[], int]
     ) -> None:
