@@ -43,10 +43,7 @@ def types(url: str) -> list[str]:
 
 
 def append(url: str, kind: str) -> None:
-    """Append an event. A new leader may need longer than a call waits on a busy machine.
-
-    The timeout of `open` is for requests about stores. It does not apply to the calls of a store.
-    """
+    """Append an event. A new leader may need longer than a call waits on a busy machine."""
     with pyesdb.open(url, timeout=60) as db:
         db.create_store("shop", exist_ok=True).append("s", NewEvent(kind), timeout=60)
 
