@@ -1,4 +1,4 @@
-"""Queries that the event loop answers itself, because a thread costs ten times as much as they do.
+"""Queries that the event loop answers itself, because the way to a thread would double their cost.
 
 Invariants:
 - Such a query reads a bounded number of small rows, on a connection that is open and idle.
