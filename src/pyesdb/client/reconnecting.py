@@ -17,27 +17,22 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from http import HTTPStatus
 from random import random
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
 import msgspec
 
+from pyesdb.client.handshake import Dialer
 from pyesdb.client.moving import Moving, Place
 from pyesdb.concurrency.threads import start_thread
-from pyesdb.model.access import Secret
 from pyesdb.model.errors import (
-    AccessDenied,
     ConnectionLost,
     DatabaseClosed,
     DeadlineExceeded,
     Forked,
-    NewerFormat,
     OutcomeUnknown,
     PyesdbError,
-    RequestError,
-    Unauthenticated,
     Unavailable,
 )
 from pyesdb.model.process import fork_mark
@@ -48,8 +43,6 @@ from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
     import socket
-
-    from websockets.http11 import Response
 
     from pyesdb.client.address import Address
     from pyesdb.client.websocket import BytesLike, WebSocket
@@ -88,10 +81,6 @@ class Call(NamedTuple):
     """The last entry of the store that this client has seen."""
     about: str = ""
     """The store whose home is to answer a request."""
-
-
-_log_of_websockets = logging.getLogger("pyesdb.websockets")
-_log_of_websockets.setLevel(logging.INFO)  # DEBUG would log the handshake, and the token in it
 
 
 class PendingCall:
@@ -155,6 +144,7 @@ class Link:
     ) -> None:
         self._caller = caller
         self._address = address
+        self._dialer = Dialer(address)
         self._loop = loop
         self._on_changed = on_changed
         self._on_connected = on_connected
@@ -202,8 +192,6 @@ class Link:
         """How many nodes the present one does not hear."""
         self._returning = False
         """Whether the connection was ended to go back to the first host."""
-        self._left_over = Secret("")
-        """A local token that the server has refused: a killed one has left it."""
         self._made = self._answered_calls = 0
         """How many calls there were, counted under the mutex, and are answered, on the loop."""
         self.lane_waits: Callable[[], bool] = lambda: False
@@ -237,18 +225,9 @@ class Link:
 
     def another_socket(self, timeout_s: float) -> socket.socket:
         """Connect to the same server once more, for `lane`. Raises an error if that fails."""
-        from pyesdb.client.websocket import connected
-
         if self._socket is None:
             raise ConnectionError("the link is not connected")
-        url, token = self._door(*self._place)
-        peer = self._socket.transport.get_extra_info("peername")[:2]
-        return connected(url, token, peer, self._address.context(), timeout_s)
-
-    def _door(self, host: str, port: int) -> tuple[str, Secret]:
-        """The WebSocket of a host, and the token for it."""
-        url, token = self._address.door(host, port)
-        return url, Secret("") if token == self._left_over else token
+        return self._dialer.connect_beside(self._socket, *self._place, timeout_s)
 
     def check(self) -> None:
         """Raise DatabaseClosed or Forked."""
@@ -479,12 +458,7 @@ class Link:
                 if is_brief and isinstance(error, TimeoutError):
                     attempts = number + len(hosts)  # until this host has had the longer time
             if not self._connected.done() and number >= attempts:
-                self._connected.set_exception(
-                    ConnectionLost(
-                        f"no connection to {self._address}: {self._trouble}. Check the address, "
-                        "and that `pyesdb serve` runs there"
-                    )
-                )
+                self._connected.set_exception(self._dialer.unreachable(self._trouble))
                 return
             if self._caller is not None:
                 self._end(ConnectionLost(f"the connection to {self._address} was lost"))
@@ -512,7 +486,7 @@ class Link:
 
     def _refused(self, error: PyesdbError) -> bool:
         """Whether another attempt is useless. Then all calls raise the error."""
-        if self._is_further or not isinstance(error, (AccessDenied, RequestError, NewerFormat)):
+        if self._is_further or not self._dialer.is_final(error):
             return False
         if not self._connected.done():
             self._connected.set_exception(error)
@@ -521,38 +495,14 @@ class Link:
 
     async def _opened(self, host: str, port: int, connect_s: float) -> WebSocket:
         """A new connection, after the handshake of the WebSocket."""
-        from websockets.asyncio.client import connect
-        from websockets.exceptions import InvalidStatus
-
-        from pyesdb.client.websocket import WebSocket
-
-        url, token = self._door(host, port)
-        try:
-            socket = await connect(
-                url,
-                additional_headers={"Authorization": Secret(f"Bearer {token}")} if token else {},
-                compression=None,
-                max_size=m.FRAME_BYTES_MAX,
-                open_timeout=connect_s,
-                close_timeout=_CLOSE_S,
-                ping_interval=_PING_S,
-                ping_timeout=2 * _PING_S,
-                ssl=self._address.context(),
-                server_hostname=host if self._address.tls else None,  # `url` may have its address
-                max_queue=64,
-                logger=_log_of_websockets,
-                create_connection=WebSocket,
-            )
-        except InvalidStatus as error:
-            if self._door(host, port)[1] != token:  # the server has just started again
-                raise ConnectionLost("the local token was replaced") from None
-            unknown = error.response.status_code == HTTPStatus.UNAUTHORIZED
-            if unknown and token and not self._address.token:
-                self._left_over = token
-                return await self._opened(host, port, connect_s)  # without it
-            raise _refusal(self._address, error.response) from None
-        assert isinstance(socket, WebSocket)
-        return socket
+        return await self._dialer.connect(
+            host,
+            port,
+            connect_s,
+            close_timeout=_CLOSE_S,
+            ping_interval=_PING_S,
+            ping_timeout=2 * _PING_S,
+        )
 
     async def _greeted(self, socket: WebSocket, url: str, connect_s: float) -> m.Welcome:
         """What the server of a new connection says first."""
@@ -571,7 +521,7 @@ class Link:
         """Use one connection until it ends."""
         from websockets.exceptions import ConnectionClosed
 
-        url, _ = self._door(host, port)
+        url = f"{host}:{port}"
         socket = await self._opened(host, port, connect_s)
         guard = None
         if len(self._address.hosts) > 1 or self._caller is not None:
@@ -766,20 +716,6 @@ class Link:
 def _log(level: int, text: str, *values: object) -> None:
     """Log on a thread: a handler of the user may call the database, which waits for this loop."""
     start_thread(logger.log, level, text, *map(str, values))
-
-
-def _refusal(address: Address, response: Response) -> PyesdbError:
-    """The error for a server that did not accept the connection."""
-    why = bytes(response.body or b"").decode("utf-8", "replace")[:500].strip()
-    why = why or f"it answered with status {response.status_code}"
-    if response.status_code == HTTPStatus.UNAUTHORIZED:
-        return Unauthenticated(
-            f"{address} refused the connection: {why}. Give a token in the address "
-            "(pyesdb://TOKEN@host), in PYESDB_TOKEN or in a file that PYESDB_TOKEN_FILE names"
-        )
-    if response.status_code == HTTPStatus.FORBIDDEN:
-        return AccessDenied(f"{address} refused the connection: {why}")
-    return Unavailable(f"{address} takes no connection now: {why}")
 
 
 def late(sent: Call) -> PyesdbError:
