@@ -1,5 +1,6 @@
 """The state of a store between two entries."""
 
+import builtins
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
@@ -19,7 +20,7 @@ class State(msgspec.Struct, array_like=True, gc=False):
 
     seq: int = 0
     clock: int = 0
-    chain: bytes = bytes(16)
+    chain: builtins.bytes = bytes(16)  # since Python 3.14, `bytes` here is the field below
     position: int = 0
     events: int = 0
     bytes: int = 0

@@ -34,6 +34,8 @@ _IGNORED_FIELDS = {
     "decorator_list",
 }  # fmt: skip
 """Parts of a syntax tree that do not change behaviour, or differ between versions of Python."""
+_DISPATCHING_METHOD: type[Any] = type(singledispatchmethod(repr).__get__(None))
+"""The class of a bound singledispatchmethod. Before Python 3.14 it is a plain function."""
 
 
 def digest(*texts: str) -> str:
@@ -90,6 +92,8 @@ class _Text:
             return self._all([self.of(value.__func__), self._object(value.__self__)])
         if isinstance(value, FunctionType):
             return self._function(value)
+        if isinstance(value, _DISPATCHING_METHOD):
+            return self._all([self.of(_dispatched(value)), *map(self._object, _bound_to(value))])
         if hasattr(value, "__wrapped__"):  # lru_cache is no function
             return self.of(value.__wrapped__)
         if callable(value):
@@ -156,6 +160,15 @@ def _dispatched(function: Any) -> Mapping[Any, Any] | None:
         return cast("Any", method).dispatcher.registry
     registry = getattr(function, "registry", None) if hasattr(function, "dispatch") else None
     return cast("Mapping[Any, Any]", registry) if isinstance(registry, Mapping) else None
+
+
+def _bound_to(method: object) -> list[object]:
+    """The object of a singledispatchmethod, if it has one.
+
+    The method has no `__self__`. It holds the object together with the object's class.
+    """
+    held: list[object] = list(getattr(method, "__dict__", {}).values())
+    return [one for one in held if any(type(one) is other for other in held)]
 
 
 # --- code of functions
