@@ -14,11 +14,10 @@ from collections import defaultdict
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 import pyesdb
 from pyesdb.cluster.local_cluster import LocalCluster, LocalNode
-from pyesdb.cluster.log_monitoring import ask
 from pyesdb.cluster.log_process import process_of
 from pyesdb.cluster.members import Cluster, Member, check_members
 from pyesdb.cluster.ports import LOOPBACK
@@ -27,6 +26,7 @@ from pyesdb.model.results import CopyState, Problem, ReplicatedStore
 from pyesdb.operations.cluster import describe
 from tests.chaos.history import Broken
 from tests.chaos.machines import Machines
+from tests.cluster.monitoring import monitor_of
 
 T = TypeVar("T")
 START_S = 60.0
@@ -152,7 +152,7 @@ class Nodes:
         complete: dict[str, bool] = {}
         for name in self.names:
             kept = json.loads((self.data(name) / "log" / "server.json").read_bytes())
-            state = self._log_state(name, kept["monitor_port"])
+            state = self._log_state(name)
             if state.get("meta_cluster", {}).get("cluster_size") != len(self.names):
                 return [f"the group of {name}"]
             for account in state.get("account_details", []):
@@ -182,18 +182,18 @@ class Nodes:
                         return found
         raise Broken(f"the log of {store} has no leader though a majority runs")
 
-    def _log_state(self, name: str, port: int) -> dict[str, Any]:
+    def _log_state(self, name: str) -> dict[str, Any]:
         """What a nats-server says on its monitoring port, which is on the loopback of its node."""
-        path = "/jsz?accounts=true&streams=true"
+        monitor, path = monitor_of(self.data(name)), "/jsz?accounts=true&streams=true"
         if self.machines is None:
-            return cast("dict[str, Any]", ask(port, path) or {})
+            return monitor.ask(path) or {}
         found = subprocess.run(
             [
                 *self.machines.wrapper(name),
                 sys.executable,
                 "-Ic",
                 _ASK,
-                f"http://{LOOPBACK}:{port}{path}",
+                f"http://{LOOPBACK}:{monitor.port}{monitor.base_path}{path}",
             ],
             check=False,
             capture_output=True,

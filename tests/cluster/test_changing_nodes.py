@@ -16,13 +16,13 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, RequestError
 from pyesdb.cli.output.answers import ANSWERS
-from pyesdb.cluster import log_monitoring
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.moving_logs import leaving_server
 from pyesdb.cluster.ports import LOOPBACK
 from pyesdb.node.recovery import replicas
 from pyesdb.operations.cluster import describe, drain
 from tests.cli.conftest import run_here
+from tests.cluster.monitoring import monitor_of
 from tests.cluster.ports import free_ports
 from tests.cluster.served import Served
 from tests.cluster.serving import Cluster
@@ -166,9 +166,8 @@ def until_well(url: str) -> None:
 
 def servers_in_group(folder: Path) -> int:
     """How many log servers count for the majority, as the node of a directory knows."""
-    port = msgspec.json.decode((folder / "log" / "server.json").read_bytes())["monitor_port"]
     return int(
-        (log_monitoring.ask(port, "/jsz") or {}).get("meta_cluster", {}).get("cluster_size", 0)
+        (monitor_of(folder).ask("/jsz") or {}).get("meta_cluster", {}).get("cluster_size", 0)
     )
 
 

@@ -16,11 +16,13 @@ from pathlib import Path
 import pytest
 
 from pyesdb import DatabaseLocked, InvalidConfig, LeaderUnavailable
-from pyesdb.cluster.log_process import process_of
+from pyesdb.cluster.log_process import end_process, process_of
 from pyesdb.cluster.log_program import find_program
 from pyesdb.cluster.log_server import LogServer
 from pyesdb.cluster.members import Member, cluster_of
+from pyesdb.cluster.port_holder import holders_of
 from pyesdb.cluster.ports import LOOPBACK, OF_NODES
+from pyesdb.model.access import Secret
 from pyesdb.model.errors import Fault
 from tests.cluster.conftest import SECRET, Make, three
 from tests.cluster.ports import free_ports
@@ -203,11 +205,63 @@ def test_ports_that_are_taken_are_replaced(make: Make) -> None:
 def test_a_taken_port_for_logs_is_named(make: Make) -> None:
     members = three()
     port = members[0].log_port
-    with (
-        socket.create_server((LOOPBACK, port)),
-        pytest.raises(Fault, match=f"did not start: .*{port}.*address already in use"),
-    ):
+    said = f"did not start: .*{port}: address already in use by process {os.getpid()} "
+    with socket.create_server((LOOPBACK, port)), pytest.raises(Fault, match=said):
         make(members).start()
+
+
+@pytest.mark.slow
+def test_the_server_of_a_deleted_directory_is_named(make: Make) -> None:
+    members = three()
+    server = make(members)
+    _, pid = left_by_a_killed_node(server.folder, members)
+    try:
+        until(lambda: holders_of(LOOPBACK, members[0].log_port))
+        shutil.rmtree(server.folder)
+        with pytest.raises(Fault, match=rf"by process {pid} \(.*nats-server.*`kill {pid}`"):
+            server.start()
+    finally:
+        end_process(server.folder, pid)
+    server.start()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="lsof is asked for the port only")
+def test_only_a_process_at_the_same_address_holds_a_port() -> None:
+    with socket.create_server((LOOPBACK, 0)) as taken:
+        port = taken.getsockname()[1]
+        for host in (LOOPBACK, "localhost", "0.0.0.0", "::"):
+            assert os.getpid() in holders_of(host, port)
+        assert os.getpid() not in holders_of("127.0.0.2", port)
+    assert os.getpid() not in holders_of(LOOPBACK, port)
+
+
+@pytest.mark.slow
+def test_a_forming_cluster_logs_the_missing_node(
+    make: Make, caplog: pytest.LogCaptureFixture
+) -> None:
+    def stop_when_logged() -> None:
+        if f"no connection to c (127.0.0.1:{members[2].log_port}). Start" in caplog.text:
+            raise InterruptedError
+
+    caplog.set_level("INFO", "pyesdb")
+    members = three()
+    first, second = make(members, "a"), make(members, "b")
+    first.start()
+    second.start()
+    with pytest.raises(InterruptedError):
+        first.wait_until_formed(60, stop_when_logged)
+
+
+@pytest.mark.slow
+def test_the_monitoring_port_answers_only_below_its_secret_path(make: Make) -> None:
+    server, other = make(one()), make(one(), folder="other")
+    server.start()
+    other.start()
+    assert server.monitor.ask("/varz")
+    for guess in ("", "/.", "//", other.monitor.base_path):
+        guessed = server.monitor._replace(base_path=Secret(guess))
+        for path in ("/jsz?streams=true&config=true", "/varz", "/connz", "/healthz", "/debug/vars"):
+            assert guessed.ask(path) is None
 
 
 @pytest.mark.parametrize("other", [{"secret": "another secret of these tests"}, {"name": "shops"}])

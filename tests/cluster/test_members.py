@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import socket
+
 import pytest
 
 from pyesdb import RequestError
-from pyesdb.cluster.members import Member, cluster_of, parse_members
+from pyesdb.cluster.members import Member, cluster_of, listen_host, parse_members
 
 SECRET = "0123456789abcdef"
 THREE = "b=10.0.0.2:2125:2126,a=10.0.0.1,c=[fd00::0001]:1:2"
@@ -111,3 +113,32 @@ def test_an_address_that_only_one_node_reaches_is_refused() -> None:
     members = parse_members("a=127.0.0.1,b=10.0.0.2,c=10.0.0.3")
     with pytest.raises(RequestError, match=r"127.0.0.1 can be reached only from the same machine"):
         cluster_of("shop", "b", members, SECRET)
+
+
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
+@pytest.mark.parametrize(
+    ("host", "known", "expected"),
+    [
+        ("six.test", {"six.test": "2001:db8::1"}, "::"),
+        ("loopback.test", {"loopback.test": "::1"}, "::"),
+        ("hosts-file.test", {"hosts-file.test": "127.0.1.1 2001:db8::1"}, "::"),
+        ("unpublished.test", {"machine": "2001:db8::1"}, "::"),
+        ("2001:db8::1", {}, "::"),
+        ("::1", {}, "::1"),
+        ("both.test", {"both.test": "192.0.2.1 2001:db8::1"}, "0.0.0.0"),
+        ("link.test", {"link.test": "127.0.1.1 fe80::1"}, "0.0.0.0"),
+        ("unknown.test", {}, "0.0.0.0"),
+        ("203.0.113.1", {}, "0.0.0.0"),
+    ],
+)
+def test_a_node_listens_with_the_protocol_by_which_the_others_reach_it(
+    monkeypatch: pytest.MonkeyPatch, host: str, known: dict[str, str], expected: str
+) -> None:
+    def resolve(name: str, *_: object, **__: object) -> list[tuple[tuple[str, int]]]:
+        if name not in known:
+            raise socket.gaierror
+        return [((address, 0),) for address in known[name].split()]
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    monkeypatch.setattr(socket, "gethostname", lambda: "machine")
+    assert listen_host(host) == expected

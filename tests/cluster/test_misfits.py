@@ -14,7 +14,6 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.cluster.checks import Checks, _is_reached, is_outvoted
 from pyesdb.cluster.log_configuration import configuration
-from pyesdb.cluster.log_monitoring import ask
 from pyesdb.cluster.log_server import LogServer
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.membership import join
@@ -42,7 +41,7 @@ def compared(make: Make, members: tuple[Member, ...], **of_c: str) -> list[Check
 
 
 def group_size(server: LogServer) -> int:
-    state = ask(server._monitor_port, "/jsz") or {}
+    state = server.monitor.ask("/jsz") or {}
     return int(state.get("meta_cluster", {}).get("cluster_size", 0))
 
 

@@ -21,7 +21,6 @@ from pyesdb import NewEvent
 from pyesdb.cluster import recovery as recovery_module
 from pyesdb.cluster.connection import Connection
 from pyesdb.cluster.log_generation import LogGeneration
-from pyesdb.cluster.log_monitoring import ask
 from pyesdb.cluster.log_process import process_of
 from pyesdb.cluster.log_server import end_left_server
 from pyesdb.cluster.members import cluster_of
@@ -38,6 +37,7 @@ from pyesdb.node import directory
 from pyesdb.node.recovery import catalog_copy, reconcile, replicas
 from pyesdb.store.offline.commit import commit_into, last_entry
 from tests.cluster.conftest import SECRET, Make, three
+from tests.cluster.monitoring import monitor_of
 from tests.cluster.nodes import Nodes
 from tests.cluster.serving import Cluster, Node
 from tests.cluster.test_copies import are_equal, fill, wait_until
@@ -339,8 +339,7 @@ class Shop:
 
     def group(self) -> dict[str, Any]:
         """The group of all log servers, as that of node a sees it."""
-        kept = json.loads((self.cluster.folder / "a" / "log" / "server.json").read_text())
-        return (ask(kept["monitor_port"], "/jsz") or {}).get("meta_cluster") or {}
+        return (monitor_of(self.cluster.folder / "a").ask("/jsz") or {}).get("meta_cluster") or {}
 
     def lose_one_log_after_the_other(self) -> None:
         """Node b loses its logs when c has a new log server, and its former one still counts.

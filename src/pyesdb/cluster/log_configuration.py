@@ -4,15 +4,17 @@ import json
 import secrets
 from collections.abc import Iterable
 from functools import lru_cache
-from hashlib import pbkdf2_hmac
+from hashlib import pbkdf2_hmac, sha256
 from pathlib import Path
 
 import msgspec
 
 from pyesdb.cluster.certificates import Tls
+from pyesdb.cluster.log_monitoring import Monitor
 from pyesdb.cluster.log_process import PID
 from pyesdb.cluster.members import Cluster, in_url, listen_host
 from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.model.access import Secret
 
 USER = "pyesdb"
 SYSTEM_USER = "system"
@@ -43,6 +45,12 @@ class Kept(msgspec.Struct):
     """Whether it has no others. Its streams cannot be read in the other case."""
     generation: int = 1
     """How often the logs of the cluster have begun, the first time included (`log_generation`)."""
+
+    @property
+    def monitor(self) -> Monitor:
+        """Its monitoring port. The path is derived, so the file needs no further field."""
+        digest = sha256(f"monitoring {self.system_password}".encode()).hexdigest()
+        return Monitor(self.monitor_port, Secret(f"/{digest}"))
 
 
 def new_server_name(node: str) -> str:
@@ -81,6 +89,8 @@ def configuration(cluster: Cluster, kept: Kept, folder: Path, streams: Path) -> 
 server_name: {_text(kept.server_name)}
 listen: "{LOOPBACK}:{kept.port}"
 http: "{LOOPBACK}:{kept.monitor_port}"
+# the monitoring port has no password, and it shows the ids of stores
+http_base_path: "{kept.monitor.base_path}"
 pid_file: {_text(folder / PID)}
 
 # three files of this size at most

@@ -1,21 +1,34 @@
-"""What a nats-server says about itself, through its monitoring port on loopback."""
+"""What a nats-server says about itself, through its monitoring port on loopback.
+
+The port has no authentication, and it shows the ids of all stores. So the server answers only below
+a secret path, which other users of the machine do not know.
+"""
 
 import http.client
 import json
-from typing import Any
+from typing import Any, NamedTuple
+
+from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.model.access import Secret
 
 TIMEOUT_S = 5.0
 
 
-def ask(port: int, path: str) -> dict[str, Any] | None:
-    """The answer of a monitoring port; None if no nats-server answers there."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)
-    try:
-        connection.request("GET", path)
-        answer = connection.getresponse()
-        found = json.loads(answer.read()) if answer.status == http.client.OK else None
-    except (OSError, http.client.HTTPException, ValueError):
-        return None
-    finally:
-        connection.close()
-    return found if isinstance(found, dict) else None  # pyright: ignore[reportUnknownVariableType]
+class Monitor(NamedTuple):
+    """The monitoring port of a nats-server."""
+
+    port: int
+    base_path: Secret
+
+    def ask(self, path: str) -> dict[str, Any] | None:
+        """The answer at a path such as /jsz; None if this server does not answer."""
+        connection = http.client.HTTPConnection(LOOPBACK, self.port, timeout=TIMEOUT_S)
+        try:
+            connection.request("GET", self.base_path + path)
+            answer = connection.getresponse()
+            found = json.loads(answer.read()) if answer.status == http.client.OK else None
+        except (OSError, http.client.HTTPException, ValueError):
+            return None
+        finally:
+            connection.close()
+        return found if isinstance(found, dict) else None  # pyright: ignore[reportUnknownVariableType]

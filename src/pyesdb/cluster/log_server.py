@@ -37,14 +37,16 @@ from pyesdb.cluster.log_configuration import (
     new_server_name,
     node_of,
 )
-from pyesdb.cluster.log_monitoring import ask
+from pyesdb.cluster.log_monitoring import Monitor
 from pyesdb.cluster.log_process import CONFIGURATION, end_process, process_of
 from pyesdb.cluster.log_program import find_program
 from pyesdb.cluster.members import Cluster, Member, in_url, listen_host
+from pyesdb.cluster.port_holder import holders_of
 from pyesdb.cluster.ports import LOOPBACK, OF_LOG_SERVERS, free_ports
 from pyesdb.cluster.private_files import write_private
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import DatabaseLocked, Fault, InvalidConfig, LeaderUnavailable, PyesdbError
+from pyesdb.model.results import RemoteLogServer
 from pyesdb.sqlite.locks import LockFile, command_of
 from pyesdb.telemetry.log import logger
 
@@ -52,6 +54,8 @@ START_S = 60.0
 """How long it may take until the monitoring port answers. Streams are opened after that."""
 POLL_S = 0.05
 CHECK_S = 1.0
+REMIND_S = 30.0
+"""How often to log which nodes a forming cluster is waiting for, if that does not change."""
 TIDY_S = 30.0
 """How often to look for former servers, once there are none."""
 WATCH_S = 0.5
@@ -106,7 +110,8 @@ class LogServer:
         self._log = self.folder / "nats-server.log"
         self._lock: LockFile | None = None
         self._process: subprocess.Popen[bytes] | None = None
-        self._port = self._monitor_port = 0
+        self._port = 0
+        self.monitor = Monitor(0, Secret(""))
         self._stopping = threading.Event()
         self._watcher: threading.Thread | None = None
         self._changing = threading.Lock()
@@ -122,9 +127,10 @@ class LogServer:
         self._certified: tuple[int, ...] = ()
         """The stamps of the certificate that the server has."""
 
-    def start(self) -> None:
+    def start(self, check: Callable[[], None] = lambda: None) -> None:
         """Start the server, or go on with the one that this node has left.
 
+        `check` is called before a new process starts, and prevents that by raising an error.
         Raises InvalidConfig without a suitable nats-server, DatabaseLocked while another process
         uses the folder, Fault if the server does not start.
         """
@@ -132,12 +138,12 @@ class LogServer:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._take_lock()
         try:
-            self._start(program, version)
+            self._start(program, version, check)
         except BaseException:
             self._release()
             raise
 
-    def _start(self, program: Path, version: str) -> None:
+    def _start(self, program: Path, version: str, check: Callable[[], None]) -> None:
         kept = self._kept()
         self._began = _size(self._log)
         pid = self._pid()
@@ -148,13 +154,15 @@ class LogServer:
                 logger.info("replacing the nats-server that was left, process %d", pid)
                 end_process(self.folder, pid)
         if not self.adopted:
+            self._wait_for_log_port()  # first: if a local process is in the way, name it
+            check()
             self._launch(program, version, kept)
         else:
             self._certified = ()  # unknown
         self.server_name = kept.server_name
         self.url = f"nats://{LOOPBACK}:{kept.port}"
         self.password, self.system_password = Secret(kept.password), Secret(kept.system_password)
-        self._port, self._monitor_port = kept.port, kept.monitor_port
+        self._port, self.monitor = kept.port, kept.monitor
         self._stopping = threading.Event()
         self._watcher = threading.Thread(
             target=self._watch, args=(self._stopping,), name="pyesdb-log-server", daemon=True
@@ -190,7 +198,7 @@ class LogServer:
 
     def check_sync(self) -> None:
         """Raise InvalidConfig unless the server, which takes clients by now, syncs each entry."""
-        answers = (ask(self._monitor_port, "/jsz") for _ in range(3))
+        answers = (self.monitor.ask("/jsz") for _ in range(3))
         state = next(filter(None, answers), None)
         if state is None:
             raise Fault(f"nats-server does not tell its settings: see {self._log}, and start again")
@@ -205,7 +213,7 @@ class LogServer:
         """Whether the group of the servers can decide anything, as far as this one knows."""
         if len(self.cluster.members) == 1:
             return True
-        state = ask(self._monitor_port, "/jsz") or {}
+        state = self.monitor.ask("/jsz") or {}
         group: dict[str, Any] = state.get("meta_cluster") or {}
         others: list[dict[str, Any]] = group.get("replicas") or []
         running = 1 + sum(1 for each in others if not each.get("offline"))
@@ -219,12 +227,18 @@ class LogServer:
         if the server has stopped; InvalidConfig if it would acknowledge entries before an fsync.
         """
         end = time.monotonic() + timeout_s
-        checked = time.monotonic()
+        checked = reported = time.monotonic()
+        awaited: tuple[Member, ...] = ()
         while True:
-            if check is not None and time.monotonic() > checked + CHECK_S:
-                check()
+            if time.monotonic() > checked + CHECK_S:
+                if check is not None:
+                    check()
+                before, awaited = awaited, self.missing()
+                if awaited and (awaited != before or time.monotonic() > reported + REMIND_S):
+                    logger.info("the cluster is not complete: %s", _no_connection(awaited))
+                    reported = time.monotonic()
                 checked = time.monotonic()
-            state = ask(self._monitor_port, "/jsz")
+            state = self.monitor.ask("/jsz")
             if state is not None and self._formed(state):
                 self.check_sync()
                 return
@@ -368,7 +382,8 @@ class LogServer:
         for _ in range(ATTEMPTS):
             ports = free_ports(kept.port, kept.monitor_port, among=OF_LOG_SERVERS)
             if not move and ports != [kept.port, kept.monitor_port]:
-                raise Fault(f"another program uses port {kept.port} or {kept.monitor_port}")
+                taken = kept.port if ports[0] != kept.port else kept.monitor_port
+                raise Fault(_in_use(LOOPBACK, taken))
             kept.port, kept.monitor_port = ports
             write_private(self.folder / "server.json", msgspec.json.encode(kept).decode())
             digest = self._configure(program, kept)
@@ -405,9 +420,7 @@ class LogServer:
                     if time.monotonic() < end:
                         time.sleep(POLL_S)
                         continue
-                    raise Fault(
-                        f"nats-server did not start: {in_url(host)}:{port}: address already in use"
-                    ) from None
+                    raise Fault(f"nats-server did not start: {_in_use(host, port)}") from None
             return
 
     def _spawn(self, program: Path) -> subprocess.Popen[bytes]:
@@ -485,7 +498,7 @@ class LogServer:
 
         It would not begin again by itself.
         """
-        is_disabled = (ask(self._monitor_port, "/jsz") or {}).get("disabled")
+        is_disabled = (self.monitor.ask("/jsz") or {}).get("disabled")
         self._disabled = self._disabled + 1 if is_disabled else 0
         if self._disabled < _CERTAIN:
             return
@@ -510,7 +523,7 @@ class LogServer:
         the others elect, which doubles the pause. A new process waits for a connection first.
         """
         asked = self._process
-        routes = ask(self._monitor_port, "/routez") if self.cluster.others else None
+        routes = self.monitor.ask("/routez") if self.cluster.others else None
         with self._changing:
             if routes is None or asked is not self._process:  # `begin_again` has replaced it
                 return
@@ -546,7 +559,7 @@ class LogServer:
         """Remove former servers from the group; returns whether there are none."""
         if len(self.cluster.members) == 1:
             return True
-        state = ask(self._monitor_port, "/jsz") or {}
+        state = self.monitor.ask("/jsz") or {}
         group: dict[str, Any] = state.get("meta_cluster") or {}
         if not group.get("leader"):
             return False
@@ -584,10 +597,21 @@ class LogServer:
 
     def connected(self) -> set[str]:
         """The names of the servers to which this one has connections."""
-        routes: list[dict[str, Any]] = (ask(self._monitor_port, "/routez") or {}).get(
-            "routes"
-        ) or []
-        return {str(route.get("remote_name")) for route in routes}
+        return {server.name for server in self.remote_servers()}
+
+    def remote_servers(self) -> list[RemoteLogServer]:
+        """The servers to which this one has connections. Two of them may have the same name."""
+        routes: list[dict[str, Any]] = (self.monitor.ask("/routez") or {}).get("routes") or []
+        found = {
+            route.get("remote_id"): RemoteLogServer(str(route["remote_name"]), str(route.get("ip")))
+            for route in routes
+            if route.get("remote_name")  # else the handshake is not over
+        }
+        return list(found.values())
+
+    def has_met_its_name(self) -> bool:
+        """Whether a server with the same name has connected to this one since the node started."""
+        return "Remote server has a duplicate name" in self._logged(self._began)
 
     def refusing(self) -> list[Member]:
         """The other members whose servers belong to another cluster, or have another secret."""
@@ -602,13 +626,7 @@ class LogServer:
         if state.get("disabled"):
             return f"{late}that of this node cannot use its disk: {self._reason()}"
         if missing := self.missing():
-            places = ", ".join(
-                [f"{each.name} ({in_url(each.host)}:{each.log_port})" for each in missing]
-            )
-            return (
-                f"{late}no connection to {places}. Start these nodes with the same cluster name, "
-                "secret and list of nodes, and check that the ports can be reached"
-            )
+            return late + _no_connection(missing)
         group: dict[str, Any] = state.get("meta_cluster") or {}
         size, leader = group.get("cluster_size"), group.get("leader")
         return (
@@ -617,6 +635,30 @@ class LogServer:
             "have lost their logs, `pyesdb cluster recover` makes new ones. If no node has stores "
             f"yet, stop all and delete the directory {self.folder.name} of each"
         )
+
+
+def _no_connection(missing: tuple[Member, ...]) -> str:
+    places = ", ".join([f"{each.name} ({in_url(each.host)}:{each.log_port})" for each in missing])
+    return (
+        f"no connection to {places}. Start these nodes with the same cluster name, secret and list "
+        "of nodes, and check that the ports can be reached"
+    )
+
+
+def _in_use(host: str, port: int) -> str:
+    """The message for an address at which another process listens."""
+    what = f"{in_url(host)}:{port}: address already in use"
+    pids = holders_of(host, port)
+    if not pids:
+        return (
+            f"{what} by a process that this user cannot see. Find it as root with "
+            f"`lsof -iTCP:{port}`, and stop it"
+        )
+    holders = " and ".join([f"process {pid} ({command_of(pid)})" for pid in pids])
+    return (
+        f"{what} by {holders}. A nats-server keeps running when its node is killed, even if the "
+        f"directory is deleted. If nothing needs it, stop it: `kill {' '.join(map(str, pids))}`"
+    )
 
 
 def _places(member: Member) -> set[str]:
@@ -640,7 +682,7 @@ def end_left_server(folder: Path) -> None:
 
 def _answers(kept: Kept, digest: str, version: str) -> bool:
     """Whether a server with this name, configuration and release answers."""
-    found = ask(kept.monitor_port, "/varz") or {}
+    found = kept.monitor.ask("/varz") or {}
     return (found.get("server_name"), found.get("config_digest"), found.get("version")) == (
         kept.server_name,
         digest,

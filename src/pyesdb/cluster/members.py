@@ -3,7 +3,8 @@
 import re
 import socket
 from collections.abc import Iterable
-from ipaddress import ip_address
+from functools import cache
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import NamedTuple
 
 from pyesdb.cluster.certificates import Tls
@@ -169,18 +170,45 @@ def listen_host(host: str) -> str:
     """Where a node listens: at its own address if that is one of this machine.
 
     Otherwise at all of them: behind a translated address, and for a name, which may mean loopback
-    here and the address of a network elsewhere.
+    here and the address of a network elsewhere. That includes IPv6 if the others need it.
     """
     if host == "localhost":
         return host
     try:
-        address = ip_address(host)
-        family = socket.AF_INET6 if address.version == 6 else socket.AF_INET
-        with socket.socket(family, socket.SOCK_STREAM) as trial:
-            trial.bind((host, 0))
-    except (ValueError, OSError):
-        return "0.0.0.0"
-    return host
+        is_ipv6 = ip_address(host).version == 6
+    except ValueError:
+        is_ipv6 = _needs_ipv6(host)
+    else:
+        if _can_bind(host):
+            return host
+    return "::" if is_ipv6 and _can_bind("::") else "0.0.0.0"
+
+
+@cache  # a running nats-server cannot change its address, so the answer must not change either
+def _needs_ipv6(name: str) -> bool:
+    """Whether other machines reach a name of this machine by IPv6 only."""
+    # the name of a new container may not be published yet
+    found = _addresses(name) or _addresses(socket.gethostname())
+    # /etc/hosts often adds a loopback address, which other machines do not get
+    outside = [one for one in found if not (one.is_loopback or one.is_link_local)]
+    return {one.version for one in outside or found} == {6}
+
+
+def _addresses(name: str) -> list[IPv4Address | IPv6Address]:
+    try:
+        found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):
+        return []
+    return [ip_address(address[0]) for *_, address in found]
+
+
+def _can_bind(address: str) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as trial:
+            trial.bind((address, 0))
+    except OSError:
+        return False
+    return True
 
 
 def is_loopback(host: str) -> bool:

@@ -211,6 +211,23 @@ class LogRecovery(msgspec.Struct, frozen=True):
     """Whether the log servers of all nodes begin again, because they have no majority."""
 
 
+class RemoteLogServer(msgspec.Struct, frozen=True):
+    """A nats-server to which the nats-server of a node is connected."""
+
+    name: str
+    host: str
+    """The IP address at the other end of the connection."""
+
+
+class CertificateState(msgspec.Struct, frozen=True):
+    """The certificate that a server uses."""
+
+    expires: datetime
+    """When it expires, or an authority in its chain if that is earlier."""
+    refused: str = ""
+    """Why the last reload failed; "" if it did not."""
+
+
 class ServerState(msgspec.Struct, frozen=True):
     """The version of a server, and its time when it answered."""
 
@@ -218,6 +235,8 @@ class ServerState(msgspec.Struct, frozen=True):
     time: datetime
     machine: int = 2
     """The newest machine version that it knows. Releases that do not say it know 2."""
+    certificate: CertificateState | None = None
+    """None without TLS, and from releases that do not report it."""
 
 
 class NodeState(msgspec.Struct, frozen=True):

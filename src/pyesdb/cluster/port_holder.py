@@ -1,0 +1,64 @@
+"""Finds the process that listens on a TCP port, so that an error can name it."""
+
+import os
+import socket
+import subprocess
+import sys
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+
+_LISTENING = "0A"
+"""The state of a listening socket in /proc/net/tcp."""
+_LSOF_S = 5.0
+
+
+def holders_of(host: str, port: int) -> list[int]:
+    """The pids of the processes that keep this one from listening at an address.
+
+    The system does not show the processes of other users or of other containers.
+    """
+    if not os.path.isdir("/proc/self"):
+        return _from_lsof(port)
+    sockets = _sockets(host, port)
+    pids = [int(name) for name in os.listdir("/proc") if name.isdigit()]
+    return sorted([pid for pid in pids if sockets & _open_files(pid)])
+
+
+def _sockets(host: str, port: int) -> set[str]:
+    """The listening sockets that overlap with an address, named as in /proc/PID/fd."""
+    found: set[str] = set()
+    for table in ("tcp", "tcp6"):
+        with suppress(OSError):  # the kernel may have no IPv6
+            for line in Path("/proc/net", table).read_text().splitlines()[1:]:
+                fields = line.split()
+                (digits, number), state, inode = fields[1].split(":"), fields[3], fields[9]
+                if state == _LISTENING and int(number, 16) == port and _overlap(host, digits):
+                    found.add(f"socket:[{inode}]")
+    return found
+
+
+def _overlap(host: str, digits: str) -> bool:
+    """Whether two addresses exclude each other. `digits`: 32-bit words in the CPU's byte order."""
+    words = [int(digits[start : start + 8], 16) for start in range(0, len(digits), 8)]
+    other = ip_address(b"".join([word.to_bytes(4, sys.byteorder) for word in words]))
+    own = ip_address(host if ":" in host else socket.gethostbyname(host))
+    return own == other or own.is_unspecified or other.is_unspecified
+
+
+def _open_files(pid: int) -> set[str]:
+    found: set[str] = set()
+    with suppress(OSError):  # the process has ended, or belongs to another user
+        for name in os.listdir(f"/proc/{pid}/fd"):
+            with suppress(OSError):  # closed meanwhile
+                found.add(os.readlink(f"/proc/{pid}/fd/{name}"))
+    return found
+
+
+def _from_lsof(port: int) -> list[int]:
+    command = ["lsof", "-nP", "-t", f"-iTCP:{port}", "-sTCP:LISTEN"]
+    try:
+        done = subprocess.run(command, capture_output=True, timeout=_LSOF_S, check=False)
+    except (OSError, subprocess.TimeoutExpired):
+        return []
+    return sorted({int(word) for word in done.stdout.split() if word.isdigit()})

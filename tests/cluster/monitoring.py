@@ -1,0 +1,13 @@
+"""The monitoring port of a node that runs in another process."""
+
+from pathlib import Path
+
+import msgspec
+
+from pyesdb.cluster.log_configuration import Kept
+from pyesdb.cluster.log_monitoring import Monitor
+
+
+def monitor_of(data: Path) -> Monitor:
+    """The monitoring port of the nats-server of a node's directory."""
+    return msgspec.json.decode((data / "log" / "server.json").read_bytes(), type=Kept).monitor
