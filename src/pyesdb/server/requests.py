@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import threading
 import time
+from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -194,7 +195,8 @@ class Requests:
 
     def __init__(self) -> None:
         self._mutex = threading.Lock()
-        self._known: dict[tuple[str, bytes], Request] = {}
+        self._known: OrderedDict[tuple[str, bytes], Request] = OrderedDict()
+        """The oldest request first. A plain dict would scan its deleted entries to find that."""
 
     def get(self, client: str, id_: bytes) -> tuple[Request, bool]:
         """The request with an id, and whether it is new, so that the caller carries it out.
@@ -211,12 +213,14 @@ class Requests:
             return made, True
 
     def _forget(self) -> None:
-        """Forget old answers. The dictionary has the oldest request first."""
+        """Forget expired answers, and the oldest ones beyond KEPT_MAX. Running requests stay."""
         before = time.monotonic() - KEPT_S
-        for key, request in list(self._known.items()):
-            if request.answered > before and len(self._known) < KEPT_MAX:
-                return
+        old: list[tuple[str, bytes]] = []
+        for key, request in self._known.items():
+            has_room = len(self._known) - len(old) < KEPT_MAX
+            if has_room and (request.answered > before or not request.answered):
+                break
             if request.answered:
-                del self._known[key]
-            elif len(self._known) < KEPT_MAX:
-                return
+                old.append(key)
+        for key in old:
+            del self._known[key]

@@ -1,0 +1,37 @@
+"""How long a server keeps the answers to requests, for clients that repeat them."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyesdb.server import requests
+from pyesdb.server.requests import Request, Requests
+
+
+def answered(kept: Requests, number: int) -> Request:
+    request, _ = kept.get("client", b"%d" % number)
+    request.answer(b"")
+    return request
+
+
+def is_known(kept: Requests, number: int) -> bool:
+    return ("client", b"%d" % number) in kept._known
+
+
+def test_the_oldest_answers_make_room_and_running_requests_stay(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(requests, "KEPT_MAX", 4)
+    kept = Requests()
+    kept.get("client", b"0")
+    for number in range(1, 10):
+        answered(kept, number)
+    assert [number for number in range(10) if is_known(kept, number)] == [0, 7, 8, 9]
+
+
+def test_expired_answers_are_forgotten() -> None:
+    kept = Requests()
+    for request in [answered(kept, number) for number in range(3)][:2]:
+        request.answered -= requests.KEPT_S + 1
+    answered(kept, 3)
+    assert [number for number in range(4) if is_known(kept, number)] == [2, 3]
