@@ -16,7 +16,7 @@ from pyesdb.model.results import ServerState, StoreFigures
 from pyesdb.node.catalog.catalog import CREATE_FAILED
 from pyesdb.node.copies import backup, copy, restore
 from pyesdb.node.figures import Figures
-from pyesdb.node.lifecycle import listing, stores, tokens
+from pyesdb.node.lifecycle import listing, stores, summary, tokens
 from pyesdb.node.lifecycle import settings as tuning
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import replicas
@@ -206,6 +206,10 @@ class EmbeddedDatabase:
                 return tokens.remove_token(node, request.name)
             case a.ListTokens():
                 return tokens.list_tokens(node)
+            case a.SummarizeCatalog():
+                return summary.summarize(node)
+            case a.RestoreCatalog():
+                return summary.restore(node, request)
             case _:
                 raise AssertionError(request)
 

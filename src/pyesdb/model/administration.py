@@ -12,6 +12,7 @@ from typing import Any, ClassVar, Generic, TypeVar
 import msgspec
 
 from pyesdb.model.access import AccessToken
+from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
 from pyesdb.model.config import StoreConfig, StoreSettings
 from pyesdb.model.queries import Page
 from pyesdb.model.results import (
@@ -185,6 +186,23 @@ class ListTokens(Request[list[AccessToken]], frozen=True):
     """The access tokens by name."""
 
     CHANGES: ClassVar[bool] = False
+
+
+class SummarizeCatalog(Request[CatalogSummary], frozen=True):
+    """Templates, access tokens and erasures, for a round of backups."""
+
+    CHANGES: ClassVar[bool] = False
+
+
+class RestoreCatalog(Request[None], frozen=True):
+    """Add the templates and access tokens whose names the catalog does not know.
+
+    `guarded`: from now on clients need a token, even if there is none.
+    """
+
+    templates: dict[str, dict[str, Any]] = {}
+    tokens: tuple[TokenDigest, ...] = ()
+    guarded: bool = False
 
 
 class Audit(Request[Page], frozen=True):

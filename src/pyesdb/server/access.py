@@ -99,6 +99,7 @@ def _of_request(request: a.Request[Any]) -> list[Need]:
             | a.ListTemplates()
             | a.ListFigures()
             | a.ListClients()
+            | a.SummarizeCatalog()
             | a.Audit(store_id=None)
         ):
             return []  # the answer has only what the client may see

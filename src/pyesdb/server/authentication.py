@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, all_rights, digest_of
 from pyesdb.model.errors import AccessDenied, Unauthenticated
 from pyesdb.server.access import Identity
+from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.node.catalog.tokens import TokenRecord
@@ -36,7 +37,7 @@ class Access(TypedDict, total=False):
     cluster_in_clear: bool
     """Whether other machines may send that without TLS."""
     open_to_all: bool
-    """Whether clients need no token, until the first one is added."""
+    """Whether clients need no token, as long as the database has never had one."""
     names: Collection[str] | None
     """The host names that requests may be for, besides addresses; None: any."""
 
@@ -53,7 +54,7 @@ class Tokens:
         cluster = access.get("cluster")
         self._cluster = digest_of(cluster) if cluster else b""
         self._in_clear = access.get("cluster_in_clear", False)
-        self._open = access.get("open_to_all", False)
+        self._open = access.get("open_to_all", False) and _may_open(node)
         self._names = access.get("names")
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="pyesdb-access")
         """Apart from queries, so that slow ones delay no client that connects."""
@@ -107,13 +108,33 @@ class Tokens:
         async with self._reading:
             self._next = None  # whoever comes from now on needs another read
             loop = asyncio.get_running_loop()
-            found = await loop.run_in_executor(self._thread, self._node.catalog.tokens)
+            found, self._open = await loop.run_in_executor(self._thread, self._read_catalog)
             self._known = {token.digest: token for token in found}
-            self._open = self._open and not found
+
+    def _read_catalog(self) -> tuple[list[TokenRecord], bool]:
+        """The tokens, and whether clients still need none."""
+        catalog = self._node.catalog
+        return catalog.tokens(), self._open and not catalog.is_guarded()
 
     def close(self) -> None:
         """End the thread."""
         self._thread.shutdown(wait=False)
+
+
+def _may_open(node: Node) -> bool:
+    """Decide at the start whether clients need no token, and log what the operator must know."""
+    if not node.catalog.is_guarded():
+        logger.warning(
+            "This server lets everybody in as an administrator, because the database has no access "
+            "token. To close it, add one: pyesdb access add NAME --may admin --data DIRECTORY"
+        )
+        return True
+    if not node.catalog.tokens():
+        logger.warning(
+            "This server refuses all clients: the database has had access tokens, and none is "
+            "left. Add one on this machine: pyesdb access add NAME --may admin --data DIRECTORY"
+        )
+    return False
 
 
 def is_secure(scope: Scope) -> bool:

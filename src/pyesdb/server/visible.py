@@ -14,6 +14,7 @@ import msgspec
 
 from pyesdb.model import administration as a
 from pyesdb.model.access import RIGHTS
+from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.errors import LimitExceeded, PyesdbError, StoreNotFound, StoreRemoved
 from pyesdb.node.catalog.catalog import PREFIX
 from pyesdb.node.lifecycle import listing
@@ -54,9 +55,9 @@ def administer(
         case a.ListTrash():
             return listing.trash(node, identity.sees)
         case a.ListTemplates():
-            hidden = hidden_templates(node, identity)
-            found = listing.templates(node)
-            return {name: settings for name, settings in found.items() if name not in hidden}
+            return _templates(node, identity)
+        case a.SummarizeCatalog():
+            return _summary(node, identity)
         case a.ListClients():
             return [found for found in service.meter.clients() if found.name == identity.name]
         case a.Audit():
@@ -75,6 +76,20 @@ def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
         return stores[0]
     usable = any(identity.may(right, database.default) for right in RIGHTS)
     return database.default if usable else DEFAULT
+
+
+def _templates(node: Node, identity: Identity) -> dict[str, dict[str, Any]]:
+    hidden = hidden_templates(node, identity)
+    found = listing.templates(node)
+    return {name: dict(settings) for name, settings in found.items() if name not in hidden}
+
+
+def _summary(node: Node, identity: Identity) -> CatalogSummary:
+    """The summary of the catalog without tokens, and without the stores of other clients."""
+    erased = {
+        id_: found for id_, found in node.catalog.erased_by_id().items() if identity.sees(id_)
+    }
+    return CatalogSummary(node.catalog.is_guarded(), None, _templates(node, identity), erased)
 
 
 def _audit(node: Node, identity: Identity, request: a.Audit) -> Page:

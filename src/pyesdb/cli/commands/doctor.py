@@ -63,6 +63,9 @@ def _rebuild(directory: str | None) -> "list[Finding]":
         f"{len(made.templates):,} templates"
     )
     findings = [Finding("catalog", "ok", what)]
+    if made.guarded:
+        what = "the access tokens are gone, and a server refuses their clients"
+        findings.append(Finding("catalog", "hint", what, "add them again: `pyesdb access add`"))
     if made.kept:
         advice = "delete it when you miss nothing"
         findings.append(Finding("catalog", "hint", f"the damaged one is in {made.kept}", advice))

@@ -35,8 +35,8 @@ from pyesdb.node.catalog.actor import actor
 from pyesdb.node.catalog.nodes import PREFIX as NODE_PREFIX
 from pyesdb.node.catalog.nodes import ZONE_PREFIX, NodeRecord, ZoneRecord
 from pyesdb.node.catalog.nodes import following as following_node
+from pyesdb.node.catalog.tokens import ACCESS_STREAM, TokenRecord, following
 from pyesdb.node.catalog.tokens import PREFIX as TOKEN_PREFIX
-from pyesdb.node.catalog.tokens import TokenRecord, following
 from pyesdb.node.directory import REBUILD
 from pyesdb.node.replication import PlacementRules
 from pyesdb.store.reader import Reader
@@ -163,8 +163,12 @@ class Fold:
         self.trash: dict[int, Record] = {}
         """By incarnation: stores in the trash that are older than the record of their id."""
         self.erased: set[int] = set()
+        self.departed: set[tuple[str, int]] = set()
+        """Id and incarnation of each store that was erased, or recovered under another id."""
         self.templates: dict[str, Template] = {}
         self.tokens: dict[str, TokenRecord] = {}
+        self.guarded = False
+        """True if the database has ever had an access token."""
         self.nodes: dict[str, NodeRecord] = {}
         self.zones: dict[str, ZoneRecord] = {}
         self.texts: dict[int, int] = {}
@@ -186,10 +190,13 @@ class Fold:
             name = event.stream.removeprefix(TEMPLATE_PREFIX)
             self.templates[name] = _template(name, self.templates.get(name), event)
         elif event.stream.startswith(TOKEN_PREFIX):
+            self.guarded = True
             name = event.stream.removeprefix(TOKEN_PREFIX)
             token = following(self.tokens.get(name), event)
             if token is not None:
                 self.tokens[name] = token
+        elif event.stream == ACCESS_STREAM:
+            self.guarded = True
         elif event.stream.startswith(NODE_PREFIX):
             self.nodes[event.stream.removeprefix(NODE_PREFIX)] = following_node(event)
         elif event.stream.startswith(ZONE_PREFIX):
@@ -232,7 +239,9 @@ class Fold:
         change: dict[str, Any] = {"last": event.type}
         if event.type == ERASED:
             self.erased.add(incarnation)
+            self.departed.add((record.store_id, incarnation))
         elif "as" in data:
+            self.departed.add((record.store_id, incarnation))
             change = {"last": LEFT, "reason": data["as"]}
         else:
             change["revision"] = change["recovered"] = event.position
@@ -416,6 +425,16 @@ class Catalog:
             self._update()
             return incarnation in self._fold.erased
 
+    def erased_by_id(self) -> dict[str, tuple[int, ...]]:
+        """The incarnations that were erased, under each id that they have had."""
+        found: dict[str, tuple[int, ...]] = {}
+        with self._mutex:
+            self._update()
+            for store_id, incarnation in sorted(self._fold.departed):
+                if incarnation in self._fold.erased:
+                    found[store_id] = (*found.get(store_id, ()), incarnation)
+        return found
+
     def texts_of_erased(self) -> list[RecordedEvent]:
         """Events that may have descriptions or tags of erased stores."""
         with self._mutex:
@@ -455,6 +474,12 @@ class Catalog:
         with self._mutex:
             self._update()
             return [found for found in self._fold.tokens.values() if not found.removed]
+
+    def is_guarded(self) -> bool:
+        """True if the database has ever had an access token."""
+        with self._mutex:
+            self._update()
+            return self._fold.guarded
 
     def nodes(self) -> dict[str, NodeRecord]:
         """The nodes of a cluster that are or were drained."""

@@ -3,6 +3,9 @@
     TokenAdded -> TokenRotated ... -> TokenRemoved, and added again
 
 `$system` keeps the digests only. Releases without a server ignore these streams.
+
+A database that has ever had a token is *guarded*: no server lets clients in without one. A restored
+or rebuilt catalog that has no token records this as TokenRequired in the stream `$access`.
 """
 
 from typing import Any
@@ -14,6 +17,7 @@ from pyesdb.model.events import RecordedEvent
 
 PREFIX = "$token-"
 ADDED, ROTATED, REMOVED = "TokenAdded", "TokenRotated", "TokenRemoved"
+ACCESS_STREAM, REQUIRED = "$access", "TokenRequired"
 
 
 class TokenRecord(msgspec.Struct, frozen=True):

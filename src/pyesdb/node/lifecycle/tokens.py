@@ -5,6 +5,7 @@ from typing import Any
 
 from pyesdb.model import administration as a
 from pyesdb.model.access import AccessToken, check_grant, check_token_name
+from pyesdb.model.catalog_summary import TokenDigest
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import ConflictError, NotFound, RequestError, WrongExpectedVersion
 from pyesdb.node.catalog import tokens as t
@@ -16,11 +17,7 @@ _DIGEST_BYTES = 32
 
 def add_token(node: Node, request: a.AddToken) -> None:
     """Add a token; raises ConflictError if there is one of this name."""
-    stores, may = check_grant(request.stores, request.may, request.calls_per_second)
-    digest = _hex(request.digest)
-    data: dict[str, Any] = {"sha256": digest, "stores": stores, "may": may}
-    if request.calls_per_second is not None:
-        data["calls_per_second"] = request.calls_per_second
+    data = added_data(request)
 
     def change(found: t.TokenRecord | None) -> tuple[str, dict[str, Any]] | None:
         if found is None or found.removed:
@@ -32,6 +29,16 @@ def add_token(node: Node, request: a.AddToken) -> None:
         )
 
     _change(node, request.name, change)
+
+
+def added_data(token: a.AddToken | TokenDigest) -> dict[str, Any]:
+    """The data of the event TokenAdded; raises RequestError for an invalid token."""
+    check_token_name(token.name)
+    stores, may = check_grant(token.stores, token.may, token.calls_per_second)
+    data: dict[str, Any] = {"sha256": _hex(token.digest), "stores": stores, "may": may}
+    if token.calls_per_second is not None:
+        data["calls_per_second"] = token.calls_per_second
+    return data
 
 
 def rotate_token(node: Node, request: a.RotateToken) -> None:

@@ -26,6 +26,7 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.outcomes import Outcome
 from pyesdb.node.catalog import catalog as c
+from pyesdb.node.catalog import tokens
 from pyesdb.node.catalog.actor import actor
 from pyesdb.node.directory import MARKER, Layout, Marker, lock_database, make_folders, prepare
 from pyesdb.node.keyring import Keyring
@@ -55,7 +56,8 @@ class Rebuilt(msgspec.Struct, frozen=True):
     `left`: directories that are no readable store, each with the reason. `kept`: where the damaged
     catalog is now, "" when it was lost. `lost`: stores whose newest settings could not be read:
     their template, tags, description, timeout and other settings that are not in their own file may
-    be missing or older.
+    be missing or older. `guarded`: the old catalog showed that there were access tokens, so no
+    server lets clients in without one.
     """
 
     stores: tuple[str, ...]
@@ -64,6 +66,7 @@ class Rebuilt(msgspec.Struct, frozen=True):
     left: tuple[tuple[str, str], ...]
     kept: str
     lost: tuple[str, ...] = ()
+    guarded: bool = False
 
 
 def rebuild_catalog(base: Path, keys: KeySource | None) -> Rebuilt:
@@ -145,6 +148,7 @@ def _rebuild(layout: Layout, marker: Marker, ring: Keyring) -> Rebuilt:
         tuple(seen.left),
         kept,
         tuple(f.store_id for f in found if not f.removed and _set_up_later(f, old)),
+        old.guarded,
     )
 
 
@@ -182,6 +186,8 @@ def _as_removed(store: Found, old: Old) -> Found:
 
 def _changes(found: list[Found], old: Old) -> Iterator[list[c.Change]]:
     """The events of each stream. Under one id, removed stores come first."""
+    if old.guarded:  # tokens are not taken over, because the event of a removal may be unreadable
+        yield [(tokens.ACCESS_STREAM, -1, tokens.REQUIRED, {})]
     for name, template in sorted(old.templates.items()):
         data = {"settings": template.settings}
         yield [(c.template_stream(name), -1, c.TEMPLATE_SAVED, data)]

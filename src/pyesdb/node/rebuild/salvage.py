@@ -35,6 +35,8 @@ class Old(msgspec.Struct, frozen=True):
     position: int
     database: str | None
     """The database id in the file, which may be another one's; None if it is unreadable."""
+    guarded: bool
+    """True if a readable event shows that the database has had an access token."""
 
 
 def read(path: Path, keys: Keys, database: str) -> Old:
@@ -63,6 +65,7 @@ def read(path: Path, keys: Keys, database: str) -> Old:
         fold.erased | {record.incarnation for record in records if record.purge},
         position,
         None if found is None else str(found),
+        fold.guarded,
     )
 
 

@@ -1,0 +1,28 @@
+"""The facts of a catalog that the backups of its stores lack. A round of backups records them."""
+
+from typing import Any
+
+import msgspec
+
+
+class TokenDigest(msgspec.Struct, frozen=True):
+    """An access token as the catalog has it: its rights, and the digest of its secret."""
+
+    name: str
+    digest: bytes
+    stores: tuple[str, ...]
+    may: tuple[str, ...]
+    calls_per_second: int | None = None
+
+
+class CatalogSummary(msgspec.Struct, frozen=True):
+    """Templates, access tokens and erasures of a database, as far as the caller may know them."""
+
+    guarded: bool
+    """True if the database has ever had an access token."""
+    tokens: tuple[TokenDigest, ...] | None
+    """None if the caller is not an administrator."""
+    templates: dict[str, dict[str, Any]]
+    """The settings of each template, by name."""
+    erased: dict[str, tuple[int, ...]] = {}
+    """The incarnations that were erased, under each id that they have had."""

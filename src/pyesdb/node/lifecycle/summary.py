@@ -1,0 +1,64 @@
+"""Summarizes the catalog for a round of backups, and restores templates and tokens from a summary.
+
+Invariant: a restore changes no template or token whose name the catalog knows, even a removed one.
+So it never undoes the removal or rotation of a token.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from pyesdb.config import settings as table
+from pyesdb.model.administration import RestoreCatalog
+from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
+from pyesdb.model.errors import WrongExpectedVersion
+from pyesdb.model.names import check_template_name
+from pyesdb.node.catalog import catalog as c
+from pyesdb.node.catalog import tokens as t
+from pyesdb.node.lifecycle import listing
+from pyesdb.node.lifecycle.tokens import added_data
+from pyesdb.node.node import Node
+
+
+def summarize(node: Node) -> CatalogSummary:
+    """The summary that an administrator gets."""
+    templates = {name: dict(settings) for name, settings in listing.templates(node).items()}
+    tokens = tuple(
+        TokenDigest(found.name, found.digest, found.stores, found.may, found.calls_per_second)
+        for found in sorted(node.catalog.tokens(), key=lambda found: found.name)
+    )
+    return CatalogSummary(node.catalog.is_guarded(), tokens, templates, node.catalog.erased_by_id())
+
+
+def restore(node: Node, request: RestoreCatalog) -> None:
+    """Add the missing templates and tokens, all or none. Raises RequestError, InvalidConfig."""
+    node.writable()
+    while changes := list(_missing(node, request)):
+        try:
+            c.append_together(node.system, changes)
+        except WrongExpectedVersion:  # another call has used one of the names meanwhile
+            continue
+        return
+
+
+def _missing(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
+    catalog = node.catalog
+    for name, settings in request.templates.items():
+        check_template_name(name)
+        if catalog.template(name) is None:
+            data = {"settings": _usable(node, settings)}
+            yield c.template_stream(name), -1, c.TEMPLATE_SAVED, data
+    for name, token in {token.name: token for token in request.tokens}.items():
+        if catalog.token(name) is None:
+            yield t.token_stream(name), -1, t.ADDED, added_data(token)
+    if request.guarded and not request.tokens and not catalog.is_guarded():
+        yield t.ACCESS_STREAM, -1, t.REQUIRED, {}
+
+
+def _usable(node: Node, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """The settings of a template without those that do not exist in this kind of database."""
+    usable = table.checked(settings)
+    if node.replication is None:
+        usable.pop("replicas", None)
+    elif usable.get("durability") == "os":
+        del usable["durability"]
+    return usable
