@@ -71,7 +71,9 @@ def test_all_is_not_well_until_the_new_replicas_have_the_log() -> None:
 
 def moving(placement: Placement, streams: Any) -> tuple[MovingLogs, Mock, Mock]:
     """The duty of node a, its node, and what it asks JetStream."""
-    server = Mock(server_name="a-1", connected=set, emptied=frozenset())
+    others = {f"{name}-1" for name in placement.nodes[1:]}
+    server = Mock(server_name="a-1", connected=lambda: others, emptied=frozenset())
+    server.cluster.node = "a"
     node, connection = Mock(), Mock()
     node.catalog.placement = lambda: placement.rules
     found = MovingLogs(server, connection, Mock(placement=placement, streams=streams), node)

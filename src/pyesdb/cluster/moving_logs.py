@@ -1,14 +1,15 @@
 """Keeps the logs on the servers that are to have them.
 
 The replicas of a log leave a node that is drained, their number follows the setting `replicas`,
-and they are spread over the zones. Each node does this for the logs that its server leads.
+and they are spread over the zones. A log that was made while nodes were missing gets its other
+replicas when they are back. Each node does this for the logs that its server leads.
 
 Without zones JetStream chooses the servers. With zones the `placement` of a stream names them. A
 change of it makes JetStream move the log: it adds the new replicas before it removes others.
 
-Invariants: a replica leaves a drained node only if there are others, and all have the whole log; a
-log moves only to servers that are connected; its number of replicas changes only by the newest
-catalog.
+Invariants: a replica leaves a drained node only if two others remain, and all have the whole log; a
+log moves and grows only to servers that are connected; its number of replicas changes only by the
+newest catalog.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 EVERY_S = 3.0
 SETTLED_S = 60.0
 """How often to list the logs while none has to move: every server works for each list."""
+_REPLICAS_TO_LEAVE = 3
 
 
 class MovingLogs:
@@ -48,14 +50,16 @@ class MovingLogs:
         self._replication = replication
         self._node = node
         self._settled_until = 0.0
-        self._settled_for: PlacementRules | None = None
+        self._settled_for: tuple[PlacementRules, set[str]] | None = None
+        """The rules and the running nodes with which no log had to move."""
 
     def move(self) -> None:
         """Bring the logs in line that this node's server leads."""
         rules = self._node.catalog.placement()
         drained = rules.drained
         self._server.take_no_logs(yes=self._server.cluster.node in drained)
-        if rules == self._settled_for and time.monotonic() < self._settled_until:
+        running = {self._server.cluster.node, *map(node_of, self._server.connected())}
+        if (rules, running) == self._settled_for and time.monotonic() < self._settled_until:
             return
         self._settled_until = 0.0
         try:
@@ -65,14 +69,13 @@ class MovingLogs:
                 self._server.emptied = drained - having
             own = self._server.server_name
             led = [one for one in streams if one.get("cluster", {}).get("leader") == own]
-            if not all(map(self._has_its_replicas, led)):  # or this node's catalog is late
-                self._node.system.catch_up(API_S)
+            if not all(self._has_its_replicas(one, running) for one in led):
+                self._node.system.catch_up(API_S)  # this node's catalog may be late
                 rules = self._node.catalog.placement()  # which the placement follows now
-            running = {self._server.cluster.node, *map(node_of, self._server.connected())}
             for stream in led:
                 self._fit(stream, running)
-            if is_whole and not drained and all(map(self._is_settled, streams)):
-                self._settled_for = rules
+            if is_whole and not drained and all(self._is_settled(one, running) for one in streams):
+                self._settled_for = rules, running
                 self._settled_until = time.monotonic() + SETTLED_S
         except Unavailable as error:
             logger.debug("the logs are not moved now: %s", error)
@@ -94,13 +97,13 @@ class MovingLogs:
         except Unavailable:
             return self._replication.streams(), False
 
-    def _has_its_replicas(self, stream: dict[str, Any]) -> bool:
-        wanted = self._replication.placement.log_replicas(incarnation_of(stream))
+    def _has_its_replicas(self, stream: dict[str, Any], running: Collection[str]) -> bool:
+        wanted = possible_replicas(stream, self._replication.placement, running)
         return stream["config"]["num_replicas"] == wanted
 
-    def _is_settled(self, stream: dict[str, Any]) -> bool:
+    def _is_settled(self, stream: dict[str, Any], running: Collection[str]) -> bool:
         is_due = is_moving(stream) or is_misplaced(stream, self._replication.placement)
-        return self._has_its_replicas(stream) and not is_due
+        return self._has_its_replicas(stream, running) and not is_due
 
     def _fit(self, stream: dict[str, Any], running: Collection[str]) -> None:
         config, placement = stream["config"], self._replication.placement
@@ -132,6 +135,15 @@ def is_misplaced(stream: dict[str, Any], placement: Placement) -> bool:
     )
 
 
+def possible_replicas(
+    stream: dict[str, Any], placement: Placement, running: Collection[str]
+) -> int:
+    """How many replicas a log is to have now: it gets new ones only on nodes that run."""
+    nodes = nodes_of(stream).union(set(running).intersection(placement.taking))
+    most = max(stream["config"]["num_replicas"], len(nodes))
+    return min(placement.log_replicas(incarnation_of(stream)), most)
+
+
 def next_change(
     stream: dict[str, Any], placement: Placement, running: Collection[str]
 ) -> dict[str, Any] | None:
@@ -140,7 +152,8 @@ def next_change(
     JetStream refuses to move a stream and to change its number of replicas at once.
     """
     config, incarnation, nodes = stream["config"], incarnation_of(stream), nodes_of(stream)
-    tags, replicas = config.get("placement", {}).get("tags"), placement.log_replicas(incarnation)
+    tags = config.get("placement", {}).get("tags")
+    replicas = possible_replicas(stream, placement, running)
     if config["num_replicas"] != replicas:
         return {"num_replicas": replicas, "placement": None}
     if not placement.has_zones:
@@ -159,14 +172,15 @@ def next_change(
 def leaving_server(stream: dict[str, Any], drained: Collection[str]) -> str | None:
     """The server that a log leaves next: that of a drained node, if all others have the log.
 
-    One after the other: a new replica must have the log before the next one leaves. The only
-    replica never leaves this way, because JetStream would begin an empty log elsewhere.
+    One after the other: a new replica must have the log before the next one leaves. A log with
+    fewer than three must grow first. JetStream would replace an only replica by an empty one, and
+    would let the last of two commit entries alone.
     """
     group = stream["cluster"]
     replicas: list[dict[str, Any]] = group.get("replicas") or []
     whole = [each["name"] for each in replicas if each.get("current") and not each.get("offline")]
     names = [*[each["name"] for each in replicas], group["leader"]]
-    if 1 in (len(names), stream["config"]["num_replicas"]):
+    if min(len(names), stream["config"]["num_replicas"]) < _REPLICAS_TO_LEAVE:
         return None
     for name in names:
         if node_of(name) in drained and {*whole, group["leader"]}.issuperset({*names} - {name}):

@@ -35,6 +35,9 @@ _THREADS = 32
 """How many stores can apply entries at the same time."""
 _LEADER_S = 1.0
 """How long to wait for an answer before asking again: a new leader does not answer at first."""
+_SERVERS_S = 2.0
+"""How long JetStream must refuse a new log before that gets fewer replicas. A server that has just
+started is unknown to it for a moment."""
 _CHECK_S = 2.0
 """How often to compare the last entries of all logs with what has arrived."""
 _CHECKED_PER_S = 25
@@ -61,7 +64,7 @@ class LogSize(NamedTuple):
     nodes: frozenset[str] = frozenset()
     """The nodes whose servers have it."""
     lacking: int = 0
-    """How many more replicas it is to get, because their number was raised."""
+    """How many more replicas it is to get: their number was raised, or nodes were missing."""
     is_crowded: bool = False
     """Whether one zone has more of its replicas than it must."""
     is_moving: bool = False
@@ -124,6 +127,8 @@ class Replication:
         """When the last comparison began."""
         self._outages: dict[str, _Outage] = {}
         """The logs for which it found no majority, by the name of the stream."""
+        self._refused_since: dict[int, float] = {}
+        """Since when JetStream has too few servers for new logs, by their number of replicas."""
 
     def start(self) -> None:
         """Take the entries that the servers send on."""
@@ -244,13 +249,48 @@ class Replication:
         except StreamError as error:
             if error.number != NO_STREAM:
                 raise
+        if "placement" in wanted:
+            if found := await self._make(wanted):
+                return found
+            # some of its nodes are down: any others will do until `moving_logs` can spread it
+            wanted = {**wanted, "placement": None}
+        return await self._make_anywhere(wanted)
+
+    async def _make_anywhere(self, wanted: dict[str, Any]) -> dict[str, Any]:
+        """Make a log with as many of its replicas as possible, and at least a majority of them.
+
+        JetStream assigns a replica to a server that is down only if its leader has seen that server
+        since it started. `moving_logs` adds the other replicas later.
+        """
+        count = wanted["num_replicas"]
+        if found := await self._make(wanted):
+            self._refused_since.pop(count, None)
+            return found
+        now = time.monotonic()
+        if now - self._refused_since.setdefault(count, now) >= _SERVERS_S:
+            for fewer in range(count - 1, count // 2, -1):
+                if found := await self._make({**wanted, "num_replicas": fewer}):
+                    logger.warning(
+                        "%s has %d of its %d replicas until the missing nodes are back",
+                        wanted["description"],
+                        fewer,
+                        count,
+                    )
+                    return found
+        raise Unavailable(
+            f"Too few nodes are available for {wanted['description']}, which needs "
+            f"{count // 2 + 1} that are not drained. Start the nodes that are down."
+        )
+
+    async def _make(self, config: dict[str, Any]) -> dict[str, Any] | None:
+        """Create a stream; returns None if JetStream has too few servers for it."""
         try:
-            return await self._connection.ask(f"STREAM.CREATE.{name}", wanted)
+            return await self._connection.ask(f"STREAM.CREATE.{config['name']}", config)
         except StreamError as error:
-            if error.number != NO_SERVERS or "placement" not in wanted:
+            if error.number != NO_SERVERS:
                 raise
-        # some of its nodes are down: any others will do until `moving_logs` can spread it
-        return await self._connection.ask(f"STREAM.CREATE.{name}", {**wanted, "placement": None})
+            logger.debug("creating the log %s: %s", config["name"], error)
+            return None
 
     def log(self, store_id: str, incarnation: int) -> StreamLog:
         """See `node.replication.Replication`."""

@@ -1,0 +1,114 @@
+"""A majority of the nodes makes logs, and these get their other replicas later."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from pyesdb import Unavailable
+from pyesdb.cluster import replication
+from pyesdb.cluster.connection import NO_SERVERS, NO_STREAM, StreamError
+from pyesdb.cluster.moving_logs import leaving_server, next_change
+from pyesdb.cluster.placement import Placement
+from pyesdb.cluster.replication import Replication
+from tests.cluster.test_replicas import moving
+from tests.cluster.test_replication import Answers
+from tests.cluster.test_zones import log, placed
+
+
+class Servers(Answers):
+    """JetStream with so many servers that can get a replica."""
+
+    def __init__(self, count: int) -> None:
+        super().__init__()
+        self.count = count
+        self.made: list[int] = []
+        """The number of replicas of each stream."""
+
+    async def ask(self, what: str, body: Any = None, timeout_s: float = 0) -> dict[str, Any]:
+        del timeout_s
+        if what.startswith("STREAM.INFO"):
+            raise StreamError("stream not found", number=NO_STREAM)
+        if body["num_replicas"] > self.count or body.get("placement"):
+            raise StreamError("no suitable peers for placement", number=NO_SERVERS)
+        self.made.append(body["num_replicas"])
+        return {"config": body}
+
+
+def make(logs: Replication, servers: Servers, replicas: int) -> None:
+    """One attempt to make a log."""
+    wanted = {"name": "pyesdb-3", "description": "the log of store shop", "num_replicas": replicas}
+    servers.call(logs._find_or_make("pyesdb-3", wanted), 60)
+
+
+@pytest.mark.parametrize(
+    ("zones", "replicas", "known"),
+    [("   ", 3, 2), ("xyz", 3, 2), ("   ", 1, 2), ("     ", 5, 3), ("xxyyz", 5, 4)],
+)
+def test_a_new_log_gets_as_many_replicas_as_there_are_servers(
+    zones: str, replicas: int, known: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replication, "_SERVERS_S", 0.0)
+    servers: Any = Servers(known)
+    with closing(Replication(servers, placed(zones, replicas), servers)) as logs:
+        logs.create("shop", 3)
+    assert servers.made == [known]
+
+
+@pytest.mark.parametrize(("replicas", "known"), [(3, 1), (5, 2)])
+def test_no_log_is_made_on_a_minority(
+    replicas: int, known: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replication, "_SERVERS_S", 0.0)
+    servers: Any = Servers(known)
+    logs = Replication(servers, Placement("abcde", "a", replicas), servers)
+    with closing(logs), pytest.raises(Unavailable, match=f"shop, which needs {known + 1} that"):
+        make(logs, servers, replicas)
+    assert servers.made == []
+
+
+def test_only_the_first_log_waits_for_a_server_that_may_be_starting() -> None:
+    servers: Any = Servers(2)
+    with closing(Replication(servers, placed("   "), servers)) as logs:
+        for _ in range(2):
+            servers.count = 2
+            with pytest.raises(Unavailable):
+                make(logs, servers, 3)
+            logs._refused_since[3] -= 60
+            make(logs, servers, 3)
+            make(logs, servers, 3)
+            servers.count = 3
+            make(logs, servers, 3)
+    assert servers.made == [2, 2, 3] * 2
+
+
+def test_a_log_grows_as_far_as_nodes_are_back() -> None:
+    def grown(stream: dict[str, Any], placement: Placement, running: str) -> int | None:
+        return (next_change(stream, placement, running) or {}).get("num_replicas")
+
+    for zones in "   ", "xyz":
+        assert next_change(log("ab", 2), placed(zones), "ab") is None
+        assert grown(log("ab", 2), placed(zones), "abc") == 3
+    five = placed("     ", 5)
+    assert [grown(log("abc"), five, up) for up in ("abc", "abcd", "abcde")] == [None, 4, 5]
+    assert grown(log("ab", 2), placed("     ", drained="de"), "abde") is None
+    assert grown(log("abc"), placed("   "), "a") is None  # it never shrinks for missing nodes
+
+
+def test_a_node_does_nothing_for_a_short_log_until_the_missing_one_is_back() -> None:
+    duty, node, asked = moving(placed("   "), lambda **_: [log("ab", 2)])
+    server: Any = duty._server
+    server.connected = lambda: {"b-1"}
+    duty.move()
+    assert (asked.call_count, node.system.catch_up.call_count) == (0, 0)
+    server.connected = lambda: {"b-1", "c-1"}
+    duty.move()
+    assert asked.call_args.args[1]["num_replicas"] == 3
+
+
+def test_one_of_two_replicas_does_not_leave_a_drained_node() -> None:
+    for stream in log("ab", 2), log("ab", 3):
+        stream["cluster"]["replicas"][0]["current"] = True
+        assert leaving_server(stream, {"b"}) is None
