@@ -143,7 +143,8 @@ class Projection(Declared):
         transaction is rolled back and no event is skipped), HistoryChanged if the read model
         belongs to another history of the store, StoreRemoved or DatabaseClosed if the store is no
         longer available, and the driver's error if the read model is gone. A transaction that is
-        rolled back because of others (a deadlock) is tried again.
+        rolled back because of others (a deadlock) is tried again. While the store's server is away,
+        it waits without a time limit.
         """
         with self._running(self.projector(store, to)) as projector:
             projector.run()
@@ -153,6 +154,7 @@ class Projection(Declared):
     ) -> ProjectionStatus:
         """Continue to the current head of the store, then return. Raises what `run` raises.
 
+        If the store's server is away, it raises ConnectionLost or DeadlineExceeded.
         `on_progress(done, total)` is called after each transaction, with positions.
         """
         with self._running(self.projector(store, to)) as projector:

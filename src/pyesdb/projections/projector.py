@@ -70,6 +70,10 @@ class Doer(Protocol):
     async def __call__(self, step: Coroutine[Any, Any, T]) -> T: ...  # noqa: D102
 
 
+class _StoppedError(Exception):
+    """A run was stopped while it waited for the store's server."""
+
+
 @dataclass(frozen=True)
 class Batch:
     """Selected events, and the last examined position."""
@@ -123,14 +127,29 @@ class Work:
     # -- the calls of users
 
     async def run(self) -> None:
-        """Catch up, then continue until stopped."""
-        async with self._ready():
-            while not self.stopped:
-                try:
-                    await self._follow()
-                except pyesdb.ProjectionBusy:
-                    if not await self._do(self._take_back()):
-                        raise
+        """Catch up, then continue until stopped. Waits for a server that is away."""
+        with suppress(_StoppedError):
+            async with self._ready(waits=True):
+                while not self.stopped:
+                    try:
+                        await self._despite_outages(self._follow)
+                    except pyesdb.ProjectionBusy:
+                        if not await self._do(self._take_back()):
+                            raise
+
+    async def _despite_outages(self, step: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Repeat a step until the store's server answers; raises _StoppedError after a stop.
+
+        This needs no pause, because each call that fails has waited for the server.
+        """
+        while True:
+            try:
+                return await step()
+            except pyesdb.PyesdbError as error:
+                if not _is_away(error):
+                    raise
+            if self.stopped:
+                raise _StoppedError
 
     async def _follow(self) -> None:
         wait = MARK_S
@@ -140,7 +159,7 @@ class Work:
             while not self.stopped:
                 if self._model.dialect is POSTGRES and feed.caught_up:
                     await self._whole(self._model.rest(idle=wait > MARK_S))
-                batch = await self._next_batch(feed, wait)
+                batch = await self._next_batch(feed, wait, waits=True)
                 wait = MARK_S if batch.upto > self._at else min(wait * 2, MARK_MAX_S)
                 self._model.check_place()
                 await self._store(batch)
@@ -204,12 +223,21 @@ class Work:
         return self._declared.name
 
     @asynccontextmanager
-    async def _ready(self, *, rebuilding: bool = False) -> AsyncGenerator[None]:
-        """Open the read model, become its only projector, and take the checkpoint."""
-        self._history = await self._origin.history()
+    async def _ready(
+        self, *, rebuilding: bool = False, waits: bool = False
+    ) -> AsyncGenerator[None]:
+        """Open the read model, become its only projector, and take the checkpoint.
+
+        `waits`: whether to wait for a server that is away.
+        """
+
+        async def ask(call: Callable[[], Coroutine[Any, Any, T]]) -> T:
+            return await (self._despite_outages(call) if waits else call())
+
+        self._history = await ask(self._origin.history)
         try:
             await self._do(self._open(rebuilding=rebuilding))
-            head = await self._origin.head()  # after the checkpoint, which may just have moved
+            head = await ask(self._origin.head)  # after the checkpoint, which may just have moved
             if not rebuilding:
                 self._check_end(self._at, head)
             yield
@@ -323,16 +351,23 @@ class Work:
             finally:
                 self._feed = None
 
-    async def _next_batch(self, feed: Feed, timeout: float) -> Batch:
-        """Wait for a selected event, then add the events that are available already."""
+    async def _next_batch(self, feed: Feed, timeout: float, *, waits: bool = False) -> Batch:
+        """Wait for a selected event, then add the events that are available already.
+
+        With `waits`, a server that is away ends the batch instead of raising an error.
+        """
         events: list[pyesdb.RecordedEvent] = []
         size = 0
-        event = await feed.get(timeout)
-        while event is not None:
-            events.append(event)
-            size += len(event.data)
-            full = len(events) >= self._declared.batch or size >= BATCH_BYTES
-            event = None if full or feed.caught_up else await feed.get(0)
+        try:
+            event = await feed.get(timeout)
+            while event is not None:
+                events.append(event)
+                size += len(event.data)
+                full = len(events) >= self._declared.batch or size >= BATCH_BYTES
+                event = None if full or feed.caught_up else await feed.get(0)
+        except pyesdb.PyesdbError as error:
+            if not (waits and _is_away(error)):
+                raise
         return Batch(events, feed.position)
 
     async def _catch_up(self, on_progress: OnProgress | None) -> ProjectionStatus:
@@ -478,6 +513,11 @@ class Work:
             raise pyesdb.RequestError(
                 f"a {what} for this read model must be `async def`: its connection is asynchronous"
             )
+
+
+def _is_away(error: pyesdb.PyesdbError) -> bool:
+    """Whether the store's server did not answer, as opposed to answering with this error."""
+    return isinstance(error, pyesdb.ConnectionLost) or getattr(error, "unanswered", False)
 
 
 def _report(on_progress: OnProgress | None, done: int, total: int) -> None:

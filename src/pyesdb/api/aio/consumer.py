@@ -172,8 +172,10 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
                 await self._work(handler)
             else:
                 await self._work_together(handler, count)
-        finally:
-            await self._close()
+        except BaseException as error:
+            await self._close(error)
+            raise
+        await self._close(None)
 
     async def _work(self, handler: Handler) -> None:
         async for event in self:
@@ -196,11 +198,11 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         if self._steps is not None:
             self._steps.stop()
 
-    async def _close(self) -> None:
+    async def _close(self, cause: BaseException | None) -> None:
         self._stopped = True
         if self._steps is not None:
             waiter = AsyncWaiter(self._loop.check())
-            await self._drive(self._steps.close(waiter), waiter)
+            await self._drive(self._steps.close(waiter, cause), waiter)
 
     async def __aenter__(self) -> Self:
         await self._start()
@@ -212,7 +214,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         e: BaseException | None,
         tb: TracebackType | None,
     ) -> None:
-        await self._close()
+        await self._close(e)
 
     def __del__(self, _warn: Any = warnings.warn) -> None:
         forgotten(self, getattr(self, "_steps", None), _warn)

@@ -186,8 +186,8 @@ class Claims:
     ) -> Generator[Step, Any, Any]:
         try:
             outcome = yield Submit(sent.command, timeout_s)
-        except OutcomeUnknown:
-            if again:
+        except OutcomeUnknown as error:
+            if again or self.store.is_away(error):  # waiting for the server has used up the time
                 raise
             return (yield from self._decided(sent, timeout_s, again=True))
         except PyesdbError:

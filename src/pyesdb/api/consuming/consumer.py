@@ -52,6 +52,9 @@ _GRACE_S = 1.0
 """A call whose time has passed goes on for this long, and its commands may wait this long for their
 turn after others or another process: a call that does not wait returns what is stored."""
 
+_INTERRUPTED_S = 1.0
+"""How long a consumer that was interrupted or cancelled waits for its events to be returned."""
+
 _POLLS = 8
 """A call polls at least this many times, as long as each poll finds something. Polls are counted,
 because time also passes while the process is stopped or the machine is busy."""
@@ -457,8 +460,12 @@ class ConsumerSteps(Claims):
         over = self.closed or self._error or self.store.ended or self.in_flight.closed
         return not (over or self.in_flight.empty)
 
-    def close(self, waiter: Waiter) -> Steps:
-        """Store the last acks and nacks, and return what is held. No attempt is counted."""
+    def close(self, waiter: Waiter, cause: BaseException | None = None) -> Steps:
+        """Store the last acks and nacks, and return what is held. No attempt is counted.
+
+        `cause`: the exception that ends the consumer. After an interrupt or a cancellation this
+        waits only briefly, and leaves the rest to the background.
+        """
         if self.closed:
             return
         try:
@@ -471,7 +478,9 @@ class ConsumerSteps(Claims):
             if self.orphaned:  # its handle of the database is closed, and others are open
                 self.leave()
                 return
-            yield from self._return_all(waiter)
+            interrupted = cause is not None and not isinstance(cause, (Exception, GeneratorExit))
+            limit = min(self.timeout_s, _INTERRUPTED_S) if interrupted else self.timeout_s
+            yield from self._return_all(waiter, time.monotonic() + limit)
         except SubscriptionRemoved:
             self.background.stop()
         except PyesdbError as error:
@@ -488,8 +497,7 @@ class ConsumerSteps(Claims):
         else:
             self.background.stop()
 
-    def _return_all(self, waiter: Waiter) -> Steps:
-        end = time.monotonic() + self.timeout_s
+    def _return_all(self, waiter: Waiter, end: float) -> Steps:
         holds = bool(self.unknown) or not self.in_flight.empty or bool(self.in_flight.unstored()[1])
         yield from self.flush(waiter, end)
         self.flushing.append(waiter)

@@ -297,18 +297,12 @@ class Consumer(Iterator[DeliveredEvent]):
 
         Events of one stream are handled one after the other. See `handling` for exceptions.
         """
-        try:
+        with self:
             run(self, handler, workers)
-        finally:
-            self._close()
 
     def stop(self) -> None:
         """Hand out nothing more, and let those who wait go: from any thread or signal handler."""
         self._steps.stop()
-
-    def _close(self) -> None:
-        waiter = SyncWaiter()
-        self._drive(self._steps.close(waiter), waiter)
 
     def __enter__(self) -> Self:
         return self
@@ -319,7 +313,8 @@ class Consumer(Iterator[DeliveredEvent]):
         e: BaseException | None,
         tb: TracebackType | None,
     ) -> None:
-        self._close()
+        waiter = SyncWaiter()
+        self._drive(self._steps.close(waiter, e), waiter)
 
     def __del__(self, _warn: Any = warnings.warn) -> None:
         forgotten(self, getattr(self, "_steps", None), _warn)
