@@ -1,6 +1,8 @@
 """Printing of errors: one line on stderr that says what to do next, or one JSON object.
 
-Invariant: this module prints nothing to stdout, which has answers only.
+Invariants:
+- This module prints nothing to stdout, which has answers only.
+- Tokens are masked, because an error may repeat an address that was given in the wrong place.
 """
 
 import json
@@ -19,6 +21,7 @@ import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import text as people
+from pyesdb.model.access import masked
 
 NEXT: dict[str, str] = {
     "NoTarget": "give --data DIRECTORY or --url ADDRESS, or set PYESDB_DATA_DIR",
@@ -54,7 +57,7 @@ def report(error: pyesdb.PyesdbError, *, as_json: bool) -> int:
         described = {
             **fields,
             "code": error.code,
-            "message": str(error),
+            "message": masked(str(error)),
             "next": advice,
             "retryable": error.retryable,
             "retry_after": error.retry_after,
@@ -86,7 +89,7 @@ def _event_only(message: str) -> str:
 def report_system(error: OSError, *, as_json: bool) -> int:
     """Print an error of the operating system, like a full disk. Returns the exit code."""
     if as_json:
-        described = {"code": "system", "message": str(error), "exit_code": exits.FAILED}
+        described = {"code": "system", "message": masked(str(error)), "exit_code": exits.FAILED}
         click.echo(json.dumps(described), err=True)
     else:
         _print_error("the system refused", str(error), "")
@@ -106,6 +109,7 @@ def report_warning(
 
 def _print_error(name: str, message: str, advice: str) -> None:
     """Print one line; on a terminal with colours, and wrapped between words."""
+    message = masked(message)
     if not sys.stderr.isatty():
         text = f"{name}: {message}"
         click.echo(_one_line(f"{text.rstrip('.')}. Next: {advice}" if advice else text), err=True)
@@ -155,15 +159,14 @@ def report_usage(error: click.ClickException, *, as_json: bool) -> int:
         )
     if as_json:
         code = "usage" if error.exit_code == exits.USAGE else "failed"
-        message = error.format_message()
+        message = masked(error.format_message())
         described = {"code": code, "message": message, "exit_code": error.exit_code}
         click.echo(json.dumps(described), err=True)
     else:
         shown = StringIO()
         error.show(shown)
-        click.echo(
-            "\n".join(map(people.visible, shown.getvalue().rstrip("\n").split("\n"))), err=True
-        )
+        lines = masked(shown.getvalue()).rstrip("\n").split("\n")
+        click.echo("\n".join(map(people.visible, lines)), err=True)
     return error.exit_code
 
 

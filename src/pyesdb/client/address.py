@@ -1,13 +1,13 @@
 """Addresses of servers: `pyesdb://[TOKEN@]host[:2115][,host...][/default-store][?tls=off&...]`."""
 
 import os
+import re
 import ssl
-from functools import lru_cache
-from pathlib import Path
 from typing import NamedTuple
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
-from pyesdb.model.access import Secret, is_secret
+from pyesdb.client.credentials import check_token, read_token, tls_context
+from pyesdb.model.access import Secret, has_token
 from pyesdb.model.errors import InvalidTarget
 from pyesdb.model.names import check_store_id
 from pyesdb.wire.local import find_local_token
@@ -15,7 +15,9 @@ from pyesdb.wire.local import find_local_token
 SCHEME = "pyesdb"
 PORT = 2115
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
-_OPTIONS = ("tls", "tls_ca", "consistency", "spread")
+_OPTIONS = ("tls", "tls_ca", "consistency", "spread", "path")
+_SECRET_AS_HOST = re.compile(r"pyesdb_[\w-]{30}|[\w+=-]{64}")
+"""A token, perhaps cut off, or a cluster secret: a part of a host name has at most 63 letters."""
 
 
 class Address(NamedTuple):
@@ -33,11 +35,18 @@ class Address(NamedTuple):
     """Whether every read has all that was stored before it, on any node."""
     spread: bool = True
     """Whether the calls of each store go to its home node, instead of all to the first host."""
+    path: str = ""
+    """The prefix below which a proxy or another application offers the server, like "/events"."""
+    token_file: str | None = None
+    """The file from which `token` was read. It may have another token later."""
+    between_nodes: bool = False
+    """Whether one node of a cluster connects to another. It never uses a proxy."""
 
     def __str__(self) -> str:
         """The address without its secret."""
         hosts = ",".join(f"[{h}]:{p}" if ":" in h else f"{h}:{p}" for h, p in self.hosts)
-        return f"{SCHEME}://{hosts}" + (f"/{self.default}" if self.default else "")
+        store = f"/{self.default}" if self.default else ""
+        return f"{SCHEME}://{hosts}{store}" + (f"?path={self.path}" if self.path else "")
 
     def door(self, host: str, port: int) -> tuple[str, Secret]:
         """The WebSocket of one of the hosts, and the token for it.
@@ -48,28 +57,11 @@ class Address(NamedTuple):
         if not token and host in _LOOPBACK:
             host, token = find_local_token(host, port)
         name = f"[{host}]" if ":" in host else host
-        return f"{'wss' if self.tls else 'ws'}://{name}:{port}/connect", token
+        return f"{'wss' if self.tls else 'ws'}://{name}:{port}{self.path}/connect", token
 
     def context(self) -> ssl.SSLContext | None:
         """How the server's certificate is checked; None without TLS. Raises InvalidTarget."""
-        if not self.tls:
-            return None
-        try:
-            stamp = 0 if self.tls_ca is None else os.stat(self.tls_ca).st_mtime_ns
-            return _trusting(self.tls_ca, stamp)
-        except (OSError, ssl.SSLError) as error:
-            raise InvalidTarget(f"tls_ca={self.tls_ca}: {error}") from None
-
-
-@lru_cache(maxsize=8)
-def _trusting(authority: str | None, _: int) -> ssl.SSLContext:
-    """Made once for each state of the file, because that takes longer than a call."""
-    return ssl.create_default_context(cafile=authority)
-
-
-def is_address(target: object) -> bool:
-    """Whether a target names a server."""
-    return isinstance(target, str) and target.lower().startswith(f"{SCHEME}://")
+        return tls_context(self.tls_ca) if self.tls else None
 
 
 def parse(target: str) -> Address:
@@ -78,21 +70,20 @@ def parse(target: str) -> Address:
     Everything before the last @ is the token: a secret may have any character.
     """
     secret, _, rest = target.partition("://")[2].rpartition("@")
+    if has_token(rest) or _SECRET_AS_HOST.search(re.split("[/?]", rest)[0]):
+        raise InvalidTarget(  # else it would be looked up as a name, and shown
+            f"the host is missing after the token: {SCHEME}://TOKEN@HOST"
+        )
     try:
         parts = urlsplit(f"//{rest}")
     except ValueError as error:
         raise InvalidTarget(f"{SCHEME}://{rest:.200}: {error}") from None
-    places = parts.netloc
-    if is_secret(places):  # else it would be looked up as a name, and shown
-        raise InvalidTarget(f"the host is missing after the token: {SCHEME}://TOKEN@HOST")
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
     for name in options:
         if name not in _OPTIONS:
             raise InvalidTarget(f"an address has no option {name!r}: known are {_OPTIONS}")
-    hosts = tuple(_host(place) for place in places.split(","))
-    tls = options.get("tls", "off" if all(host in _LOOPBACK for host, _ in hosts) else "on")
-    if tls not in ("on", "off"):
-        raise InvalidTarget(f"tls is on or off, not {tls!r}")
+    hosts = tuple(_host(place) for place in parts.netloc.split(","))
+    tls, authority = _tls(options, hosts)
     consistency = options.get("consistency", "local")
     if consistency not in ("local", "linearizable"):
         raise InvalidTarget(f"consistency is local or linearizable, not {consistency!r}")
@@ -100,15 +91,37 @@ def parse(target: str) -> Address:
     if spread not in ("on", "off"):
         raise InvalidTarget(f"spread is on or off, not {spread!r}")
     default = unquote(parts.path.strip("/")) or None
+    prefix = options.get("path", "").strip("/")
+    token, token_file = _token(secret)
     return Address(
         hosts,
-        Secret(unquote(secret.removeprefix(":"))) or _token(),
+        token,
         None if default is None else check_store_id(default),
-        tls == "on",
-        options.get("tls_ca"),
+        tls,
+        authority,
         consistency == "linearizable",
         spread == "on",
+        f"/{quote(prefix, errors='replace')}" if prefix else "",
+        token_file,
     )
+
+
+def _tls(options: dict[str, str], hosts: tuple[tuple[str, int], ...]) -> tuple[bool, str | None]:
+    """Whether to use TLS, and the file of the authority."""
+    authority = options.get("tls_ca")
+    is_local = all(host in _LOOPBACK for host, _ in hosts)
+    tls = options.get("tls", "off" if is_local and authority is None else "on")
+    if tls not in ("on", "off"):
+        raise InvalidTarget(f"tls is on or off, not {tls!r}")
+    if authority is None:
+        return tls == "on", None
+    if tls == "off":
+        raise InvalidTarget("tls=off contradicts tls_ca, which implies TLS. Remove one of them")
+    if not authority or "\0" in authority:
+        raise InvalidTarget("tls_ca needs the path of a file with the authority's certificate")
+    authority = _absolute(authority)
+    tls_context(authority)  # a wrong path is an error now; later the client waits for the file
+    return True, authority
 
 
 def _host(place: str) -> tuple[str, int]:
@@ -122,14 +135,22 @@ def _host(place: str) -> tuple[str, int]:
     return found.hostname, port
 
 
-def _token() -> Secret:
-    """The token of the environment: PYESDB_TOKEN, or the file that PYESDB_TOKEN_FILE names."""
-    if token := os.environ.get("PYESDB_TOKEN"):
-        return Secret(token.strip())
-    path = os.environ.get("PYESDB_TOKEN_FILE")
-    if not path:
-        return Secret("")
-    try:
-        return Secret(Path(path).read_text("utf-8").strip())
-    except (OSError, UnicodeDecodeError) as error:
-        raise InvalidTarget(f"PYESDB_TOKEN_FILE: {error}") from None
+def _token(in_address: str) -> tuple[Secret, str | None]:
+    """The token of the address, of PYESDB_TOKEN or of PYESDB_TOKEN_FILE, and its file if any."""
+    if token := check_token(unquote(in_address.removeprefix(":")), "the address"):
+        return token, None
+    if os.environ.get("PYESDB_TOKEN"):
+        return check_token(os.environ["PYESDB_TOKEN"], "PYESDB_TOKEN"), None
+    if not os.environ.get("PYESDB_TOKEN_FILE"):
+        return Secret(""), None
+    path = _absolute(os.environ["PYESDB_TOKEN_FILE"])
+    return read_token(path), path
+
+
+def _absolute(path: str) -> str:
+    """A path that stays valid when the program changes its working directory.
+
+    Symbolic links are not resolved, because a mounted secret is replaced by changing one.
+    """
+    path = os.path.expanduser(path)
+    return path if os.path.isabs(path) else os.path.join(os.getcwd(), path)

@@ -1,15 +1,25 @@
-"""Opens the network connections of a link, and interprets the server's refusals."""
+"""Opens the network connections of a link, and interprets refusals.
+
+Invariants:
+- Only a refusal by PyESDB itself ends a client. The answer of a proxy is a temporary failure.
+- No error shows the token or the password of a proxy, and none is chained to an error that does.
+"""
 
 from __future__ import annotations
 
 import logging
+import ssl
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
+from weakref import WeakSet
 
+from pyesdb.client.credentials import read_token
+from pyesdb.client.proxies import uses_proxy
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import (
     AccessDenied,
     ConnectionLost,
+    InvalidTarget,
     NewerFormat,
     PyesdbError,
     RequestError,
@@ -26,8 +36,27 @@ if TYPE_CHECKING:
     from pyesdb.client.address import Address
     from pyesdb.client.websocket import WebSocket
 
+_TOKENS_MAX = 3
+"""How many different tokens one attempt to connect tries."""
+_UNMARKED_REFUSALS = (
+    b"a token is needed",
+    b"the token is not known, or was removed",
+    b"the client is not known",
+    b"the cluster secret came from another machine without TLS",
+    b"a page of another site may not connect to this server",
+    b"this server does not answer to the name ",
+)
+"""How the refusals of servers begin that do not send `REFUSAL_HEADER` yet."""
+
 _log_of_websockets = logging.getLogger("pyesdb.websockets")
 _log_of_websockets.setLevel(logging.INFO)  # DEBUG would log the handshake, and the token in it
+
+
+class _Endpoint(NamedTuple):
+    """The WebSocket of a host, and the token for it."""
+
+    url: str
+    token: Secret
 
 
 class Dialer:
@@ -35,46 +64,33 @@ class Dialer:
 
     def __init__(self, address: Address) -> None:
         self._address = address
+        self._token = address.token
+        """The token of the address, or the last one that its file had."""
+        self._file_problem = ""
+        """Why the token file had no token when it was last read."""
         self._left_over = Secret("")
         """A local token that the server has refused: a killed server has left it behind."""
-
-    def _door(self, host: str, port: int) -> tuple[str, Secret]:
-        """The WebSocket of a host, and the token for it."""
-        url, token = self._address.door(host, port)
-        return url, Secret("") if token == self._left_over else token
+        self._refusal: PyesdbError | None = None
+        """The last refusal of a handshake."""
+        self._proxied: WeakSet[WebSocket] = WeakSet()
 
     async def connect(self, host: str, port: int, connect_s: float, **options: Any) -> WebSocket:
         """A new connection, after the WebSocket handshake. `options` go to the library."""
-        from websockets.asyncio.client import connect
-        from websockets.exceptions import InvalidStatus
-
-        from pyesdb.client.websocket import WebSocket
-
-        url, token = self._door(host, port)
-        try:
-            socket = await connect(
-                url,
-                additional_headers={"Authorization": Secret(f"Bearer {token}")} if token else {},
-                compression=None,
-                max_size=m.FRAME_BYTES_MAX,
-                open_timeout=connect_s,
-                ssl=self._address.context(),
-                server_hostname=host if self._address.tls else None,  # `url` may have its address
-                max_queue=64,
-                logger=_log_of_websockets,
-                create_connection=WebSocket,
-                **options,
-            )
-        except InvalidStatus as error:
-            if self._door(host, port)[1] != token:  # the server has just started again
-                raise ConnectionLost("the local token was replaced") from None
-            unknown = error.response.status_code == HTTPStatus.UNAUTHORIZED
-            if unknown and token and not self._address.token:
-                self._left_over = token
-                return await self.connect(host, port, connect_s, **options)  # without it
-            raise _refusal(self._address, error.response) from None
-        assert isinstance(socket, WebSocket)
-        return socket
+        for _ in range(_TOKENS_MAX):
+            endpoint = self._endpoint(host, port)
+            found = await self._handshake(endpoint, host, port, open_timeout=connect_s, **options)
+            if not isinstance(found, PyesdbError):
+                return found
+            if isinstance(found, Unauthenticated):
+                if endpoint.token and not self._token:
+                    self._left_over = endpoint.token
+                if self._endpoint(host, port).token != endpoint.token:
+                    continue
+                if self._file_problem:  # the new token may be written in a moment
+                    raise ConnectionLost(f"the token was refused, and {self._file_problem}")
+            self._refusal = found
+            raise found
+        raise ConnectionLost("the token was replaced during each attempt to connect")
 
     def connect_beside(
         self, first: WebSocket, host: str, port: int, timeout_s: float
@@ -82,31 +98,122 @@ class Dialer:
         """A blocking socket to the same server as `first`, after the WebSocket handshake."""
         from pyesdb.client.websocket import connected
 
-        url, token = self._door(host, port)
+        if first in self._proxied:  # its peer is the proxy, which must not get the token
+            raise ConnectionError("the first connection goes through a proxy")
+        url, token = self._endpoint(host, port)
         peer = first.transport.get_extra_info("peername")[:2]
         return connected(url, token, peer, self._address.context(), timeout_s)
 
     def is_final(self, error: PyesdbError) -> bool:
         """Whether connecting again is useless after this error."""
+        if isinstance(error, Unauthenticated) and self._address.token_file is not None:
+            return error is self._refusal  # else the file may have a new token by now
         return isinstance(error, (AccessDenied, RequestError, NewerFormat))
 
     def unreachable(self, cause: BaseException | None) -> PyesdbError:
         """The error for a first connection that has failed at every host."""
-        return ConnectionLost(
-            f"no connection to {self._address}: {cause}. Check the address, "
-            "and that `pyesdb serve` runs there"
+        text = f"no connection to {self._address}: {cause}"
+        if not isinstance(cause, ConnectionLost):  # else it has its own advice
+            text += ". Check the address, and that `pyesdb serve` runs there"
+        return ConnectionLost(text)
+
+    def _endpoint(self, host: str, port: int) -> _Endpoint:
+        """Reads the token file, or the local token, again."""
+        if (path := self._address.token_file) is not None:
+            try:
+                token = read_token(path)
+                self._file_problem = f"{path} is empty" if self._token and not token else ""
+                self._token = token or self._token
+            except InvalidTarget as error:
+                self._file_problem = str(error)
+        url, token = self._address._replace(token=self._token).door(host, port)
+        return _Endpoint(url, Secret("") if token == self._left_over else token)
+
+    async def _handshake(
+        self, endpoint: _Endpoint, host: str, port: int, **options: Any
+    ) -> WebSocket | PyesdbError:
+        """Make one attempt. Errors are returned, so that the library's error is not chained."""
+        from websockets.asyncio.client import connect
+        from websockets.exceptions import InvalidMessage, InvalidProxy, InvalidStatus
+
+        from pyesdb.client.websocket import WebSocket
+
+        address, (url, token) = self._address, endpoint
+        proxied = not address.between_nodes and await uses_proxy(host, port, tls=address.tls)
+        try:
+            socket = await connect(
+                url,
+                additional_headers={"Authorization": Secret(f"Bearer {token}")} if token else {},
+                proxy=True if proxied else None,
+                compression=None,
+                max_size=m.FRAME_BYTES_MAX,
+                ssl=address.context(),
+                server_hostname=host if address.tls else None,  # `url` may have its address
+                max_queue=64,
+                logger=_log_of_websockets,
+                create_connection=WebSocket,
+                **options,
+            )
+        except InvalidTarget as error:  # the file of the authority may be back in a moment
+            return ConnectionLost(str(error))
+        except InvalidStatus as error:
+            return _refusal(address, error.response, token)
+        except (ssl.SSLError, ConnectionResetError, InvalidMessage, EOFError) as error:
+            return ConnectionLost(_with_tls_advice(address, error))
+        except (InvalidProxy, ValueError):  # their texts may have the password
+            if not proxied:
+                raise
+            return ConnectionLost(
+                "the proxy in the environment (https_proxy, http_proxy or a similar variable) is "
+                "malformed. Write it as http://[USER:PASSWORD@]HOST:PORT, with special characters "
+                f"percent-encoded, or add {host} to no_proxy"
+            )
+        assert isinstance(socket, WebSocket)
+        if proxied:
+            self._proxied.add(socket)
+        return socket
+
+
+def _with_tls_advice(address: Address, error: Exception) -> str:
+    """Describe a handshake that broke off. Most often only one side uses TLS."""
+    what = str(error) or "the connection was closed during the handshake"
+    if address.between_nodes:
+        return f"{what}. Check that the node runs, and that all nodes have the same TLS options"
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return (
+            f"{what}. The certificate must be valid for this host. If a private authority has "
+            "signed it, add ?tls_ca=FILE to the address"
         )
+    if not address.tls:
+        return (
+            f"{what}. Check that `pyesdb serve` runs there. If it has a certificate, the address "
+            "needs ?tls=on"
+        )
+    return (
+        f"the TLS handshake failed ({what}). If the server has no certificate (--insecure), the "
+        "address needs ?tls=off, which sends the token and the events unencrypted"
+    )
 
 
-def _refusal(address: Address, response: Response) -> PyesdbError:
-    """The error for a server that did not accept the connection."""
-    why = bytes(response.body or b"").decode("utf-8", "replace")[:500].strip()
-    why = why or f"it answered with status {response.status_code}"
-    if response.status_code == HTTPStatus.UNAUTHORIZED:
+def _refusal(address: Address, response: Response, token: Secret) -> PyesdbError:
+    """The error for an HTTP response in place of a WebSocket."""
+    body, status = bytes(response.body or b""), response.status_code
+    is_own = m.REFUSAL_HEADER in response.headers or body.startswith(_UNMARKED_REFUSALS)
+    text = body.decode("utf-8", "replace")
+    if token and not is_own:  # an error page may repeat the request
+        text = text.replace(token, "***")
+    why = " ".join(text.split())[:500]
+    if not is_own:
+        return ConnectionLost(
+            f"the answer was HTTP status {status}{f' ({why})' if why else ''} instead of a "
+            "WebSocket of PyESDB. Check the address and any proxy in between. A server below a "
+            "path prefix needs ?path=/PREFIX in the address"
+        )
+    if status == HTTPStatus.UNAUTHORIZED:
         return Unauthenticated(
             f"{address} refused the connection: {why}. Give a token in the address "
             "(pyesdb://TOKEN@host), in PYESDB_TOKEN or in a file that PYESDB_TOKEN_FILE names"
         )
-    if response.status_code == HTTPStatus.FORBIDDEN:
+    if status == HTTPStatus.FORBIDDEN:
         return AccessDenied(f"{address} refused the connection: {why}")
     return Unavailable(f"{address} takes no connection now: {why}")

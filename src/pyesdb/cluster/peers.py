@@ -167,6 +167,7 @@ class Peers:
             default=None,
             tls=tls is not None,
             tls_ca=None if tls is None or tls.ca is None else str(tls.ca),
+            between_nodes=True,
         )
 
     def addresses(self, incarnation: int | None) -> list[Address]:

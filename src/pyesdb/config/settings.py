@@ -9,6 +9,7 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pyesdb.config.mistyped_addresses import looks_like_an_address
 from pyesdb.model import limits
 from pyesdb.model.config import Origin, StoreConfig
 from pyesdb.model.durations import seconds, timeout_s
@@ -86,6 +87,8 @@ def _backup_every(value: object) -> float:
 def _directory(value: object) -> str:
     if not isinstance(value, str) or not value or "\0" in value:
         raise InvalidConfig(f"backup_to must be the path of a directory, not {value!r:.60}")
+    if looks_like_an_address(value):
+        raise InvalidConfig("backup_to must be the path of a directory, not an address")
     return value
 
 

@@ -10,7 +10,9 @@ from typing import Any, NamedTuple
 
 from pyesdb.config.keys import KeySource
 from pyesdb.config.load import Config, Loaded, load
+from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import BY_NAME, checked
+from pyesdb.model.access import masked
 from pyesdb.model.checks import check_bool
 from pyesdb.model.errors import InvalidTarget, NoTarget, RequestError
 from pyesdb.model.names import check_store_id
@@ -21,15 +23,7 @@ from pyesdb.node.node import Node
 from pyesdb.node.registry import open_memory, open_node
 from pyesdb.node.replication import Replication
 
-_SCHEME = re.compile(r"^[A-Za-z][A-Za-z0-9+.-]*://")
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?(?:/|$)")
-_SECRET = re.compile(r"://([^:@]*:)?.*@", re.DOTALL)
-"""Matches up to the last @: a secret may have any character, and may be the only part."""
-
-
-def masked(target: str) -> str:
-    """A target without its secret, for error messages."""
-    return _SECRET.sub(r"://\1***@", target)
 
 
 def parse(target: str | PathLike[str] | None) -> str:
@@ -43,12 +37,9 @@ def parse(target: str | PathLike[str] | None) -> str:
     if isinstance(target, PathLike):
         target = os.fspath(target)
     if not isinstance(target, str) or not target or "\0" in target:  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise InvalidTarget(f'a target is a directory or ":memory:", not {target!r:.80}')
-    if _SCHEME.match(target):
-        raise InvalidTarget(
-            f'{masked(target)}: a target is a directory (its path), ":memory:", or the address of '
-            "a server (pyesdb://HOST)"
-        )
+        shown = f"{masked(repr(target)):.80}"
+        raise InvalidTarget(f'a target is a directory or ":memory:", not {shown}')
+    check_not_an_address(target)
     return target
 
 

@@ -25,6 +25,8 @@ write appends."""
 
 _PREFIX = "pyesdb_"
 """Tools that search for lost secrets find a token by it."""
+_TOKEN = re.compile(rf"{_PREFIX}[A-Za-z0-9_-]{{43}}(?![A-Za-z0-9_-])")
+_IN_ADDRESS = re.compile(r"(pyesdb:/+)\S*@", re.IGNORECASE)
 _NAME = re.compile(r"[a-z][a-z0-9_-]{0,62}\Z")
 LOCAL, PEER, CLUSTER = "local", "node", "cluster-secret"
 ANYBODY, UNKNOWN = "anybody", "unknown"
@@ -62,9 +64,14 @@ def new_secret() -> Secret:
     return Secret(_PREFIX + secrets.token_urlsafe(32))
 
 
-def is_secret(text: str) -> bool:
-    """Whether a text looks like a token."""
-    return text.startswith(_PREFIX)
+def has_token(text: str) -> bool:
+    """Whether a text contains something that `new_secret` may have made."""
+    return _TOKEN.search(text) is not None
+
+
+def masked(text: str) -> str:
+    """A text without tokens, and without the secrets of addresses."""
+    return _TOKEN.sub("***", _IN_ADDRESS.sub(r"\1***@", text))
 
 
 def digest_of(secret: str) -> bytes:

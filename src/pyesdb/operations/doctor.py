@@ -100,7 +100,8 @@ def _database(
     stores = db.list_stores(system=True)
     for problem in verify_catalog(db).problems:
         yield Finding("catalog", "problem", f"{problem.where}: {problem.what}", problem.advice)
-    yield Finding("database", "ok", f"{base}: {len(stores) - 1:,} stores")
+    name = base if base.is_dir() else db  # an address may contain a token
+    yield Finding("database", "ok", f"{name}: {len(stores) - 1:,} stores")
     yield from _directories(db, base, stores)
     yield from _spellings(stores)
     yield from check_keys(db, (store_id for store_id in stores if store_id[0] != "$"))

@@ -28,7 +28,10 @@ FREE_LITTLE = 0.05
 FSYNC_SLOW_MS = 50.0
 _FSYNCS = 5
 
-PLACES = ("URL", "DATA_DIR", "STORE_ID", "CONFIG", "CLUSTER_SECRET_FILE", "NATS_SERVER")
+PLACES = (
+    "URL", "DATA_DIR", "TOKEN", "TOKEN_FILE", "STORE_ID", "CONFIG", "CLUSTER_SECRET_FILE",
+    "NATS_SERVER",
+)  # fmt: skip
 """PYESDB_* variables that are not settings."""
 
 

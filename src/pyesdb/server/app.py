@@ -42,6 +42,10 @@ _STATUS = (
     (Unauthenticated, HTTPStatus.UNAUTHORIZED),
     (AccessDenied, HTTPStatus.FORBIDDEN),
 )
+_NO_UPGRADE = (
+    b"PyESDB needs a WebSocket here, but received a plain HTTP request. A proxy must use HTTP/1.1 "
+    b"and pass on the headers Upgrade and Connection\n"
+)
 _CLOSED = 1000
 """How a client ends a connection that it closes on purpose."""
 _LAST_WORDS_S = 5.0
@@ -90,6 +94,8 @@ class App:
             await _reply(send, 503 if problem else 200, f"{problem or 'ok'}\n".encode())
         elif path == "/metrics":
             await self._metrics(scope, send)
+        elif path.endswith("/connect"):
+            await _reply(send, 400, _NO_UPGRADE)
         else:
             await _reply(
                 send, 404, b"there is nothing here: connect with pyesdb.open(pyesdb://...)\n"
@@ -247,9 +253,15 @@ def _status(error: PyesdbError) -> int:
 async def _refuse(scope: Scope, receive: Receive, send: Send, error: PyesdbError) -> None:
     """Answer the request for a WebSocket with a status and a sentence."""
     if "websocket.http.response" not in scope.get("extensions", {}):
-        await send({"type": "websocket.close", "code": 1008})  # the server answers 403
+        # This ASGI server could only answer with an empty 403, which looks like that of a proxy.
+        await send({"type": "websocket.accept"})
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LAST_WORDS_S):
+                if (await receive())["type"] != "websocket.receive":  # the client's Hello
+                    return
+        await _say_why(send, error)
         return
-    headers = [(b"content-type", b"text/plain; charset=utf-8")]
+    headers = [(b"content-type", b"text/plain; charset=utf-8"), (m.REFUSAL_HEADER.encode(), b"1")]
     await send(
         {"type": "websocket.http.response.start", "status": _status(error), "headers": headers}
     )

@@ -18,6 +18,9 @@ from pyesdb.model.access import Right
 PROTOCOL = 1
 """Raised when a peer of the former version could misunderstand a message."""
 
+REFUSAL_HEADER = "pyesdb-refusal"
+"""Marks an HTTP response to the handshake as the server's own, and not that of a proxy."""
+
 FRAME_BYTES_MAX = 8 << 20
 """The largest WebSocket message."""
 

@@ -16,6 +16,7 @@ import click
 import pyesdb
 from pyesdb.cli.options.completing import directories, files, one_of, store_ids
 from pyesdb.config import text
+from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import TABLE, Setting, checked
 from pyesdb.opening import is_address, target_of
 
@@ -48,6 +49,8 @@ def _keep(context: click.Context, parameter: click.Parameter, value: Any) -> Non
 
 def _keep_directory(context: click.Context, parameter: click.Parameter, value: Any) -> None:
     """Keep the database directory. Reject JSON, which is an event's data in the wrong place."""
+    if value and not is_address(value):
+        check_not_an_address(value)
     word = value.strip() if value else ""
     if word and (word[0] in '{["' or word in _JSON_WORDS) and not os.path.exists(value):
         raise click.BadParameter(
@@ -59,6 +62,13 @@ def _keep_directory(context: click.Context, parameter: click.Parameter, value: A
     _keep(context, parameter, value)
 
     _check_one_target(context)
+
+
+def _keep_folder(context: click.Context, parameter: click.Parameter, value: Any) -> None:
+    """Keep a directory that the command fills by itself, so it cannot be a server."""
+    _keep_directory(context, parameter, value)
+    if folder := context.ensure_object(Settings).data:  # also if it came before the command
+        check_not_an_address(folder)
 
 
 def _keep_url(context: click.Context, parameter: click.Parameter, value: Any) -> None:
@@ -77,7 +87,7 @@ def _check_one_target(context: click.Context) -> None:
 
 def _option(*names: str, **attributes: Any) -> Callable[[F], F]:
     keep = {"--data": _keep_directory, "--url": _keep_url}.get(names[0], _keep)
-    return click.option(*names, callback=keep, expose_value=False, **attributes)
+    return click.option(*names, expose_value=False, **{"callback": keep, **attributes})
 
 
 ON_ITS_MACHINE = "it needs the files of the database: run it on the server's machine, with --data"
@@ -122,6 +132,7 @@ cluster_data_option = _option(
     "--data",
     metavar="DIRECTORY",
     help="Keep the nodes in this directory.",
+    callback=_keep_folder,
     shell_complete=directories,
 )
 bench_data_option = _option(
@@ -174,8 +185,11 @@ def is_remote() -> bool:
 def directory_here(given: str | None = None) -> str | None:
     """The directory of a command that needs its files; None: the environment names it."""
     found = given or current().data
-    if found is None and is_address(target_of(None)):
+    target = target_of(found)
+    if found is None and is_address(target):
         raise click.UsageError(f"PYESDB_URL names a server, but {ON_ITS_MACHINE} DIRECTORY")
+    if target is not None:
+        check_not_an_address(target)
     return found
 
 

@@ -1,0 +1,70 @@
+"""The token of a client, and the authorities that it trusts.
+
+Their files may be replaced while the client runs, so they are read again for each connection.
+No error shows a token.
+"""
+
+import os
+import ssl
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+
+from pyesdb.model.access import Secret, has_token, masked
+from pyesdb.model.errors import InvalidTarget
+
+_FILE_BYTES_MAX = 64 << 10
+
+
+def check_token(text: str, origin: str) -> Secret:
+    """A token without white space and byte order mark around it; raises InvalidTarget."""
+    text = Secret(text.removeprefix("\ufeff").strip())
+    if not text.isprintable() or max(text, default="") > "\xff":  # a header is Latin-1
+        raise InvalidTarget(
+            f"the token in {origin} is malformed. It must be one line of printable ASCII "
+            "characters, without comments"
+        )
+    if text.startswith(("'", '"')) and has_token(text):
+        raise InvalidTarget(f"the token in {origin} is malformed. Remove the quotes around it")
+    return text
+
+
+def read_token(path: str) -> Secret:
+    """The token in the file of PYESDB_TOKEN_FILE; raises InvalidTarget."""
+    origin = f"{masked(path)} (PYESDB_TOKEN_FILE)"
+    try:
+        with open(path, "rb") as file:
+            return check_token(file.read(_FILE_BYTES_MAX).decode("utf-8", "replace"), origin)
+    except OSError as error:
+        why = error.strerror  # the error itself has the path, which may be a token by mistake
+    advice = ". A token itself belongs in PYESDB_TOKEN" if has_token(path) else ""
+    raise InvalidTarget(f"{origin} cannot be read: {why}{advice}")
+
+
+def tls_context(authority: str | None) -> ssl.SSLContext:
+    """Trusts the authority in a file, or for None the system's authorities.
+
+    Raises InvalidTarget.
+    """
+    try:
+        state = _system_state() if authority is None else Path(authority).read_bytes()
+        return _context(authority, state)
+    except OSError as error:
+        raise InvalidTarget(f"tls_ca={authority} cannot be used: {error}") from None
+
+
+def _system_state() -> tuple[object, ...]:
+    """A value that changes with the system's authorities, SSL_CERT_FILE and SSL_CERT_DIR."""
+    paths = ssl.get_default_verify_paths()
+    state: list[object] = []
+    for path in filter(None, (paths.cafile, paths.capath)):
+        with suppress(OSError):
+            found = os.stat(path)
+            state += path, found.st_ino, found.st_size, found.st_ctime_ns
+    return tuple(state)
+
+
+@lru_cache(maxsize=8)
+def _context(authority: str | None, _state: object) -> ssl.SSLContext:
+    """Cached for each state of the files, because loading them takes longer than a call."""
+    return ssl.create_default_context(cafile=authority)

@@ -1,0 +1,36 @@
+"""Decides whether a connection goes through the proxy that the environment names."""
+
+import asyncio
+import socket
+import urllib.request
+from ipaddress import IPv6Address, ip_address
+
+_LOOKUP_S = 1.0
+"""How long to wait for the addresses of a name. Often only the proxy can resolve it."""
+
+
+async def uses_proxy(host: str, port: int, *, tls: bool) -> bool:
+    """True if the environment has a proxy for the host, and the host is not this machine."""
+    schemes = ("wss", "socks", "https") if tls else ("ws", "socks", "https", "http")
+    if _is_loopback(host) or urllib.request.getproxies().keys().isdisjoint(schemes):
+        return False
+    if urllib.request.proxy_bypass(f"{host}:{port}"):
+        return False
+    try:
+        async with asyncio.timeout(_LOOKUP_S):
+            loop = asyncio.get_running_loop()
+            found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):
+        return True
+    return not all(_is_loopback(str(place[0])) for *_, place in found)
+
+
+def _is_loopback(host: str) -> bool:
+    """Includes 0.0.0.0 and ::, because a connection to them reaches this machine."""
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return host.rstrip(".").rpartition(".")[2] == "localhost"
+    if isinstance(address, IPv6Address):
+        address = address.ipv4_mapped or address
+    return address.is_loopback or address.is_unspecified

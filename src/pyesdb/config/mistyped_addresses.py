@@ -1,0 +1,97 @@
+"""Recognizes the address of a server where the path of a directory is expected.
+
+Almost any text is a legal path. Without this check, a program with a mistyped address would create
+a local database and acknowledge events that its server never receives.
+"""
+
+import os
+import re
+
+from pyesdb.model.errors import InvalidTarget
+
+_WRAPPING = r"""\A(?:[\s\ufeff\u200b"'`\u2018\u2019\u201c\u201d<(\\=]|[A-Z_]+=)+"""
+"""What a copied or badly quoted value may begin with."""
+_HOST = r"(?:[\w.-]+|\[[0-9a-f:.]+\])"
+_THIS_OR_IP = r"(?:localhost|\d{1,3}(?:\.\d{1,3}){3}|\[[0-9a-f:.]+\])"
+_PORT = r"(?:80|\d{3,5})"
+"""Not any two digits, which are the minutes of a time."""
+_END = r"""(?:[,/?\s"'`]|\Z)"""
+_RELATIVE = r"(?![./~])"
+_SLASHES = r"(?:pyesdb;?/+|:?//)?"
+"""What may be left of the scheme."""
+
+_CERTAIN = r"(?i)\A[a-z][\w+.:-]*://|(?<![\w.-])pyesdb:[/\\]|pyesdb_[\w-]{43}@"
+"""A scheme at the start. Our scheme or a token anywhere, because the path may have been joined."""
+_LIKELY = "(?i)" + "|".join(
+    (
+        r"[a-z][a-z0-9+.-]+:/",  # pathlib has merged the slashes of a scheme
+        r"pyesdb:",
+        r"pyesdb_[\w-]{43}\s*\Z",  # only the token
+        rf"[0-9a-f]{{32,}}@{_HOST}{_END}",  # the secret of a cluster, and a host
+        rf"{_RELATIVE}.*@{_HOST}:{_PORT}{_END}",
+        rf"{_SLASHES}(?:{_THIS_OR_IP}|\w[\w.-]*\.[a-z]+):{_PORT}{_END}",
+        rf"{_SLASHES}(?:[\w.-]+,)*{_HOST}:2115{_END}",
+        rf"{_RELATIVE}.*[?&](?:tls|tls_ca|consistency|spread|path)=",
+    )
+)
+_LIKELY_AS_URL = (
+    rf"(?i){_RELATIVE}(?:[^/]*@|(?:{_HOST}:{_PORT}|{_THIS_OR_IP}|(?:[\w-]+\.){{2,}}[a-z]+){_END})"
+)
+"""Ordinary names of directories elsewhere, but most likely hosts in the variable PYESDB_URL."""
+_SCHEME = r"(?i)([a-z][a-z0-9+.:-]{1,30}):/"
+
+
+def looks_like_an_address(path: str) -> bool:
+    """True if a path is more likely an address than the name of a directory.
+
+    A directory that exists counts as one. But if its name is certainly an address, this mistake has
+    created it, and it counts only by a path that begins with `/` or `./`.
+    """
+    is_url = path == os.environ.get("PYESDB_URL")
+    if not (is_url or any(part in path for part in (":", "@", "?", "pyesdb_"))):
+        return False  # compiling the patterns would slow down each start
+    text = re.sub(_WRAPPING, "", path)
+    if re.search(_CERTAIN, text):
+        return not (path.startswith(("/", "./", "../")) and os.path.isdir(path))
+    is_likely = re.match(_LIKELY, text) or (is_url and re.match(_LIKELY_AS_URL, text))
+    return bool(is_likely) and not os.path.isdir(path)
+
+
+def check_not_an_address(path: str) -> None:
+    """Raise InvalidTarget if a path looks like an address. The error does not show the path."""
+    if not looks_like_an_address(path):
+        return
+    text = re.sub(_WRAPPING, "", path)
+    if os.path.isdir(path):
+        state = (
+            "The working directory has a directory of that name, which may hold events that the "
+            "server lacks. Rename it, then export them"
+        )
+    elif re.search(_CERTAIN, text):
+        state = "Nothing was created"
+    else:
+        state = "Nothing was created. For a directory of that name, begin the path with ./"
+    raise InvalidTarget(f"{_mistake(path, text)}. {state}")
+
+
+def _mistake(path: str, text: str) -> str:
+    """Describe what is wrong with a path. `text` is the path without its wrapping."""
+    scheme = re.match(_SCHEME, text)
+    if scheme and scheme[1].lower() != "pyesdb":
+        return (
+            f'{scheme[1]}:// is not supported. In PyESDB a target is a directory, ":memory:", or '
+            "the address of a server (pyesdb://HOST)"
+        )
+    if not text.lower().startswith("pyesdb://"):
+        if "pyesdb:/" in text.lower():
+            return (
+                "the address of a server was changed into a path, for example by pathlib. Give it "
+                "as plain text that begins with pyesdb://"
+            )
+        return "this looks like the address of a server. Write it as pyesdb://[TOKEN@]HOST[:PORT]"
+    if text != path:
+        return (
+            "the address has quotes, spaces or other characters before pyesdb://. Remove them "
+            "(`docker --env-file` keeps the quotes of a value)"
+        )
+    return "this is the address of a server, but the path of a directory is needed here"
