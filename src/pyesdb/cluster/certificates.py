@@ -1,10 +1,19 @@
 """The certificate that a node shows to the others, and the authority that signed theirs."""
 
-import ssl
+import time
+from collections.abc import Callable, Iterator, Mapping
+from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
-from pyesdb.model.errors import RequestError
+from pyesdb.cluster.private_files import write_private
+from pyesdb.model.errors import PyesdbError, RequestError
+from pyesdb.model.results import CertificateState
+from pyesdb.telemetry.log import logger
+from pyesdb.wire.certificates import Checked, check_for_nodes, expiry_warning, has_expired
+
+RETRY_S = 10.0
+"""How often to check refused files again: a certificate may not have been valid yet."""
 
 
 class Tls(NamedTuple):
@@ -16,61 +25,93 @@ class Tls(NamedTuple):
     ca: Path | None
     """Certificates of the authority; None: those of the system."""
 
-    @property
-    def stamps(self) -> tuple[int, ...]:
-        """These change when one of the files is replaced."""
-        files = (self.cert, self.key) if self.ca is None else self
-        return tuple([file.stat().st_mtime_ns for file in files if file is not None])
+
+def check_tls(tls: Tls, host: str) -> Checked:
+    """Check that other nodes accept the certificate for a host; raises RequestError."""
+    return check_for_nodes(tls.cert, tls.key, tls.ca, host)
 
 
-def check_tls(tls: Tls, host: str) -> None:
-    """Check that other nodes accept the certificate for a host; raises RequestError.
+def certificate_problem(state: CertificateState | None) -> str:
+    """The problem of a node whose certificate has expired; else ""."""
+    return expiry_warning(state.expires) if state and has_expired(state.expires) else ""
 
-    Between nodes both sides show theirs. So this one is shown from both sides, in memory.
+
+def certificate_warnings(states: Mapping[str, CertificateState]) -> Iterator[str]:
+    """The warnings of `pyesdb cluster status` about the certificates of nodes, given by name."""
+    for node, state in states.items():
+        if not has_expired(state.expires) and (warning := expiry_warning(state.expires)):
+            yield f"node {node}: {warning}"
+        if state.refused:
+            yield (
+                f"node {node} still uses its former certificate, and would not start with the new "
+                f"files. Correct them, then send SIGHUP again. The reason: {state.refused}"
+            )
+
+
+class CheckedCopy:
+    """The copy of a node's certificate, key and authority that its nats-server reads.
+
+    The server reads its files whenever it starts again or gets a new configuration. With the
+    operator's files it would then take a certificate that the node has refused.
     """
+
+    def __init__(self, given: Tls, host: str, folder: Path) -> None:
+        self._given, self._host = given, host
+        both = folder / "certificate.pem"  # one file, so that both are replaced at once
+        self.tls = Tls(both, both, None if given.ca is None else folder / "authority.pem")
+        self._copied: dict[Path, str] = {}
+        self._refused: dict[Path, str] | None = None
+        self._retry_at = -inf
+
+    def make(self) -> None:
+        """Check the files and copy them. Raises RequestError."""
+        texts = self._read()
+        check_tls(self._given, self._host)
+        if texts != self._read():
+            raise RequestError(f"{self._given.cert} changed while it was checked. Try again")
+        self._write(texts)
+
+    def renew(self, validate: Callable[[], object]) -> bool:
+        """Copy the files if they have changed and pass the check; returns whether it did.
+
+        `validate` raises an error if nats-server cannot read the new copy.
+        """
+        texts, former = self._read(), self._copied
+        if texts == former or (texts == self._refused and time.monotonic() < self._retry_at):
+            return False
+        try:
+            self.make()
+            validate()
+        except PyesdbError as error:
+            if self._copied != former:
+                self._write(former)
+            if texts != self._refused:
+                logger.warning("nats-server keeps its former certificate: %s", error)
+            self._refused, self._retry_at = texts, time.monotonic() + RETRY_S
+            return False
+        return True
+
+    def delete(self) -> None:
+        """Leave no private key in the directory of a node that has stopped."""
+        for file in self._copied:
+            file.unlink(missing_ok=True)
+
+    def _read(self) -> dict[Path, str]:
+        """The text that each file of the copy is to have."""
+        cert, key, ca = self._given
+        texts = {self.tls.cert: "\n".join([_text(file) for file in dict.fromkeys((cert, key))])}
+        if ca is not None and self.tls.ca is not None:
+            texts[self.tls.ca] = _text(ca)
+        return texts
+
+    def _write(self, texts: dict[Path, str]) -> None:
+        for file, text in texts.items():
+            write_private(file, text)
+        self._copied = texts
+
+
+def _text(file: Path) -> str:
     try:
-        server, client = _contexts(tls)
-    except (OSError, ValueError) as error:
-        files = ", ".join([str(file) for file in dict.fromkeys(tls) if file is not None])
-        raise RequestError(
-            f"{files}: {error}. Give a certificate, its key and its authority as PEM files, "
-            "without a password"
-        ) from None
-    try:
-        _shake_hands(server, client, host)
-    except ssl.SSLError as error:
-        why = str(getattr(error, "verify_message", "") or error.reason or error).strip(".")
-        authority = "the authorities of this system" if tls.ca is None else tls.ca
-        raise RequestError(
-            f"the other nodes would refuse the certificate {tls.cert}: {why}. It must be signed by "
-            f"{authority} (--tls-ca names another), name {host}, and be allowed for servers and "
-            "clients"
-        ) from None
-
-
-def _contexts(tls: Tls) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    server.verify_mode = ssl.CERT_REQUIRED
-    for context in (server, client):
-        context.load_cert_chain(tls.cert, tls.key, password=lambda: "")
-        if tls.ca is None:
-            context.load_default_certs()
-        else:
-            context.load_verify_locations(tls.ca)
-    return server, client
-
-
-def _shake_hands(server: ssl.SSLContext, client: ssl.SSLContext, host: str) -> None:
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    waiting = [
-        client.wrap_bio(down, up, server_hostname=host),
-        server.wrap_bio(up, down, server_side=True),
-    ]
-    while waiting:
-        for side in list(waiting):
-            try:
-                side.do_handshake()
-            except ssl.SSLWantReadError:
-                continue
-            waiting.remove(side)
+        return file.read_text("ascii", "ignore")
+    except OSError:
+        return ""  # the check reports it

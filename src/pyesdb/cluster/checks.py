@@ -11,6 +11,7 @@ import socket
 import time
 from typing import TYPE_CHECKING
 
+from pyesdb.cluster.duplicates import second_node
 from pyesdb.cluster.log_administration import clocks
 from pyesdb.cluster.log_configuration import node_of
 from pyesdb.cluster.members import in_url
@@ -65,6 +66,9 @@ class Checks:
             time.sleep(_POLL_S)
         self.check()
         self.check_clock()
+        # a clone gets this far if the other nodes could not be asked (`duplicates`)
+        if self.server.has_met_its_name():
+            raise second_node(self.server.cluster.node)
 
     def check(self) -> None:
         """Raise InvalidConfig if another secret or a second node of this name is found."""
@@ -79,10 +83,7 @@ class Checks:
             )
         for name in self.server.connected():
             if node_of(name) == cluster.node and name != self.server.server_name:
-                raise InvalidConfig(
-                    f"another node with the name {cluster.node} runs and is connected to the "
-                    "others: stop it first, or give this one its own --node"
-                )
+                raise second_node(cluster.node)
 
     def check_clock(self) -> None:
         """Raise InvalidConfig if the clock of this node differs from those of most others."""

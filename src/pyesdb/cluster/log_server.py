@@ -6,6 +6,7 @@ the same name, configuration and release.
 
 server.json     name, ports and passwords
 nats.conf       its configuration, written at each start
+certificate.pem, authority.pem   checked copies of the files for TLS, while the node runs
 nats-server.log, .pid, .out
 streams/        its data; streams/server_name says whose they are. After `begin_again`: streams-2/
 """
@@ -28,6 +29,7 @@ from typing import Any
 
 import msgspec
 
+from pyesdb.cluster.certificates import CheckedCopy
 from pyesdb.cluster.log_administration import remove_server
 from pyesdb.cluster.log_configuration import (
     SYSTEM_USER,
@@ -124,8 +126,9 @@ class LogServer:
         """How often in a row the server has said that it takes no entries."""
         self._had_others = False
         """Whether the server has been connected to another one since it started."""
-        self._certified: tuple[int, ...] = ()
-        """The stamps of the certificate that the server has."""
+        self._certificate: CheckedCopy | None = None
+        if cluster.tls is not None and cluster.others:
+            self._certificate = CheckedCopy(cluster.tls, cluster.own.host, self.folder)
 
     def start(self, check: Callable[[], None] = lambda: None) -> None:
         """Start the server, or go on with the one that this node has left.
@@ -146,6 +149,8 @@ class LogServer:
     def _start(self, program: Path, version: str, check: Callable[[], None]) -> None:
         kept = self._kept()
         self._began = _size(self._log)
+        if self._certificate is not None:
+            self._certificate.make()
         pid = self._pid()
         self.adopted = False
         if pid is not None:
@@ -157,8 +162,8 @@ class LogServer:
             self._wait_for_log_port()  # first: if a local process is in the way, name it
             check()
             self._launch(program, version, kept)
-        else:
-            self._certified = ()  # unknown
+        elif self._certificate is not None:  # it may have an older one
+            self._reload()
         self.server_name = kept.server_name
         self.url = f"nats://{LOOPBACK}:{kept.port}"
         self.password, self.system_password = Secret(kept.password), Secret(kept.system_password)
@@ -177,7 +182,7 @@ class LogServer:
                 kept.takes_no_logs = yes
                 write_private(self.folder / "server.json", msgspec.json.encode(kept).decode())
                 self._configure(find_program(self._given)[0], kept)
-                os.kill(pid, signal.SIGHUP)
+                self._reload()
 
     def begin_again(self, generation: int) -> bool:
         """Delete the logs of this node unless they are of this generation; returns whether it did.
@@ -286,6 +291,8 @@ class LogServer:
 
     def _release(self) -> None:
         if self._lock is not None:
+            if self._certificate is not None:
+                self._certificate.delete()
             self._lock.release(self)
             self._lock.close()
             self._lock = None
@@ -348,7 +355,14 @@ class LogServer:
 
     def _configure(self, program: Path, kept: Kept) -> str:
         """Write the configuration, let the program check it, and return its digest."""
-        write_private(self._file, configuration(self.cluster, kept, self.folder, self._streams))
+        cluster = self.cluster
+        if self._certificate is not None:
+            cluster = cluster._replace(tls=self._certificate.tls)
+        write_private(self._file, configuration(cluster, kept, self.folder, self._streams))
+        return self._validate(program)
+
+    def _validate(self, program: Path) -> str:
+        """Let the program check its configuration, and return the digest. Raises InvalidConfig."""
         done = subprocess.run(
             [program, "-t", "-c", self._file], capture_output=True, text=True, check=False
         )
@@ -388,7 +402,6 @@ class LogServer:
             write_private(self.folder / "server.json", msgspec.json.encode(kept).decode())
             digest = self._configure(program, kept)
             logged = _size(self._log)
-            self._certified = self._stamps()
             process = self._process = self._spawn(program)
             end = time.monotonic() + START_S
             while process.poll() is None:
@@ -544,16 +557,19 @@ class LogServer:
         self._launch(*find_program(self._given), kept, move=False)
         self.server_name = kept.server_name
 
-    def _stamps(self) -> tuple[int, ...]:
-        return () if self.cluster.tls is None else self.cluster.tls.stamps
+    def _reload(self) -> None:
+        """Let the server read its configuration and its certificate again."""
+        if (pid := self._pid()) is not None:
+            os.kill(pid, signal.SIGHUP)
 
     def _renew_certificate(self) -> None:
         """Let the server read its certificate again if the files have changed."""
-        stamps, pid = self._stamps(), self._pid()
-        if stamps != self._certified and pid is not None:
-            os.kill(pid, signal.SIGHUP)
-            self._certified = stamps
-            logger.info("nats-server reads its certificate again")
+        if self._certificate is None:
+            return
+        with self._changing:
+            if self._certificate.renew(lambda: self._validate(find_program(self._given)[0])):
+                self._reload()
+                logger.info("nats-server reads its certificate again")
 
     def _tidy(self) -> bool:
         """Remove former servers from the group; returns whether there are none."""

@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from pyesdb.cluster.certificates import certificate_problem, certificate_warnings
 from pyesdb.cluster.checks import CLOCK_S
 from pyesdb.cluster.comparison import compared
+from pyesdb.cluster.duplicates import find_duplicates
 from pyesdb.cluster.members import in_url
 from pyesdb.cluster.peers import SILENT, ask_each
 from pyesdb.cluster.upgrade import upgrade
@@ -33,6 +35,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import (
+    CertificateState,
     ClusterState,
     ClusterUpgrade,
     CopyState,
@@ -70,6 +73,7 @@ class _Seen(NamedTuple):
     answered: int
     """When (us)."""
     machine: int
+    certificate: CertificateState | None
 
 
 class Overview:
@@ -85,6 +89,8 @@ class Overview:
         self._began = now_us()
         self._seen: dict[str, _Seen] = {}
         self._stopped = threading.Event()
+        self.own_certificate: Callable[[], CertificateState | None] = lambda: None
+        """The certificate that the server of this node uses."""
 
     def running(self) -> AbstractContextManager[None]:
         """Ask the other nodes now and then, for the duration of a block."""
@@ -232,15 +238,31 @@ class Overview:
         nodes = [self._node(member, seen.get(member.name)) for member in self._cluster.members]
         left = self._left(copies, logs)
         placement = self._replication.placement
+        certificates = self._certificates(seen)
+        duplicates = find_duplicates(self._cluster, running, self._peers)
         for place, node in enumerate(nodes):
+            if found := duplicates.get(node.name) or certificate_problem(
+                certificates.get(node.name)
+            ):
+                node = msgspec.structs.replace(node, problem=node.problem or found)
             zone = placement.rules.zones.get(node.name, "")
             nodes[place] = node = msgspec.structs.replace(node, left=left.get(node.name), zone=zone)
             if isinstance(error := copies.get(node.name), PyesdbError):
                 what = f"its copies are not known: {error}"
                 nodes[place] = msgspec.structs.replace(node, problem=node.problem or what)
-        warnings = (*placement.warnings(), *self._short_of_nodes())
+        warnings = (
+            *placement.warnings(),
+            *self._short_of_nodes(),
+            *certificate_warnings(certificates),
+        )
         machine = node_of(self._database).machine()
         return ClusterState(self._cluster.name, tuple(nodes), stores, problem, warnings, machine)
+
+    def _certificates(self, seen: Mapping[str, _Seen | PyesdbError]) -> dict[str, CertificateState]:
+        """The certificates of the nodes that have reported one, by name."""
+        found = {name: one.certificate for name, one in seen.items() if isinstance(one, _Seen)}
+        found[self._cluster.node] = self.own_certificate()
+        return {name: one for name, one in sorted(found.items()) if one is not None}
 
     def _ready(self) -> set[int]:
         """The incarnations of the stores that exist."""
@@ -301,7 +323,8 @@ class Overview:
         middle, doubt = (began + ended) / 2, (ended - began) / 2
         offset = (found.time - to_datetime(0)).total_seconds() * 1e6 - middle
         certain = max(0.0, abs(offset) - doubt) / 1e6
-        seen = _Seen(found.version, certain if offset > 0 else -certain, ended, found.machine)
+        ahead = certain if offset > 0 else -certain
+        seen = _Seen(found.version, ahead, ended, found.machine, found.certificate)
         self._seen[member.name] = seen
         return seen
 

@@ -26,6 +26,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import (
     DescribeLogs,
     ListCopies,
+    ListLogServers,
     PlanRecovery,
     RecoverLogs,
     SetCopyAside,
@@ -43,8 +44,9 @@ if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
     from pyesdb.cluster.peers import Peers
     from pyesdb.cluster.replication import Replication
+    from pyesdb.model.results import RemoteLogServer
 
-Request = DescribeLogs | PlanRecovery | RecoverLogs | SetCopyAside
+Request = DescribeLogs | ListLogServers | PlanRecovery | RecoverLogs | SetCopyAside
 
 PATIENCE_S = 20.0
 """How long logs must be without a majority to count as lost. An election takes up to 8 s, and a
@@ -91,12 +93,14 @@ class Recovery:
             )
         self._reported = lost
 
-    def answer(self, request: Request) -> int | LogRecovery | None:
+    def answer(self, request: Request) -> int | list[RemoteLogServer] | LogRecovery | None:
         """The answer to a request of an operator, or of another node."""
         match request:
             case DescribeLogs():
                 own = node_of(self._database).database
                 return self._server.generation if request.database in ("", own) else 0
+            case ListLogServers():
+                return self._server.remote_servers()
             case PlanRecovery():
                 return self.plan()
             case RecoverLogs():

@@ -188,6 +188,7 @@ class EmbeddedDatabase:
                 | a.UpgradeCluster()
                 | a.VerifyCopy()
                 | a.DescribeLogs()
+                | a.ListLogServers()
                 | a.PlanRecovery()
                 | a.RecoverLogs()
                 | a.SetCopyAside()

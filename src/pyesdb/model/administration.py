@@ -22,6 +22,7 @@ from pyesdb.model.results import (
     ClusterUpgrade,
     CopyState,
     LogRecovery,
+    RemoteLogServer,
     ScavengeResult,
     ServerState,
     StoreFigures,
@@ -280,6 +281,12 @@ class DescribeLogs(Request[int], frozen=True):
     CHANGES: ClassVar[bool] = False
 
     database: str
+
+
+class ListLogServers(Request[list[RemoteLogServer]], frozen=True):
+    """The log servers to which the log server of a node is connected."""
+
+    CHANGES: ClassVar[bool] = False
 
 
 class PlanRecovery(Request[LogRecovery], frozen=True):

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 
-from pyesdb.model.results import ClientFigures, StoreFigures, StoreStatus
+from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
 from pyesdb.server.spans import record, tracer
 from pyesdb.wire.messages import package_version
 
@@ -80,6 +80,8 @@ class Meter:
         """When the newest backup of each store was begun; None: this server makes none."""
         self.unheard: int | None = None
         """How many nodes of its cluster this one does not hear; None: it has no cluster."""
+        self.certificate: Callable[[], CertificateState | None] = lambda: None
+        """The certificate in use; None: this server has no TLS."""
         self.errors: Counter[str] = Counter()
         """By code: refusals by the rules of a store, too."""
 
@@ -265,6 +267,12 @@ def _of_server(
     if meter.unheard is not None:
         about = "Nodes of the cluster that this one does not hear; one more if its clock is wrong."
         yield GaugeMetricFamily("pyesdb_nodes_unheard", about, meter.unheard)
+    if (certificate := meter.certificate()) is not None:
+        yield GaugeMetricFamily(
+            "pyesdb_certificate_expiry_timestamp_seconds",
+            "When the certificate in use expires, or an authority in its chain if that is earlier.",
+            certificate.expires.timestamp(),
+        )
     latency = HistogramMetricFamily(
         "pyesdb_call_seconds", "How long calls of clients took.", labels=["operation"]
     )

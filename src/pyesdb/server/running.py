@@ -7,62 +7,26 @@ import contextlib
 import os
 import signal
 import socket
-import ssl
 import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import uvicorn
 
-from pyesdb.model.errors import RequestError
 from pyesdb.server.listening import Listener
 from pyesdb.server.websocket import websockets_of
-from pyesdb.telemetry.log import logger
 from pyesdb.wire.messages import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
     from pyesdb.server.app import App
+    from pyesdb.server.certificate import Certificate
 
 
 SWITCH_S = 0.0005
 """How long a thread keeps the interpreter while others wait. A call changes threads ten times or
 more, and with Python's 5 ms the large reads of one tenant would delay it for each of them."""
-
-
-class Certificate:
-    """The certificate of a server, which can be read again while it runs."""
-
-    def __init__(self, cert: str, key: str | None) -> None:
-        """Raises RequestError if the files cannot be used."""
-        self._files = cert, key
-        self.context = _tls(cert, key)
-
-    def reload(self) -> None:
-        """Read the files again, for new connections. Files that cannot be used change nothing."""
-        try:
-            _tls(*self._files)  # apart, because a failure would leave a certificate without its key
-            _load(self.context, *self._files)
-        except RequestError as error:
-            logger.error("the former certificate stays in use: %s", error)
-        else:
-            logger.info("the certificate was read again")
-
-
-def _tls(cert: str, key: str | None) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    _load(context, cert, key)
-    return context
-
-
-def _load(context: ssl.SSLContext, cert: str, key: str | None) -> None:
-    try:
-        context.load_cert_chain(cert, key, password=lambda: "")  # it must not ask at the terminal
-    except (OSError, ValueError) as error:
-        files = cert if key is None else f"{cert} and {key}"
-        raise RequestError(
-            f"{files}: {error}. Give a certificate and its key as PEM files, without a password"
-        ) from None
+WARN_EVERY_S = 86_400.0
+"""How often warnings about the certificate are repeated."""
 
 
 class _Server(uvicorn.Server):
@@ -84,6 +48,7 @@ class _Server(uvicorn.Server):
         """Begin to accept connections."""
         if self._certificate is not None:
             self.config.ssl = self._certificate.context
+            self._warn(self._certificate)
         if self._certificate is not None or not sys.stdin.isatty():  # not the end of a terminal
             asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._reload)
         await super().startup(sockets)
@@ -94,6 +59,10 @@ class _Server(uvicorn.Server):
         """End all connections, after the answers to calls in flight."""
         await self._application.drain(lambda: self.force_exit)
         await super().shutdown(sockets)
+
+    def _warn(self, certificate: Certificate) -> None:
+        certificate.warn()
+        asyncio.get_running_loop().call_later(WARN_EVERY_S, self._warn, certificate)
 
     def _reload(self) -> None:
         """Called by SIGHUP, which supervisors send to every server that they reload."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from pyesdb.model import administration as a
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import (
@@ -47,7 +49,7 @@ FORGET_AT = 64
 CATCH_UP_S = 10.0
 """How long a backup or a copy waits for the log of its store: enough for an election."""
 _OF_CLUSTER = (a.DescribeCluster, a.DrainNode, a.UpgradeCluster, a.VerifyCopy)
-_OF_RECOVERY = a.DescribeLogs, a.PlanRecovery, a.RecoverLogs, a.SetCopyAside
+_OF_RECOVERY = a.DescribeLogs, a.ListLogServers, a.PlanRecovery, a.RecoverLogs, a.SetCopyAside
 
 
 class Service:
@@ -213,6 +215,8 @@ class Service:
         """The answer to a request about stores, or about this server."""
         if isinstance(request, a.ListClients):
             return self.meter.clients()
+        if isinstance(request, a.DescribeServer):
+            return replace(self.database.administer(request), certificate=self.meter.certificate())
         if self.overview is not None and isinstance(request, _OF_CLUSTER):
             return self.overview.answer(request, told)
         if self.recovery is not None and isinstance(request, _OF_RECOVERY):

@@ -4,8 +4,10 @@ import os
 import signal
 from collections.abc import Generator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from functools import partial
 from importlib.util import find_spec
 from ipaddress import ip_address
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -26,9 +28,9 @@ if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
     from pyesdb.cluster.membership import Joined
     from pyesdb.server.authentication import Access
+    from pyesdb.server.certificate import Certificate
     from pyesdb.server.logs import Form
     from pyesdb.server.metrics import Meter
-    from pyesdb.server.running import Certificate
     from pyesdb.server.service import Service
     from pyesdb.server.space import Space
 
@@ -91,8 +93,7 @@ def serve(
     cluster = cluster_given(tls_cert, tls_key)
     host, port = _place(cluster, host, port)
     here = is_loopback(host)
-    places = [host] if cluster is None else [host, cluster.own.host]
-    certificate = _certificate(places, tls_cert, tls_key, insecure)
+    certificate = _certificate(cluster, host, tls_cert, tls_key, insecure)
     with ExitStack() as stack:
         stack.enter_context(logging_to_stderr(form))
         clients_max = raise_descriptors()
@@ -117,6 +118,8 @@ def serve(
             "names": _names(names, cluster) if names or here or unguarded else None,
         }
         application = app(db, **(access | _access_of(cluster, insecure=insecure)))
+        if certificate is not None:
+            application.service.meter.certificate = certificate.state
         _introduce(application.service, joined)
         application.service.shares.connections_max = clients_max
         _limit_space(application.service.transfers.space, settings)
@@ -144,6 +147,7 @@ def _introduce(service: "Service", joined: "Joined | None") -> None:
         from pyesdb.server.forwarding import Forwarding
 
         service.overview, service.recovery = joined.overview, joined.recovery
+        joined.overview.own_certificate = service.meter.certificate
         service.forwarding = Forwarding(joined.peers.addresses)
         service.places = joined.peers.places
         joined.heartbeats.report_to(service.tell_unheard)
@@ -156,18 +160,20 @@ def _limit_space(space: "Space", settings: Loaded) -> None:
 
 
 def _certificate(
-    places: list[str], tls_cert: str | None, tls_key: str | None, insecure: bool
+    cluster: "Cluster | None", host: str, tls_cert: str | None, tls_key: str | None, insecure: bool
 ) -> "Certificate | None":
-    """The certificate of the server, which only loopback does without.
+    """The certificate of the server, which only loopback does without."""
+    from pyesdb.cluster.certificates import check_tls
+    from pyesdb.server.certificate import Certificate
+    from pyesdb.wire.certificates import check_for_clients
 
-    `places`: where clients and other nodes reach it.
-    """
     if tls_key and not tls_cert:
         raise click.UsageError("--tls-key is the key of a certificate: give --tls-cert, too")
+    if cluster is not None and cluster.tls is not None:
+        return Certificate(partial(check_tls, cluster.tls, cluster.own.host))
     if tls_cert:
-        from pyesdb.server.running import Certificate
-
-        return Certificate(tls_cert, tls_key)
+        return Certificate(partial(check_for_clients, Path(tls_cert), Path(tls_key or tls_cert)))
+    places = [host] if cluster is None else [host, cluster.own.host]
     open_places = [place for place in places if not is_loopback(place)]
     if open_places and not insecure:
         raise click.UsageError(

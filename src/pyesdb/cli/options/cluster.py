@@ -99,7 +99,7 @@ def cluster_given(tls_cert: str | None, tls_key: str | None) -> "Cluster | None"
         raise click.UsageError(
             'pyesdb serve --cluster needs more packages: pip install "pyesdb[cluster]"'
         )
-    from pyesdb.cluster.certificates import Tls, check_tls
+    from pyesdb.cluster.certificates import Tls
     from pyesdb.cluster.members import check_zone, cluster_of, parse_members
 
     file = Path(given["cluster_secret_file"])
@@ -126,5 +126,4 @@ def cluster_given(tls_cert: str | None, tls_key: str | None) -> "Cluster | None"
         return found
     authority = Path(given["tls_ca"]) if "tls_ca" in given else None
     tls = Tls(Path(tls_cert), Path(tls_key or tls_cert), authority)
-    check_tls(tls, found.own.host)
     return found._replace(tls=tls)

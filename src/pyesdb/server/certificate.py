@@ -1,0 +1,62 @@
+"""The certificate of a running server, which SIGHUP replaces."""
+
+import ssl
+from collections.abc import Callable
+from typing import Any
+
+from pyesdb.model.errors import RequestError
+from pyesdb.model.results import CertificateState
+from pyesdb.telemetry.log import logger
+from pyesdb.wire.certificates import Checked, expiry_warning
+
+
+class _Switch(ssl.SSLContext):
+    """A context that hands each new connection to another one.
+
+    A port keeps its context for life, and a context cannot forget a certificate: it keeps one for
+    each kind of key, and goes on showing the former one if the kind has changed.
+    """
+
+    current: ssl.SSLContext
+
+    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
+        """Begin a connection of asyncio."""
+        return self.current.wrap_bio(*args, **kwargs)
+
+
+class Certificate:
+    """The certificate that new connections get.
+
+    `load` reads and checks the files, at the start and at each reload. It raises RequestError.
+    """
+
+    def __init__(self, load: Callable[[], Checked]) -> None:
+        self._load = load
+        self._checked = load()
+        self._refused = ""
+        self.context = _Switch(ssl.PROTOCOL_TLS_SERVER)
+        self.context.current = self._checked.context
+
+    def state(self) -> CertificateState:
+        """When it expires, and whether the last reload has failed."""
+        return CertificateState(self._checked.expires, self._refused)
+
+    def reload(self) -> None:
+        """Read the files again. Files that do not pass the check change nothing."""
+        try:
+            self._checked = self._load()
+        except RequestError as error:
+            self._refused = str(error)
+            logger.error("the former certificate stays in use: %s", error)
+            return
+        self._refused = ""
+        self.context.current = self._checked.context
+        logger.info("the certificate was read again")
+        self.warn()
+
+    def warn(self) -> None:
+        """Log why clients refuse the certificate, or soon will."""
+        for warning in self._checked.warnings:
+            logger.warning("%s", warning)
+        if warning := expiry_warning(self._checked.expires):
+            logger.warning("this server: %s", warning)

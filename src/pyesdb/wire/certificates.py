@@ -1,0 +1,206 @@
+"""Checks the certificate of a server before it is used, by a TLS handshake in memory.
+
+A single server does not know its clients, so it refuses only what all of them would refuse, and
+warns about the rest (`check_for_clients`). A node knows that every supported Python and nats-server
+may meet its certificate, so it refuses what any of them would refuse (`check_for_nodes`).
+"""
+
+import ssl
+from collections.abc import Generator
+from contextlib import contextmanager
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import NamedTuple
+
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import RequestError
+from pyesdb.telemetry.clock import now_us
+from pyesdb.wire import x509
+
+WARN_BEFORE = timedelta(days=30)
+_INVALID_PURPOSE = 26
+"""X509_V_ERR_INVALID_PURPOSE of OpenSSL."""
+
+
+class Checked(NamedTuple):
+    """A certificate that may be used."""
+
+    context: ssl.SSLContext
+    """For the port of clients."""
+    expires: datetime
+    """When the certificate expires, or an authority in its chain if that is earlier."""
+    warnings: tuple[str, ...] = ()
+    """Why some clients will refuse it."""
+
+
+def check_for_clients(cert: Path, key: Path) -> Checked:
+    """Check the certificate of a single server. Raises RequestError if no client accepts it."""
+    with _reading(cert, key):
+        server, chain = _server(cert, key), _chain(cert)
+        lenient, strict = _client(cert), _client(cert)
+    _check_dates(cert, chain[0])
+    for client in (lenient, strict):  # the authority is unknown, so the file itself is trusted
+        client.check_hostname = False
+        client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    strict.verify_flags |= ssl.VERIFY_X509_STRICT
+    warnings: list[str] = []
+    if error := _handshake(server, lenient):
+        # for other errors in the chain a client may know a better chain
+        if getattr(error, "verify_code", _INVALID_PURPOSE) == _INVALID_PURPOSE:
+            raise RequestError(
+                f"clients would refuse the certificate {cert}: {_reason(error)}. It must be "
+                f"allowed for servers, and have one of these keys: {', '.join(x509.COMMON_KEYS)}"
+            )
+        warnings.append(f"some clients will refuse the certificate {cert}: {_reason(error)}")
+    elif why := _reason(_handshake(server, strict)) or _missing_key_id(chain[0]):
+        warnings.append(
+            f"clients on Python 3.13 or later will refuse the certificate {cert}: {why}"
+        )
+    if not chain[0].has_alt_names:
+        warnings.append(
+            f"browsers and Go programs such as Prometheus will refuse the certificate {cert}: it "
+            "has no subjectAltName"
+        )
+    advised = tuple([f"{warning}. Replace it, then send SIGHUP" for warning in warnings])
+    return Checked(server, min(one.not_after for one in chain), advised)
+
+
+def check_for_nodes(cert: Path, key: Path, ca: Path | None, host: str) -> Checked:
+    """Check that the other nodes accept a certificate for a host. Raises RequestError.
+
+    Between nodes both sides show their certificate, so this one is tried on both sides.
+    `ca`: the authorities; None for those of the system.
+    """
+    with _reading(cert, key, ca):
+        server, client = _server(cert, key), _client(ca)
+        _trust(server, ca)
+        client.load_cert_chain(cert, key, password=lambda: "")
+        for_clients, chain = _server(cert, key), _chain(cert, ca)
+    _check_dates(cert, chain[0])
+    server.verify_mode = ssl.CERT_REQUIRED
+    client.hostname_checks_common_name = False  # as in nats-server
+    for context in (server, client):
+        context.verify_flags |= ssl.VERIFY_X509_STRICT  # as in Python 3.13
+    if why := _refusal_of_nats(chain) or _reason(_handshake(server, client, host)):
+        authority = "the authorities of this system" if ca is None else ca
+        raise RequestError(
+            f"the other nodes would refuse the certificate {cert}: {why}. It must be signed by "
+            f"{authority} (--tls-ca names another), name {host} in its subjectAltName, and be "
+            "allowed for servers and clients. Its authority needs keyUsage=keyCertSign. See "
+            '"Three machines" in the manual for commands that make such certificates'
+        )
+    return Checked(for_clients, min(one.not_after for one in chain))
+
+
+def has_expired(expires: datetime) -> bool:
+    """Whether the last moment of a certificate has passed."""
+    return to_datetime(now_us()) > expires
+
+
+def expiry_warning(expires: datetime) -> str:
+    """What to say about a certificate that expires soon or has expired; else ""."""
+    if expires - to_datetime(now_us()) > WARN_BEFORE:
+        return ""
+    return (
+        f"its certificate or an authority in the chain "
+        f"{'expired' if has_expired(expires) else 'expires'} on {_when(expires)}, and new "
+        "connections fail from then on. Replace the files with renewed ones, then send SIGHUP to "
+        "the server (systemctl reload)"
+    )
+
+
+@contextmanager
+def _reading(*files: Path | None) -> Generator[None]:
+    try:
+        yield
+    except (OSError, ValueError) as error:
+        names = ", ".join([str(file) for file in dict.fromkeys(files) if file is not None])
+        raise RequestError(
+            f"{names}: {error}. Give certificates and the key as PEM files, without a password"
+        ) from None
+
+
+def _server(cert: Path, key: Path) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.load_cert_chain(cert, key, password=lambda: "")  # it must not ask at the terminal
+    return context
+
+
+def _client(ca: Path | None) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    _trust(context, ca)
+    return context
+
+
+def _trust(context: ssl.SSLContext, ca: Path | None) -> None:
+    if ca is None:
+        context.load_default_certs()
+    else:
+        context.load_verify_locations(ca)
+
+
+def _chain(cert: Path, ca: Path | None = None) -> list[x509.X509]:
+    leaf, *others = x509.parse(cert.read_bytes())
+    return x509.chain_of(leaf, others if ca is None else others + x509.parse(ca.read_bytes()))
+
+
+def _check_dates(cert: Path, leaf: x509.X509) -> None:
+    if has_expired(leaf.not_after):
+        raise RequestError(
+            f"the certificate {cert} expired on {_when(leaf.not_after)}, so clients would refuse "
+            "it. Renew it"
+        )
+    if to_datetime(now_us()) < leaf.not_before:
+        raise RequestError(
+            f"the certificate {cert} is not valid before {_when(leaf.not_before)}, so clients "
+            "would refuse it. Check the clock of this machine, or use the certificate later"
+        )
+
+
+def _missing_key_id(leaf: x509.X509) -> str:
+    """OpenSSL reports this only if it has the issuer, which a single server may not."""
+    is_missing = not (leaf.is_self_issued or leaf.authority_key_id)
+    return "it has no authorityKeyIdentifier" if is_missing else ""
+
+
+def _refusal_of_nats(chain: list[x509.X509]) -> str:
+    """Why nats-server would refuse a chain that OpenSSL may accept; else ""."""
+    if not chain[0].has_alt_names:
+        return "it has no subjectAltName, and nats-server ignores the common name"
+    if not all(one.key for one in chain):
+        return f"nats-server needs one of these keys in the chain: {', '.join(x509.COMMON_KEYS)}"
+    if any(one.serial < 0 for one in chain):
+        return "nats-server refuses a negative serial number"
+    return ""
+
+
+def _handshake(
+    server: ssl.SSLContext, client: ssl.SSLContext, host: str | None = None
+) -> ssl.SSLError | None:
+    """Connect the two in memory, and return the error if that fails."""
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    waiting = [
+        client.wrap_bio(down, up, server_hostname=host),
+        server.wrap_bio(up, down, server_side=True),
+    ]
+    while waiting:
+        for side in list(waiting):
+            try:
+                side.do_handshake()
+            except ssl.SSLWantReadError:
+                continue
+            except ssl.SSLError as error:
+                return error
+            waiting.remove(side)
+    return None
+
+
+def _reason(error: ssl.SSLError | None) -> str:
+    if error is None:
+        return ""
+    return str(getattr(error, "verify_message", "") or error.reason or error).strip(".")
+
+
+def _when(time: datetime) -> str:
+    return f"{time:%Y-%m-%d %H:%M} UTC"

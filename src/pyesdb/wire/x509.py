@@ -1,0 +1,116 @@
+"""Reads the few fields of X.509 certificates (RFC 5280) that the checks of a server need.
+
+The module `ssl` shows these fields only for a certificate that it has verified, and never shows the
+kind of key. Nothing here decides whether a certificate is trusted: OpenSSL does that.
+"""
+
+import re
+from base64 import b64decode
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+_PEM = re.compile(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]*)-----END")
+_OID, _UTC_TIME, _VERSION, _EXTENSIONS = 0x06, 0x17, 0xA0, 0xA3
+"""Tags of DER."""
+_SUBJECT_KEY_ID, _ALT_NAMES, _AUTHORITY_KEY_ID = b"\x55\x1d\x0e", b"\x55\x1d\x11", b"\x55\x1d\x23"
+_KEYS = {
+    bytes.fromhex("2a864886f70d010101"): "RSA",
+    bytes.fromhex("2b6570"): "Ed25519",
+    bytes.fromhex("2a8648ce3d030107"): "P-256",
+    bytes.fromhex("2b81040022"): "P-384",
+    bytes.fromhex("2b81040023"): "P-521",
+}
+"""The kinds of keys that both OpenSSL and Go use for TLS, by the OID of the algorithm or curve."""
+COMMON_KEYS = tuple(_KEYS.values())
+
+
+class X509(NamedTuple):
+    """Some fields of a certificate."""
+
+    serial: int
+    issuer: bytes
+    subject: bytes
+    not_before: datetime
+    not_after: datetime
+    key: str
+    """One of COMMON_KEYS, or "" for any other kind."""
+    has_alt_names: bool
+    key_id: bytes
+    authority_key_id: bytes
+    """The whole extension, which contains the `key_id` of the issuer; empty if it is missing."""
+
+    @property
+    def is_self_issued(self) -> bool:
+        """Whether it is the last one of its chain."""
+        return self.issuer == self.subject
+
+    def is_issued_by(self, other: "X509") -> bool:
+        """Whether it names the other one as its issuer. The signature is not checked."""
+        has_key = not self.authority_key_id or other.key_id in self.authority_key_id
+        return self.issuer == other.subject and has_key
+
+
+def parse(pem: bytes) -> list[X509]:
+    """The certificates in a PEM file, in their order. Raises ValueError."""
+    try:
+        return [_certificate(b64decode(body)) for body in _PEM.findall(pem)]
+    except IndexError:
+        raise ValueError("a certificate is incomplete") from None
+
+
+def chain_of(leaf: X509, others: Sequence[X509]) -> list[X509]:
+    """A certificate and its issuers among `others`. A renewed issuer replaces its former one."""
+    chain = [leaf]
+    while not chain[-1].is_self_issued:
+        issuers = [one for one in others if one not in chain and chain[-1].is_issued_by(one)]
+        if not issuers:
+            break
+        chain.append(max(issuers, key=lambda one: one.not_after))
+    return chain
+
+
+def _certificate(der: bytes) -> X509:
+    signed = _values(_values(der)[0])[0]
+    fields = [(tag, value) for tag, value in _elements(signed) if tag != _VERSION]
+    serial, _, issuer, validity, subject, public_key = [value for _, value in fields[:6]]
+    not_before, not_after = [_time(tag, value) for tag, value in _elements(validity)]
+    oids = [value for tag, value in _elements(_values(public_key)[0]) if tag == _OID]
+    listed = [_values(value)[0] for tag, value in fields[6:] if tag == _EXTENSIONS]
+    extensions = {one[0]: one[-1] for one in map(_values, _values(b"".join(listed)))}
+    return X509(
+        int.from_bytes(serial, signed=True),
+        issuer,
+        subject,
+        not_before,
+        not_after,
+        _KEYS.get(oids[-1], ""),
+        _ALT_NAMES in extensions,
+        b"".join(_values(extensions.get(_SUBJECT_KEY_ID, b""))),
+        extensions.get(_AUTHORITY_KEY_ID, b""),
+    )
+
+
+def _time(tag: int, value: bytes) -> datetime:
+    text = value.decode("ascii")
+    if tag == _UTC_TIME:  # its two digits stand for 1950 to 2049
+        text = ("19" if text >= "50" else "20") + text
+    return datetime.strptime(text, "%Y%m%d%H%M%S%z").astimezone(UTC)
+
+
+def _values(der: bytes) -> list[bytes]:
+    return [value for _, value in _elements(der)]
+
+
+def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
+    """The tag and the content of each element."""
+    at = 0
+    while at < len(der):
+        tag, length = der[at], der[at + 1]
+        at += 2
+        if length & 0x80:  # the other bits say how many bytes the length has
+            size = length & 0x7F
+            length = int.from_bytes(der[at : at + size])
+            at += size
+        yield tag, der[at : at + length]
+        at += length
