@@ -231,3 +231,43 @@ def test_one_old_answer_after_an_outage_is_no_lost_log(monkeypatch: pytest.Monke
     store = Store(Returning(10, 20, 30))
     run(test)
     assert errors == [None] * 3
+
+
+class Short(Server):
+    """A stream that ends with entry 1, while the answers in `infos` last."""
+
+    def __init__(self, infos: list[dict[str, Any]]) -> None:
+        super().__init__(10, 20, 30)
+        self.infos = infos
+        self.states: list[State] = []
+        self.store = Store(self)
+
+    async def ask(self, _: str) -> dict[str, Any]:
+        self.states.append(self.store.log.standing.state)
+        return self.infos.pop(0) if self.infos else await super().ask(_)
+
+
+@pytest.mark.parametrize(("leader", "meanwhile"), [("", State.OPEN), ("a-1", State.SHORT)])
+def test_only_a_leader_can_say_that_entries_are_lost_and_they_may_come_back(
+    monkeypatch: pytest.MonkeyPatch, leader: str, meanwhile: State
+) -> None:
+    async def test() -> None:
+        server.store.log.start(2, 20, server.store.deliver)
+        await until(lambda: server.store.numbers == [3])
+
+    monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", -1.0)
+    server = Short([{"state": {"first_seq": 1, "last_seq": 1}, "cluster": {"leader": leader}}])
+    run(test)
+    assert server.states == [State.OPEN, meanwhile]
+    assert server.store.log.standing[::2] == (State.OPEN, None)
+
+
+def test_a_shorter_log_with_a_later_entry_has_another_history_at_once() -> None:
+    async def test() -> None:
+        server.store.log.start(2, 20, server.store.deliver)
+        await until(lambda: bool(server.store.log.standing.error or server.store.numbers))
+
+    state = {"first_seq": 1, "last_seq": 1, "messages": 1, "last_ts": "1970-01-01T00:00:01Z"}
+    server = Short([{"state": state}])
+    run(test)
+    assert (server.store.log.standing.state, server.store.numbers) == (State.DIVERGED, [])

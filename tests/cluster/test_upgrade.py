@@ -16,8 +16,8 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb import ConflictError, NewerFormat, NewEvent, OutcomeUnknown, Unavailable
 from pyesdb.cli.output.answers import ANSWERS
+from pyesdb.cluster.catalog_watch import CatalogWatch
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.membership import CatalogWatch
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import UpgradeCluster
 from pyesdb.model.commands import RaiseMachine, required
@@ -121,7 +121,8 @@ def test_a_node_of_the_former_release_does_not_start_after_the_upgrade(
 def test_a_running_node_ends_at_an_entry_of_the_catalog_that_it_does_not_know(nodes: Nodes) -> None:
     """It would go on accepting access tokens that were removed."""
     node, sent = node_of(nodes.databases[0]), list[int]()
-    watch = CatalogWatch(node)
+    peers: Any = nodes
+    watch = CatalogWatch(node, (), peers)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "kill", lambda _, number: sent.append(number))
         watch.check()

@@ -11,7 +11,6 @@ that makes that log chooses it, so the nodes of a new cluster may start in any o
 from __future__ import annotations
 
 import os
-import signal
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -29,6 +28,7 @@ from pyesdb.cluster.catalog_log import (
     find_or_make_catalog,
     others_with_stores,
 )
+from pyesdb.cluster.catalog_watch import CatalogWatch
 from pyesdb.cluster.checks import CLOCK_EVERY_S, EVERY_S, Checks
 from pyesdb.cluster.connection import Connection
 from pyesdb.cluster.heartbeats import Heartbeats
@@ -51,7 +51,6 @@ from pyesdb.cluster.zones import Zones
 from pyesdb.config.load import load
 from pyesdb.embedded.database import node_of, open_directory
 from pyesdb.model.errors import Corrupt, InvalidConfig, InvalidTarget, Unavailable
-from pyesdb.model.names import SYSTEM
 from pyesdb.node import directory
 from pyesdb.node.scavenging import clean_copies
 from pyesdb.sqlite.errors import typed_errors
@@ -60,12 +59,10 @@ from pyesdb.telemetry.log import logger
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
     from pyesdb.config.load import Config
-    from pyesdb.node.node import Node
 
 FORMING_S = 600.0
 """How long a new node waits for the others."""
 _CONNECT_S = 30.0
-CATALOG_EVERY_S = 2.0
 CLEAN_EVERY_S = 60.0
 """How often to look whether another node has scavenged a store."""
 
@@ -130,7 +127,7 @@ def join(
             check_new(replication, connection, cluster, base)
             taken.finish()
             _identify(cluster, base)
-        _find_logs(replication, connection, cluster, base)
+        has_log = _find_logs(replication, connection, cluster, base)
         database = Database(
             open_directory(
                 base,
@@ -147,7 +144,7 @@ def join(
         parts = cluster, replication, peers, database
         overview, truncation = Overview(*parts), Truncation(*parts)
         recovery = Recovery(cluster, server, connection, replication, peers, database)
-        catalog, zones = CatalogWatch(node), Zones(cluster, placement, node)
+        catalog, zones = CatalogWatch(node, cluster.others, peers), Zones(cluster, placement, node)
         moving = MovingLogs(server, connection, replication, node)
         for name, duty, every_s in (
             ("compare nodes", checks.report, EVERY_S),
@@ -156,11 +153,11 @@ def join(
             ("zones", zones.check, ZONE_EVERY_S),
             ("clean copies", partial(clean_copies, node), CLEAN_EVERY_S),
             ("lost logs", recovery.report, REPORT_EVERY_S),
-            ("catalog", catalog.check, CATALOG_EVERY_S),
         ):
             node.duties.add(name, duty, every_s)
         with (
             database,
+            catalog.running(has_log=has_log),
             truncation.running(),
             LogScrubbing(replication, truncation).running(),
             Scrubbing(node, placement).running(),
@@ -169,40 +166,6 @@ def join(
             zones.record()
             yield Joined(database, overview, peers, recovery, heartbeats)
         catalog.raise_reason()
-
-
-class CatalogWatch:
-    """Ends the process when the catalog must be copied from another node, which a start does.
-
-    That is rare: it takes new logs that begin after an entry which this node does not have.
-    It also ends a node whose release cannot apply the catalog's next entry: that node would miss
-    all changes, and accept access tokens that were removed.
-    """
-
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self.is_old = self._is_newer = False
-
-    def check(self) -> None:
-        """Compare it with its log. Called now and then."""
-        if not self._is_newer and self._node.system.newer_entry:
-            self._is_newer = True
-            logger.error("the cluster needs a later release than this one, so the node ends")
-            os.kill(os.getpid(), signal.SIGTERM)
-        gone = not self._node.layout.file(SYSTEM).exists()
-        if not self.is_old and (gone or self._node.system.needs_copy):
-            self.is_old = True
-            logger.error("the catalog of this node is too old for its log, so the node ends")
-            os.kill(os.getpid(), signal.SIGTERM)
-
-    def raise_reason(self) -> None:
-        """Raise the error for which the process was ended, if it was."""
-        if newer := self._node.system.newer_entry:
-            raise newer
-        if self.is_old:
-            raise Unavailable(
-                "the catalog of this node is too old: start it again, and it is copied"
-            )
 
 
 def _watch_clock(checks: Checks, heartbeats: Heartbeats, moving: MovingLogs) -> None:
@@ -270,13 +233,13 @@ def _connect(server: LogServer, stack: ExitStack) -> Connection:
 
 def _find_logs(
     replication: Replication, connection: Connection, cluster: Cluster, base: Path
-) -> None:
-    """Find the logs of the stores, or make those of a new cluster."""
+) -> bool:
+    """Find the logs of the stores, or make those of a new cluster. False if they do not answer."""
     known = directory.known(base)
     if is_unfinished(base):
         make_logs(base, replication)
     elif known is not None:
-        _compare(replication, known.database, base)
+        return _compare(replication, known.database, base)
     else:
         if (
             cluster.take_over
@@ -286,6 +249,7 @@ def _find_logs(
         ):
             raise InvalidTarget(f"{base} has no stores to take over: check the path")
         directory.join(base, find_or_make_catalog(replication, connection, cluster, FORMING_S))
+    return True
 
 
 def _identify(cluster: Cluster, base: Path) -> None:
@@ -305,13 +269,16 @@ def _identify(cluster: Cluster, base: Path) -> None:
         )
 
 
-def _compare(replication: Replication, database: str, base: Path) -> None:
-    """Refuse the directory of another cluster. Without a majority nobody can tell; reads go on."""
+def _compare(replication: Replication, database: str, base: Path) -> bool:
+    """Refuse the directory of another cluster.
+
+    Returns False if the log of the catalog does not answer, so that the node can only read.
+    """
     try:
         facts = find_catalog(replication)
     except Unavailable as error:
         logger.warning("the cluster does not answer yet, so this node only reads: %s", error)
-        return
+        return False
     if facts is None:
         logger.error(
             "the logs of all stores are lost, so this node only reads: `pyesdb cluster recover` "
@@ -322,3 +289,4 @@ def _compare(replication: Replication, database: str, base: Path) -> None:
             f"{base} belongs to another cluster of the same name: give an empty directory, and "
             "this node copies the stores of the others"
         )
+    return facts is not None

@@ -15,7 +15,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
@@ -38,6 +38,17 @@ _LATE_S = 0.05
 _OLD_ANSWERS_S = 30.0
 _WAITING_MAX = 2048
 """Entries kept in memory for a store that applies slower than others write."""
+_MISFITS = State.BEHIND, State.SHORT, State.DIVERGED
+
+
+class _Extent(NamedTuple):
+    """The entries of a stream, as one server knows them."""
+
+    first: int
+    last: int
+    last_time: int
+    """When the last entry was made (us); 0 if the stream is empty."""
+    has_leader: bool
 
 
 class StreamLog:
@@ -127,34 +138,37 @@ class StreamLog:
     async def _begin(self, applied: int, clock: int) -> None:
         """Compare the stream with what is applied, then read what follows.
 
-        A server that was cut off may know an older end of the stream. So a stream counts as cut
-        only when all answers of half a minute say so.
+        A server that was cut off, or whose stream has no leader, may know an older end of the
+        stream. So a stream counts as cut only when its leader has said so for half a minute.
         """
         pause, end = _AGAIN_S, time.monotonic() + _OLD_ANSWERS_S
         while True:
             state = await self._state()
-            if state is None:
-                end = time.monotonic() + _OLD_ANSWERS_S
-            elif state["last_seq"] >= applied:
+            if state is not None and state.last >= applied:
                 break
+            if state is not None and state.last_time > clock:
+                self._stand(State.DIVERGED, _other(self.stream, state.last))
+                return
+            if state is None or not state.has_leader:
+                end = time.monotonic() + _OLD_ANSWERS_S
             elif time.monotonic() > end:
-                self._stand(State.OPEN, _lost(self.stream, applied, state["last_seq"]))
+                self._stand(State.SHORT, _lost(self.stream, applied, state.last))
             await asyncio.sleep(pause)
             pause = min(_AGAIN_MAX_S, 2 * pause)
-        self._last = max(self._last, state["last_seq"])
-        if state["first_seq"] > applied + 1:
+        self._last = max(self._last, state.last)
+        if state.first > applied + 1:
             self._stand(State.BEHIND)
             return
-        if 0 < state["first_seq"] <= applied and not await self._has(applied, clock):
-            self._stand(State.OPEN, _other(self.stream, applied))
+        if 0 < state.first <= applied and not await self._has(applied, clock):
+            self._stand(State.DIVERGED, _other(self.stream, applied))
             return
         self._compared = True
         self._stand(State.OPEN)
         self._advance()
         await self._read()
 
-    async def _state(self) -> dict[str, int] | None:
-        """The first and the last number of the stream; None if nobody knows it now."""
+    async def _state(self) -> _Extent | None:
+        """Which entries the stream has; None if no server answers now."""
         try:
             found = await self._connection.ask(f"STREAM.INFO.{self.stream}")
         except c.StreamError as error:
@@ -163,8 +177,10 @@ class StreamLog:
         except Unavailable:
             self._stand(State.NO_LEADER)
         else:
-            state: dict[str, int] = found["state"]
-            return state
+            state = found["state"]
+            last_time = c.microseconds(state["last_ts"]) if state.get("messages") else 0
+            has_leader = "cluster" not in found or bool(found["cluster"].get("leader"))
+            return _Extent(state["first_seq"], state["last_seq"], last_time, has_leader)
         return None
 
     async def _has(self, applied: int, clock: int) -> bool:
@@ -189,7 +205,7 @@ class StreamLog:
             return
         if message.number < self._next:  # it was read before it arrived
             if self._is_other(message):
-                self._fail(_other(self.stream, message.number))
+                self._fail(_other(self.stream, message.number), State.DIVERGED)
             return
         if len(self._ready) + len(self._early) < _WAITING_MAX:
             self._early[message.number] = message
@@ -363,22 +379,24 @@ class StreamLog:
     def _stand(self, state: State, error: PyesdbError | None = None) -> None:
         """Take another standing, and tell the store.
 
-        An error, and that this copy is too old, stay until the log is compared.
+        An error, and a state in which this copy does not fit the log, stay until it is compared.
         """
         if not self._compared:
-            error = error or self._standing.error
-            if self._standing.state is State.BEHIND:
-                state = State.BEHIND
+            error, known = error or self._standing.error, self._standing.state
+            if known is State.BEHIND or (known in _MISFITS and state not in _MISFITS):
+                state = known
         if (state, error) != (self._standing.state, self._standing.error):
             self._standing = Standing(state, time.monotonic(), error)
             self._tell = True
             self._call()
 
-    def _fail(self, error: PyesdbError) -> None:
+    def _fail(self, error: PyesdbError, state: State = State.OPEN) -> None:
         """Deliver nothing more, unless the log is started again."""
         self._compared = False
         self._ready = []
-        self._stand(State.OPEN, error)
+        if self._reading is not None:
+            self._reading.cancel()
+        self._stand(state, error)
 
     def _close(self) -> None:
         self._closed, self._deliver = True, None  # `_start` may have come in between
@@ -419,5 +437,5 @@ def _lost(stream: str, applied: int, last: int) -> StoreFailed:
 def _other(stream: str, applied: int) -> StoreFailed:
     return StoreFailed(
         f"the log {stream} has another entry {applied} than this node has applied: the log was "
-        "lost and began again. This node keeps its copy; `pyesdb store backup` saves it"
+        "lost and began again. This node keeps its copy, which may have events that no other has"
     )

@@ -32,6 +32,10 @@ class State(StrEnum):
     GONE = "gone"
     BEHIND = "behind"
     """It no longer has the entry that this node needs next."""
+    SHORT = "short"
+    """It ends before the last entry that this node has applied. The entries may still come back."""
+    DIVERGED = "diverged"
+    """It has other entries than this node has applied under the same numbers."""
 
 
 class Standing(NamedTuple):

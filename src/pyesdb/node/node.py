@@ -72,10 +72,15 @@ class Node(Context):
         twin: "Node | None" = None,
         keys: KeySource | None = None,
         replication: Replication | None = None,
+        of_stopped_node: bool = False,
     ) -> None:
-        """With `replication` other nodes have these stores, too. No other process may open them."""
+        """With `replication` other nodes have these stores, too. No other process may open them.
+
+        `of_stopped_node`: with `read_only`, the directory may be that of a cluster's node.
+        """
         ring = Keyring(keys)
-        marker = prepare(base, create=create and not read_only, clustered=replication is not None)
+        clustered = replication is not None or (of_stopped_node and read_only)
+        marker = prepare(base, create=create and not read_only, clustered=clustered)
         exclusive = exclusive or replication is not None
         super().__init__(base, marker.database, ring, read_only=read_only, exclusive=exclusive)
         self.replication = replication
@@ -88,6 +93,8 @@ class Node(Context):
         self.duties = Duties()
         self.poller = Poller(needed=not exclusive)
         self.follower: replicas.Follower | None = None
+        self.has_removed_tokens = False
+        """Whether its catalog is stuck with access tokens that other nodes no longer have."""
         self._missing: set[int] = set()
         """Incarnations of the stores whose missing file was already logged."""
         self.pool = ThreadPoolExecutor(2, thread_name_prefix="pyesdb")
@@ -104,7 +111,7 @@ class Node(Context):
                 self.layout, exclusive=exclusive, writable=not read_only
             )
         try:
-            if replication is None:  # a cluster may have taken the directory over meanwhile
+            if not clustered:  # a cluster may have taken the directory over meanwhile
                 prepare(base, create=False)
             catalog_lost = renew_catalog(self, _COPY_S)
             self.system = self._open_system()
@@ -135,6 +142,12 @@ class Node(Context):
     def machine(self) -> int:
         """The machine version of the catalog. In a cluster no store has a later one."""
         return self.system.applier.machine
+
+    @property
+    def follows_catalog(self) -> bool:
+        """False while this node of a cluster is known to miss changes of the catalog."""
+        system = self.system
+        return not (self.has_removed_tokens or system.halted or system.problem)
 
     def refresh(self) -> None:
         """Apply the catalog's current settings, freezes and removals to the open stores.
@@ -312,8 +325,8 @@ class Node(Context):
     def failure(self, record: Record) -> str:
         """The fault that any process found in a store's file; "" for none."""
         found = self._runtimes.get(record.store_id)
-        if found and found.incarnation == record.incarnation and found.failure:
-            return found.failure
+        if found and found.incarnation == record.incarnation and (failure := found.current_failure):
+            return failure
         path = self.layout.file(record.store_id)
         return damage.recorded(path) or self.keys.locked(record.store_id, path)
 

@@ -33,6 +33,7 @@ def open_node(
     exclusive: bool,
     keys: KeySource | None = None,
     replication: Replication | None = None,
+    of_stopped_node: bool = False,
 ) -> Node:
     """The node of a directory, created if this process does not have it open."""
     detect_fork()
@@ -58,6 +59,7 @@ def open_node(
                 twin=twin,
                 keys=keys,
                 replication=replication,
+                of_stopped_node=of_stopped_node,
             )
         except BaseException:
             if twin is not None and not read_only:

@@ -1,8 +1,10 @@
 """The state of a cluster, as the node tells it to which a client is connected."""
 
 from collections.abc import Callable
+from os import PathLike
 
 import pyesdb
+from pyesdb.config.load import Config
 from pyesdb.model.administration import (
     DescribeCluster,
     DrainNode,
@@ -67,6 +69,32 @@ def recover_logs(db: pyesdb.Database) -> LogRecovery:
     """
     backend = db._backend  # pyright: ignore[reportPrivateUsage]
     return backend.administer(RecoverLogs())
+
+
+def open_stopped_node(
+    directory: str | PathLike[str] | None, config: Config | None = None
+) -> pyesdb.Database:
+    """The copies in the directory of a node that does not run, for reading only.
+
+    They may be older than those of other nodes, so `pyesdb.open` refuses the directory. Raises
+    AccessDenied while the node runs. The node cannot start until the database is closed.
+    """
+    from pyesdb.embedded.database import EmbeddedDatabase
+    from pyesdb.embedded.target import Opened, closed_target, default_store
+    from pyesdb.node.registry import open_node
+
+    base, keys = closed_target(directory, config)
+    default = default_store()
+    try:
+        node = open_node(
+            base, create=False, read_only=True, exclusive=False, keys=keys, of_stopped_node=True
+        )
+    except pyesdb.DatabaseLocked:
+        raise pyesdb.AccessDenied(
+            f"{base} belongs to a node of a cluster that runs. Use its server, pyesdb://HOST. To "
+            "read the copies of this very node, stop it first."
+        ) from None
+    return pyesdb.Database(EmbeddedDatabase(Opened(node, keys, {}, None), default))
 
 
 def copies(db: pyesdb.Database) -> list[CopyState]:

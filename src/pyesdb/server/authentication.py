@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 from urllib.parse import urlsplit
 
 from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, all_rights, digest_of
-from pyesdb.model.errors import AccessDenied, Unauthenticated
+from pyesdb.model.errors import AccessDenied, Unauthenticated, Unavailable
 from pyesdb.server.access import Identity
 from pyesdb.telemetry.log import logger
 
@@ -63,14 +63,12 @@ class Tokens:
         self._next: asyncio.Task[None] | None = None
 
     async def identify(self, scope: Scope) -> Identity:
-        """The client that sends a request; raises Unauthenticated, AccessDenied."""
+        """The client that sends a request; raises Unauthenticated, AccessDenied, Unavailable."""
         headers: dict[bytes, bytes] = dict(scope["headers"])
         check_browser(headers, self._names)
         kind, _, secret = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
         digest = digest_of(secret.strip()) if kind.lower() == "bearer" and secret else b""
         host = str((scope.get("client") or ("",))[0])
-        if digest and digest == self._local:
-            return Identity(LOCAL, host=host, digest=digest)
         if digest and digest == self._peer:
             return Identity(PEER, host=host, digest=digest, speaks_for_others=True)
         if digest and digest == self._cluster:
@@ -80,6 +78,10 @@ class Tokens:
                     "read it: give all nodes a new one, and connect with TLS"
                 )
             return Identity(CLUSTER, host=host, digest=digest)
+        if not self._node.follows_catalog:
+            raise catalog_is_stuck()
+        if digest and digest == self._local:
+            return Identity(LOCAL, host=host, digest=digest)
         await self.refresh()
         found = self._known.get(digest)
         if found is not None:
@@ -135,6 +137,17 @@ def _may_open(node: Node) -> bool:
             "left. Add one on this machine: pyesdb access add NAME --may admin --data DIRECTORY"
         )
     return False
+
+
+def catalog_is_stuck() -> Unavailable:
+    """The error for clients of a node whose access tokens may be out of date.
+
+    Other nodes and the cluster secret do not depend on the catalog, so they are still accepted.
+    """
+    return Unavailable(
+        "This node cannot follow the catalog of its cluster, so it serves no client. Use another "
+        "node. The log of this node says why."
+    )
 
 
 def is_secure(scope: Scope) -> bool:

@@ -69,4 +69,4 @@ class Health:
         except (PyesdbError, OSError) as error:
             logger.error("the catalog cannot be read: %s", error)
             return "the catalog cannot be read; the log says why"
-        return ""
+        return "" if node.follows_catalog else "the catalog is out of date; the log says why"

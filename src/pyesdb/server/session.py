@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from pyesdb.client.store import RemoteStore
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.model import administration as a
-from pyesdb.model.access import Right
+from pyesdb.model.access import CLUSTER, PEER, Right
 from pyesdb.model.admission import admit
 from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.durations import to_datetime
@@ -47,6 +47,7 @@ from pyesdb.node.catalog.actor import on_behalf_of
 from pyesdb.node.replication import StoreElsewhere
 from pyesdb.server import visible
 from pyesdb.server.access import Identity, needs
+from pyesdb.server.authentication import catalog_is_stuck
 from pyesdb.server.bounded import bounded
 from pyesdb.server.forwarding import Forwarded, Forwarder, concerns_one_node, may_be_forwarded
 from pyesdb.server.requests import Request
@@ -252,12 +253,15 @@ class Session:
             self._room.set()
 
     def check_progress(self) -> None:
-        """End the connection of a client that does not begin, or does not read."""
+        """End the connection of a client that does not begin or read, or may not be served."""
         now = self._loop.time()
         if not self._welcomed and now > self._since + HELLO_S:
             self.end(RequestError(f"the client said nothing for {HELLO_S:.0f} s"))
         if self._sending is not None and now > self._sending + PATIENCE_S:
             self.end(Unavailable(f"the client read nothing for {PATIENCE_S:.0f} s"))
+        is_of_cluster = self.identity.is_forwarded or self.identity.name in (PEER, CLUSTER)
+        if not is_of_cluster and not self._service.database.node.follows_catalog:
+            self.end(catalog_is_stuck())
         for n, call in list(self._calls.items()):  # its entry may be applied on another node only
             if isinstance(call, _Queued) and self._may_forward(n) and call.store.runtime.halted:
                 self._forward(n, outcome_unknown(call))

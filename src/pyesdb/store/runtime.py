@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from pyesdb.concurrency.changes import Changes, notify_consumers
 from pyesdb.concurrency.threads import start_thread
-from pyesdb.log.contract import Log
+from pyesdb.log.contract import Log, State
 from pyesdb.model.commands import Command, Entry, Expire, Scavenge, Tidy, with_digest
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.errors import (
@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _SWEEP_FIRST, _SWEEP, _SWEEP_BYTES = 32, 500, 4 << 20
+_OF_THE_FILE = Corrupt, NewerFormat, StoreFailed
 
 
 class StoreRuntime:
@@ -88,6 +89,7 @@ class StoreRuntime:
         self.unsealed = 0
         """The position in the catalog of the recovery that the store's log knows of."""
         self.failure = ""
+        """The last error of the file. See `current_failure` for whether it still applies."""
         self.damaged = False
         """Whether the failure is damage of the file."""
         self.used = time.monotonic()
@@ -214,10 +216,36 @@ class StoreRuntime:
             self.queue.follow()
 
     @property
+    def problem(self) -> PyesdbError | None:
+        """Why a replicated store does not apply the entries of its log at the moment."""
+        return self.queue.problem if isinstance(self.queue, Proposer) else None
+
+    @property
+    def stopped(self) -> PyesdbError | None:
+        """Why a replicated store applies no more entries until the process starts again."""
+        return self.queue.stopped if isinstance(self.queue, Proposer) else None
+
+    @property
+    def current_failure(self) -> str:
+        """Why the store cannot be used now; "" if it can.
+
+        A replicated store retries by itself, so only damage outlasts its cause.
+        """
+        if self.damaged or not self._shares_log:
+            return self.failure
+        problem = self.problem
+        return str(problem) if isinstance(problem, _OF_THE_FILE) else ""
+
+    @property
+    def log_state(self) -> State:
+        """The state of the shared log. The file of a local store is always open to entries."""
+        return self.queue.log_state if isinstance(self.queue, Proposer) else State.OPEN
+
+    @property
     def newer_entry(self) -> NewerFormat | None:
         """The error of a replicated store that has stopped at an entry of a later release."""
-        stopped = self.queue.stopped if isinstance(self.queue, Proposer) else None
-        return stopped if isinstance(stopped, NewerFormat) else None
+        problem = self.problem
+        return problem if isinstance(problem, NewerFormat) else None
 
     @property
     def needs_copy(self) -> bool:
@@ -287,7 +315,7 @@ class StoreRuntime:
 
     def _failed(self, error: BaseException) -> None:
         """Remember an error of a command if it is one of the file."""
-        if isinstance(error, (Corrupt, NewerFormat, StoreFailed)):
+        if isinstance(error, _OF_THE_FILE):
             self._set_failure(error)
 
     def _set_failure(self, error: PyesdbError) -> None:

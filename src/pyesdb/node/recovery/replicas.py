@@ -331,7 +331,7 @@ def _state(node: Context, runtime: StoreRuntime, wanted: ListCopies) -> CopyStat
     names = runtime.store_id, runtime.incarnation
     kept = node.replication is None or node.replication.keeps(runtime.incarnation)
     kept = kept and runtime.incarnation not in node.leaving
-    return CopyState(*names, state.seq, state.chain.hex(), runtime.failure, marks, kept)
+    return CopyState(*names, state.seq, state.chain.hex(), runtime.current_failure, marks, kept)
 
 
 class Follower:
@@ -398,6 +398,8 @@ class Follower:
         for store_id, runtime in list(self._kept.items()):
             if runtime.ended is not None:  # it was set aside
                 self._known.pop(store_id, None)
+            elif runtime.problem and not runtime.halted:  # its file could not be opened
+                runtime.follow()
             record = self._known.get(store_id)
             if runtime.needs_copy and record and not self._stopped:
                 try:

@@ -125,6 +125,8 @@ class Proposer(WaitingCalls):
         self._stopped: PyesdbError | None = None
         self._trouble: PyesdbError | None = None
         """Why the next entry could not be applied yet."""
+        self._unopened: PyesdbError | None = None
+        """Why the last attempt to open the file failed."""
         self._retry_s = 0.0
         self._closing = threading.Event()
 
@@ -260,7 +262,7 @@ class Proposer(WaitingCalls):
         error = self._refusal()
         in_use = self._queued or self._flights  # else only an entry opens a closed file
         if error is None and (not self._follows or (in_use and not self._applier.loaded)):
-            error = self._open()
+            error = self._unopened = self._open()
         if error is not None:
             self.on_error(error)  # also without a call: this copy does not follow the others
             self._fail_queued(error)
@@ -589,6 +591,17 @@ class Proposer(WaitingCalls):
     def stopped(self) -> PyesdbError | None:
         """Why no more entries are applied here; None while they are."""
         return self._stopped
+
+    @property
+    def problem(self) -> PyesdbError | None:
+        """Why entries are not applied here at the moment; None as soon as they are again."""
+        unopened = None if self._follows else self._unopened
+        return self._stopped or self._trouble or self._log.standing.error or unopened
+
+    @property
+    def log_state(self) -> State:
+        """The state of the log, as far as this node knows."""
+        return self._log.standing.state
 
     @property
     def needs_copy(self) -> bool:

@@ -1,6 +1,8 @@
 """`pyesdb store ...`: backup, restore, copy."""
 
 import time
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -14,8 +16,10 @@ from pyesdb.cli.options.completing import store_ids
 from pyesdb.cli.options.selection import selection, selection_options
 from pyesdb.cli.options.settings import (
     backup_options,
+    current,
     database,
     database_options,
+    is_remote,
 )
 from pyesdb.cli.options.values import DURATION, AsOf, warn_of_position
 from pyesdb.cli.output import show
@@ -54,7 +58,8 @@ def backup(
     """Write the current state of a store into the new file PATH.
 
     The store stays in use meanwhile. With --all --dir DIRECTORY: every store, into
-    DIRECTORY/<store>/; old backups are deleted.
+    DIRECTORY/<store>/; old backups are deleted. With the directory of a cluster's node in --data,
+    which must be stopped: the copy of that node.
     """
     if everything:
         if store_id is not None or directory is None:
@@ -62,7 +67,7 @@ def backup(
         return _all(directory, keep or KEEP, every)
     if store_id is None or path is None or any(o is not None for o in (directory, keep, every)):
         raise click.UsageError("give STORE_ID and PATH, or --all --dir DIRECTORY with its options")
-    with database(read_only=True) as db, progress(f"backing up {store_id}") as bar:
+    with _source() as db, progress(f"backing up {store_id}") as bar:
         made = db.backup_store(store_id, path, on_progress=bar.at)
     show.say(
         f"{made.store_id} up to position {made.position:,}: {made.bytes:,} bytes in {made.path}",
@@ -71,11 +76,26 @@ def backup(
     return exits.OK
 
 
+@contextmanager
+def _source() -> Generator[pyesdb.Database]:
+    """The database to back up. Unlike other commands, a backup reads a stopped node's directory."""
+    with ExitStack() as stack:
+        try:
+            db = stack.enter_context(database(read_only=True))
+        except pyesdb.AccessDenied:
+            if is_remote():
+                raise
+            from pyesdb.operations.cluster import open_stopped_node
+
+            db = stack.enter_context(open_stopped_node(current().data, current().config))
+        yield db
+
+
 def _all(directory: str, keep: int, every: float | None) -> int:
     from pyesdb.operations import back_up
 
     while True:
-        with database(read_only=True) as db, progress("backing up") as bar:
+        with _source() as db, progress("backing up") as bar:
             rows = back_up(db, directory, keep=keep, on_progress=bar.at)
         for row in rows:
             _print_row(row)

@@ -1,0 +1,156 @@
+"""Keeps a node that cannot follow the catalog from serving clients.
+
+The catalog has the access tokens, so such a node would accept tokens that were removed. While the
+cause may pass, `Node.follows_catalog` is false, and the server refuses clients. If only a new start
+or an operator can help, the process ends.
+
+A node that reaches neither its log nor another node cannot know of any change. It answers reads.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+import time
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.peers import ask_each
+from pyesdb.concurrency.background import in_background
+from pyesdb.log.contract import State
+from pyesdb.model.administration import ListCopies, ListTokens
+from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreFailed, Unavailable
+from pyesdb.model.names import SYSTEM
+from pyesdb.node.lifecycle.tokens import list_tokens
+from pyesdb.store.reading import answers
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.members import Member
+    from pyesdb.cluster.peers import Peers
+    from pyesdb.node.node import Node
+
+EVERY_S = 2.0
+ASK_S = 2.0
+"""How long another node, or the log, may take to answer."""
+START_S = 15.0
+"""How long a node that starts tries to catch up before it serves: enough for an election."""
+
+
+class CatalogWatch:
+    """Compares the catalog of a node with its log, and with the catalogs of the other nodes."""
+
+    def __init__(self, node: Node, others: Sequence[Member], peers: Peers) -> None:
+        self._node = node
+        self._others = others
+        self._peers = peers
+        self._stopped = threading.Event()
+        self._reason: PyesdbError | None = None
+        """Why the process was told to end."""
+        self._entries: dict[str, int] = {}
+        """How far the catalog of each other node was at the last check."""
+        self._follows = True
+
+    @contextmanager
+    def running(self, *, has_log: bool) -> Generator[None]:
+        """Catch up if the log answers, then check periodically for the duration of a block.
+
+        Raises the error that would end the node, so that it never begins to serve.
+        """
+        end = time.monotonic() + START_S
+        while has_log and self._node.follows_catalog and time.monotonic() < end:
+            if self._catches_up():
+                break
+            time.sleep(0.1)
+        if reason := self._reason_to_end():
+            raise reason
+        with in_background(self._run, "pyesdb-catalog", self._stopped):
+            yield
+
+    def _run(self) -> None:
+        while not self._stopped.wait(EVERY_S):
+            try:
+                self.check()
+            except DatabaseClosed:
+                return
+            except PyesdbError as error:
+                logger.warning("the catalog cannot be checked: %s", error)
+            except Exception:  # noqa: BLE001  (this thread must go on)
+                logger.exception("checking the catalog")
+
+    def check(self) -> None:
+        """End the process, or decide whether the node may serve clients."""
+        if self._reason is not None:
+            return
+        if reason := self._reason_to_end():
+            self._reason = reason
+            logger.error("this node cannot follow the catalog, so it ends: %s", reason)
+            os.kill(os.getpid(), signal.SIGTERM)
+            return
+        node = self._node
+        node.has_removed_tokens = self._has_removed_tokens()
+        followed, self._follows = self._follows, node.follows_catalog
+        if followed and not self._follows:
+            why = node.system.problem or "it does not reach the log, and access tokens have changed"
+            logger.error("this node cannot follow the catalog, so it refuses clients: %s", why)
+        elif self._follows and not followed:
+            logger.info("this node follows the catalog again")
+
+    def raise_reason(self) -> None:
+        """Raise the error for which the process was ended, if it was."""
+        if self._reason is not None:
+            raise self._reason
+
+    def _reason_to_end(self) -> PyesdbError | None:
+        """Why this process will never follow the catalog again; None if it does, or may."""
+        node, system = self._node, self._node.system
+        if newer := system.newer_entry:
+            return newer
+        if system.needs_copy or not node.layout.file(SYSTEM).exists():
+            return Unavailable(
+                "the catalog of this node is too old: start it again, and it is copied"
+            )
+        if system.log_state is State.DIVERGED:
+            return StoreFailed(
+                "The catalog of this node has another history than its log, so the node may have "
+                "stores and events that no other node has. Nothing was deleted. Save them with "
+                f"`pyesdb store backup --all --dir BACKUPS --data {node.base}`, then start the "
+                "node with an empty directory. If most nodes report this, keep their directories: "
+                "move `log` out of the directory of every node, start all of them, and run "
+                "`pyesdb cluster recover`."
+            )
+        return system.stopped
+
+    def _has_removed_tokens(self) -> bool:
+        """Whether the catalog is stuck here, with a token that a newer catalog does not have."""
+        earlier, self._entries = self._entries, self._entries_of_others()
+        applied = self._node.system.peek(answers.applied)
+        ahead = [one for one in self._others if earlier.get(one.name, 0) > applied]
+        suspected = self._node.has_removed_tokens or (bool(ahead) and self._differs_from(ahead))
+        return suspected and not self._catches_up()
+
+    def _differs_from(self, others: Sequence[Member]) -> bool:
+        """Whether this node accepts a token that one of these nodes has removed or changed."""
+        own = set(list_tokens(self._node))
+        found = ask_each(others, lambda one: self._peers.ask(one, ListTokens(), ASK_S), ASK_S)
+        return any(own.difference(one) for one in found.values() if isinstance(one, list))
+
+    def _entries_of_others(self) -> dict[str, int]:
+        asked = ListCopies(SYSTEM)
+        found = ask_each(self._others, lambda one: self._peers.ask(one, asked, ASK_S), ASK_S)
+        return {
+            name: copy.entry
+            for name, copies in found.items()
+            if isinstance(copies, list)
+            for copy in copies
+            if not copy.problem
+        }
+
+    def _catches_up(self) -> bool:
+        """Whether the node has applied everything that the log had before this call."""
+        with suppress(PyesdbError):
+            self._node.system.catch_up(ASK_S)
+            return True
+        return False

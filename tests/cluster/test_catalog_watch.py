@@ -1,0 +1,154 @@
+"""A node that cannot follow the catalog serves no client, because it may have removed tokens."""
+
+from __future__ import annotations
+
+import signal
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from importlib import import_module
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import DiskFull, NewerFormat, NewEvent, PyesdbError, StoreFailed, Unavailable
+from pyesdb.cluster import catalog_watch
+from pyesdb.cluster.catalog_watch import CatalogWatch
+from pyesdb.cluster.members import Member
+from pyesdb.embedded.database import node_of
+from pyesdb.log.contract import State
+from pyesdb.operations.access import add_token, remove_token
+from pyesdb.server import health
+from tests.cluster.nodes import Nodes
+from tests.cluster.test_copies import wait_until
+from tests.server import tools
+
+pytestmark = pytest.mark.slow
+SECRET = "secret-of-the-cluster"
+
+
+class Watched:
+    """Node c, its server, and the token of a client."""
+
+    def __init__(self, nodes: Nodes, server: tools.Serving, signals: list[int]) -> None:
+        self.node = node_of(nodes.databases[2])
+        self.server = server
+        self.signals = signals
+        self.token = add_token(nodes.databases[0], "app", stores=["*"], may=["read", "write"])
+        nodes.catch_up()
+        peers: Any = nodes
+        others = [Member(name, "127.0.0.1", 1, 2) for name in "ab"]
+        self.watch = CatalogWatch(self.node, others, peers)
+        self.queue: Any = self.node.system.queue
+
+    def status(self, path: str, token: str = "") -> int:
+        request = urllib.request.Request(
+            f"http://127.0.0.1:{self.server.port}{path}",
+            headers={"Authorization": f"Bearer {token}"},
+        )
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            with direct.open(request, timeout=60) as answer:
+                return int(answer.status)
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code
+
+    def check_refuses(self) -> None:
+        with pytest.raises(Unavailable, match="cannot follow the catalog"):
+            pyesdb.open(self.server.url(self.token), timeout=5)
+        assert self.status("/metrics", "a token that this node has missed") == 503
+        assert self.status("/health/ready") == 503
+        assert self.status("/metrics", SECRET) == 200
+
+
+@pytest.fixture
+def watched(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[Watched]:
+    monkeypatch.setattr(health, "FRESH_S", 0.0)
+    monkeypatch.setattr(import_module("pyesdb.server.app"), "_WATCH_S", 0.05)
+    signals: list[int] = []
+    process = SimpleNamespace(getpid=int, kill=lambda _, number: signals.append(number))
+    monkeypatch.setattr(catalog_watch, "os", process)
+    with tools.serving(nodes.databases[2], cluster=SECRET) as server:
+        yield Watched(nodes, server, signals)
+
+
+@pytest.mark.parametrize(
+    ("error", "state", "said"),
+    [
+        (StoreFailed("other entries"), State.DIVERGED, "another history than its log"),
+        (NewerFormat("an entry that cannot be decoded"), State.OPEN, "cannot be decoded"),
+        (StoreFailed("entry 7 cannot be applied"), None, "cannot be applied"),
+    ],
+)
+def test_a_node_ends_if_the_cause_does_not_pass(
+    watched: Watched, error: PyesdbError, state: State | None, said: str
+) -> None:
+    watched.watch.check()
+    assert not watched.signals
+    if state is None:
+        watched.queue._stop(error)
+    else:
+        log = watched.queue._log
+        log._connection.soon(log._fail, error, state)
+    wait_until(lambda: watched.node.system.halted)
+    assert watched.status("/metrics", watched.token) == 503  # also before the next check
+    for _ in range(2):
+        watched.watch.check()
+    assert watched.signals == [signal.SIGTERM]
+    with pytest.raises(type(error), match=said):
+        watched.watch.raise_reason()
+    with pytest.raises(type(error), match=said), watched.watch.running(has_log=True):
+        pytest.fail("the node has started")
+
+
+def test_clients_are_refused_while_the_catalog_cannot_be_written(
+    nodes: Nodes, watched: Watched
+) -> None:
+    def full(_: object) -> None:
+        raise DiskFull
+
+    with pyesdb.open(watched.server.url(watched.token), timeout=60) as connected:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(type(watched.queue._applier), "deliver", only(watched, full))
+            remove_token(nodes.databases[0], "app")
+            wait_until(lambda: not watched.server.app.sessions)
+            watched.check_refuses()
+            watched.watch.check()
+        wait_until(lambda: watched.status("/metrics", watched.token) == 401)
+        with pytest.raises(pyesdb.Unauthenticated):
+            connected.store().append("s", NewEvent("E"), timeout=60)
+    assert (watched.status("/health/ready"), watched.signals) == (200, [])
+
+
+def only(watched: Watched, instead: Any) -> Any:
+    """`Applier.deliver`, replaced for the catalog of the watched node."""
+    applier = watched.queue._applier
+    real = type(applier).deliver
+    return lambda self, entry: instead(entry) if self is applier else real(self, entry)
+
+
+def test_a_node_without_its_log_serves_until_a_token_is_removed(
+    nodes: Nodes, watched: Watched
+) -> None:
+    def follows_after_a_check() -> bool:
+        watched.watch.check()
+        return watched.node.follows_catalog
+
+    log = watched.queue._log
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(log, "_call", lambda: None)  # no entry is delivered
+        patch.setattr(catalog_watch, "ASK_S", 0.5)
+        patch.setattr("pyesdb.store.writing.proposer.GRACE_S", 0.0)
+        add_token(nodes.databases[0], "new", stores=["*"], may=["read"])
+        assert all(follows_after_a_check() for _ in range(3))
+        remove_token(nodes.databases[0], "app")
+        wait_until(lambda: not follows_after_a_check())
+        watched.check_refuses()
+        patch.setattr(watched.watch, "_others", ())  # they fall silent
+        assert not any(follows_after_a_check() for _ in range(2))
+    log._connection.soon(log._call)
+    wait_until(follows_after_a_check)
+    assert (watched.status("/metrics", watched.token), watched.signals) == (401, [])
