@@ -12,6 +12,8 @@ from pyesdb.cluster.ports import LOOPBACK
 from pyesdb.model.access import Secret
 
 TIMEOUT_S = 5.0
+_ANSWERED = http.client.OK, http.client.SERVICE_UNAVAILABLE
+"""/healthz lists its errors with the second status."""
 
 
 class Monitor(NamedTuple):
@@ -26,7 +28,7 @@ class Monitor(NamedTuple):
         try:
             connection.request("GET", self.base_path + path)
             answer = connection.getresponse()
-            found = json.loads(answer.read()) if answer.status == http.client.OK else None
+            found = json.loads(answer.read()) if answer.status in _ANSWERED else None
         except (OSError, http.client.HTTPException, ValueError):
             return None
         finally:

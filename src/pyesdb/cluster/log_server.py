@@ -46,6 +46,7 @@ from pyesdb.cluster.members import Cluster, Member, in_url, listen_host
 from pyesdb.cluster.port_holder import holders_of
 from pyesdb.cluster.ports import LOOPBACK, OF_LOG_SERVERS, free_ports
 from pyesdb.cluster.private_files import write_private
+from pyesdb.cluster.stopped_replicas import StoppedReplicas
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import DatabaseLocked, Fault, InvalidConfig, LeaderUnavailable, PyesdbError
 from pyesdb.model.results import RemoteLogServer
@@ -481,14 +482,19 @@ class LogServer:
         return False
 
     def _watch(self, stopping: threading.Event) -> None:
-        """Start the server again if it ends, and remove former servers from its group."""
+        """Restart the server if it ends or stops working, and remove former servers."""
         tidied = asked = -inf
+        replicas = StoppedReplicas(self.cluster)
         while not stopping.wait(WATCH_S):
             try:
                 if time.monotonic() > asked + STATE_S:
                     self._end_if_disabled()
                     self._start_again_if_alone()
                     asked = time.monotonic()
+                if replicas.needs_restart(self.monitor):
+                    with self._changing:
+                        self._end()
+                        self._start_again()
                 with self._changing:
                     runs = self._pid() is not None
                     if not runs:
