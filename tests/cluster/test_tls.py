@@ -2,18 +2,30 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import socket
 import ssl
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.certificates import Tls, check_tls
+from pyesdb.cluster.certificates import (
+    CheckedCopy,
+    Tls,
+    certificate_problem,
+    certificate_warnings,
+    check_tls,
+)
 from pyesdb.cluster.checks import _is_reached
+from pyesdb.cluster.log_process import process_of
 from pyesdb.cluster.members import Member
-from pyesdb.model.errors import RequestError
+from pyesdb.model.errors import InvalidConfig, RequestError
+from pyesdb.model.results import CertificateState
 from tests.cli.conftest import run_here
 from tests.cluster.authority import Authority
 from tests.cluster.conftest import SECRET, Make, three
@@ -38,6 +50,78 @@ def test_a_certificate_that_other_nodes_would_refuse_is_refused(authority: Autho
     ):
         with pytest.raises(RequestError, match=why):
             check_tls(refused, "127.0.0.1")
+
+
+@pytest.mark.parametrize(
+    ("options", "why"),
+    [
+        ({"places": ""}, "it has no subjectAltName"),
+        ({"places": "IP:127.0.0.1"}, "not valid for 'localhost'"),  # only its common name fits
+        ({"more": "authorityKeyIdentifier=none"}, "Missing Authority Key Identifier"),
+        ({"kind": "ed448"}, "nats-server needs one of these keys"),
+        ({"serial": "-5"}, "negative serial number"),
+    ],
+)
+def test_a_node_is_as_strict_as_nats_server_and_the_newest_python(
+    authority: Authority, options: dict[str, Any], why: str
+) -> None:
+    files = authority.sign("localhost", **({"places": "DNS:localhost"} | options))
+    with pytest.raises(RequestError, match=why):
+        check_tls(Tls(*files, authority.ca), "localhost")
+
+
+def test_an_authority_without_key_usage_is_refused(tmp_path: Path) -> None:
+    authority = Authority(tmp_path / "lax", has_key_usage=False)
+    with pytest.raises(RequestError, match=r"key usage extension.*needs keyUsage=keyCertSign"):
+        check_tls(Tls(*authority.sign("a"), authority.ca), "127.0.0.1")
+
+
+def test_a_certificate_expires_with_its_own_authority(tmp_path: Path) -> None:
+    """While authorities are changed, the file has two of the same name."""
+    short, long = Authority(tmp_path / "short", days=10), Authority(tmp_path / "long", days=20_000)
+    both = tmp_path / "both.pem"
+    both.write_text(short.ca.read_text() + long.ca.read_text())
+    for authority, days in ((short, 10), (long, 15_000)):
+        checked = check_tls(Tls(*authority.sign("a", days=15_000), both), "127.0.0.1")
+        assert round((checked.expires - datetime.now(UTC)) / timedelta(days=1)) == days
+
+
+@pytest.mark.parametrize(
+    ("days", "warns", "fails"), [(31, 0, False), (29, 1, False), (-1, 0, True)]
+)
+def test_the_status_warns_30_days_before_the_expiry(days: int, warns: int, fails: bool) -> None:
+    state = CertificateState(datetime.now(UTC) + timedelta(days=days))
+    assert len(list(certificate_warnings({"a": state}))) == warns
+    assert ("expired on" in certificate_problem(state)) == fails
+
+
+def test_the_copy_for_nats_server_takes_only_checked_files(
+    tmp_path: Path, authority: Authority, caplog: pytest.LogCaptureFixture
+) -> None:
+    def refuse() -> None:
+        raise InvalidConfig("nats-server cannot read it")
+
+    given = Tls(*authority.sign("a"), authority.ca)
+    copy = CheckedCopy(given, "127.0.0.1", tmp_path)
+    copy.make()
+    first = copy.tls.cert.read_text()
+    assert copy.tls.key.stat().st_mode & 0o777 == 0o600
+    assert not copy.renew(lambda: None)
+    for spoil in (lambda: authority.sign("a", uses="serverAuth"), given.key.unlink):
+        spoil()
+        caplog.clear()
+        assert not copy.renew(lambda: None)
+        assert not copy.renew(lambda: None)
+        assert caplog.text.count("keeps its former certificate") == 1
+        assert copy.tls.cert.read_text() == first
+    authority.sign("a")
+    assert not copy.renew(refuse)
+    assert copy.tls.cert.read_text() == first
+    authority.sign("a")
+    assert copy.renew(lambda: None)
+    assert given.cert.read_text() in copy.tls.cert.read_text()
+    copy.delete()
+    assert not copy.tls.key.exists()
 
 
 @pytest.mark.parametrize(
@@ -86,6 +170,65 @@ def test_logs_use_a_renewed_certificate(make: Make, authority: Authority) -> Non
     second = ssl.PEM_cert_to_DER_cert(tls.cert.read_text())
     assert second != first
     wait_until(lambda: certificate_of_log_port(members[0], tls) == second)
+
+
+@pytest.mark.slow
+def test_a_log_server_that_starts_again_does_not_take_a_refused_certificate(
+    make: Make, authority: Authority
+) -> None:
+    members = three()
+    tls = Tls(*authority.sign("a"), authority.ca)
+    first = ssl.PEM_cert_to_DER_cert(tls.cert.read_text())
+    server = make(members, tls=tls)
+    server.start()
+    authority.sign("a", "DNS:elsewhere")
+    pid = process_of(server.folder)
+    assert pid is not None
+    os.kill(pid, signal.SIGKILL)
+    wait_until(lambda: process_of(server.folder) not in (None, pid) and _is_reached(members[0]))
+    assert certificate_of_log_port(members[0], Tls(*authority.sign("b"), authority.ca)) == first
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("program")
+@pytest.mark.timeout(240)
+def test_the_advice_of_the_status_renews_a_certificate(
+    tmp_path: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def reload_all() -> None:
+        for node in nodes.values():
+            node.process.send_signal(signal.SIGHUP)
+
+    def status() -> str:
+        return run_here("cluster", "status", "--url", url).out
+
+    tls = Tls(*authority.sign("nodes", days=10), authority.ca)
+    files = ("--tls-cert", str(tls.cert), "--tls-key", str(tls.key), "--tls-ca", str(tls.ca))
+    cluster = Cluster(tmp_path, *files)
+    url = f"{cluster.url('a')}?tls=on&tls_ca={authority.ca}"
+    monkeypatch.setenv("PYESDB_TOKEN_FILE", str(cluster.secret))
+    try:
+        nodes = cluster.start()
+        with pyesdb.open(url, timeout=60) as db:
+            db.create_store("shop").append("s", NewEvent("Before"), timeout=60)
+        assert all("in the chain expires on" in node.said for node in nodes.values())
+        wait_until(lambda: status().count("renewed ones, then send SIGHUP") == 3)
+
+        authority.sign("nodes", uses="serverAuth")
+        reload_all()
+        wait_until(lambda: status().count("still uses its former certificate") == 3)
+
+        authority.sign("nodes", kind="rsa:2048")
+        reload_all()
+        wait_until(lambda: "certificate" not in (said := status()) and "all is well" in said)
+        renewed = ssl.PEM_cert_to_DER_cert(tls.cert.read_text())
+        for member in cluster.members.values():
+            wait_until(lambda member=member: certificate_of_log_port(member, tls) == renewed)
+        with pyesdb.open(url, timeout=60) as db:
+            db.store("shop").append("s", NewEvent("After"), timeout=60)
+            assert [event.type for event in db.store("shop").read("s")] == ["Before", "After"]
+    finally:
+        cluster.stop()
 
 
 @pytest.mark.slow

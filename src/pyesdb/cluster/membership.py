@@ -31,6 +31,7 @@ from pyesdb.cluster.catalog_log import (
 from pyesdb.cluster.catalog_watch import CatalogWatch
 from pyesdb.cluster.checks import CLOCK_EVERY_S, EVERY_S, Checks
 from pyesdb.cluster.connection import Connection
+from pyesdb.cluster.duplicates import check_only_one
 from pyesdb.cluster.heartbeats import Heartbeats
 from pyesdb.cluster.log_generation import LogGeneration
 from pyesdb.cluster.log_scrubbing import LogScrubbing
@@ -108,7 +109,7 @@ def join(
         server = LogServer(cluster, base / "log")
         generation = LogGeneration(base, server, peers)
         generation.follow()
-        _start(server, base, stack)
+        _start(server, peers, base, stack)
         stack.enter_context(generation.following())
         checks = Checks(server, generation.follow)
         checks.wait()
@@ -214,9 +215,10 @@ def _take_over(
     return TakeOver(base, config)
 
 
-def _start(server: LogServer, base: Path, stack: ExitStack) -> None:
+def _start(server: LogServer, peers: Peers, base: Path, stack: ExitStack) -> None:
     """Start the log server, unless the directory is to be a local one again."""
-    server.start()  # first: it has a lock, so no other process makes the logs now
+    # first: it has a lock, so no other process makes the logs now
+    server.start(partial(check_only_one, server.cluster, peers))
     stack.callback(server.stop)
     if not server.cluster.take_over:
         give_back(base)
