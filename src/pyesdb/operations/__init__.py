@@ -12,7 +12,8 @@ from pyesdb.operations.access import (
     rotate_token,
     tokens,
 )
-from pyesdb.operations.backups import BackedUp, back_up, backups_in, newest_backups
+from pyesdb.operations.backup_files import backups_in
+from pyesdb.operations.backups import BackedUp, back_up, newest_backups
 from pyesdb.operations.catalog import Rebuilt, rebuild_catalog, verify_catalog
 from pyesdb.operations.cleanup import Cleaned, CleanUp, clean_up
 from pyesdb.operations.diagnosis import Diagnosis, Finding

@@ -2,21 +2,27 @@
 
 A store is due when its newest backup is older than the interval. So a restart of the server begins
 no new round, which would rotate good backups away, and a new store gets its first backup soon.
+A second thread keeps the record of templates and tokens current, also during a long backup.
 """
 
 import threading
-from contextlib import AbstractContextManager
+from collections.abc import Generator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pyesdb
 from pyesdb.concurrency.background import in_background
-from pyesdb.operations.backups import back_up_one, backups_in, time_of
+from pyesdb.embedded.database import node_of
+from pyesdb.operations.backup_files import backups_in, time_of
+from pyesdb.operations.backups import back_up_one, record_catalog, rotate_erased
 from pyesdb.sqlite.archive import read_manifest
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
 CHECK_S = 60.0
 """How often to look for stores that are due."""
+WATCH_S = 1.0
+"""How often to check whether the catalog has changed."""
 RETRY_S = 600.0
 """When a store is due again whose backup failed."""
 _STOP_S = 10.0
@@ -42,6 +48,8 @@ class BackupSchedule:
         self.newest: dict[str, float] = {}
         """When the newest backup of each store was begun; 0: it has none."""
         self._stop = threading.Event()
+        self._recording = threading.Lock()
+        """Keeps one thread from writing an older summary over a newer one."""
 
     def back_up_due(self) -> list[str]:
         """Back up the stores that are due now; returns their ids."""
@@ -67,7 +75,39 @@ class BackupSchedule:
                 self._due[info.incarnation] = self.newest[store_id] + self._every_s
         if done:
             logger.info("%d stores were due for a backup", len(done))
+        self._record(always=bool(done))
+        try:
+            rotate_erased(self._directory, self._keep, set(stores), self._every_s)
+        except OSError as error:
+            logger.error("Backups of erased stores were not deleted: %s", error)
         return done
+
+    def _record(self, *, always: bool) -> None:
+        """Record the catalog. After a failure, the next `back_up_due` tries again."""
+        try:
+            with self._recording:
+                record_catalog(self._db, self._directory, always=always)
+        except (pyesdb.DatabaseClosed, pyesdb.Forked):
+            raise
+        except (pyesdb.PyesdbError, OSError) as error:
+            logger.error("Templates, tokens and erasures were not recorded for backups: %s", error)
+
+    def _watch(self) -> None:
+        """Record the catalog after each change, and a last time when the server stops."""
+        recorded, is_last = -1, False
+        while True:
+            try:
+                position = node_of(self._db).catalog.count()[1]
+                if position != recorded:
+                    self._record(always=False)
+                    recorded = position
+            except (pyesdb.DatabaseClosed, pyesdb.Forked):
+                return
+            except pyesdb.PyesdbError as error:  # `back_up_due` reports an unreadable catalog
+                logger.debug("The catalog cannot be read: %s", error)
+            if is_last:
+                return
+            is_last = self._stop.wait(WATCH_S)
 
     def _first_due(self, info: pyesdb.StoreInfo) -> float:
         """When a store is due by the backups that exist. Those of another history do not count."""
@@ -101,6 +141,11 @@ class BackupSchedule:
                 logger.exception("backups on schedule")
             self._stop.wait(min(CHECK_S, self._every_s))
 
-    def running(self) -> AbstractContextManager[None]:
-        """Back up on a thread of its own until the end of the block."""
-        return in_background(self._run, "pyesdb-backups", self._stop, _STOP_S)
+    @contextmanager
+    def running(self) -> Generator[None]:
+        """Back up in the background until the end of the block."""
+        with (
+            in_background(self._watch, "pyesdb-backup-record", self._stop, _STOP_S),
+            in_background(self._run, "pyesdb-backups", self._stop, _STOP_S),
+        ):
+            yield

@@ -1,31 +1,29 @@
 """Backups of many stores into a directory. The newest ones of each store are kept.
 
-    DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb
+A round also records the templates and access tokens (`catalog_record`), and rotates out the backups
+of erased stores (`erased_backups`).
 
 Invariants: an old backup is deleted only after the new one is complete and durable. Only backups of
 this very store are deleted. A store with the same id in another database, or from before it was
 removed and created again, has another history. A restored store continues its history.
 """
 
-import re
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from math import inf
 from os import PathLike
 from pathlib import Path
 
 import pyesdb
-from pyesdb.model.durations import to_datetime
-from pyesdb.model.names import check_store_id
+from pyesdb.model.names import SYSTEM, check_store_id
+from pyesdb.operations import catalog_record, erased_backups
+from pyesdb.operations.backup_files import backups_in, ids_in, manifest_of, new_name
 from pyesdb.sqlite.archive import read_manifest
-from pyesdb.telemetry.clock import now_us
+from pyesdb.telemetry.log import logger
 
-SUFFIX = ".pyesdb"
 PATIENCE_S = 15.0
-_TIME = "%Y%m%dT%H%M%S%fZ"
-_STAMP = re.compile(r"[0-9]{8}T[0-9]{12}Z")
 
 
 @dataclass(frozen=True)
@@ -38,25 +36,11 @@ class BackedUp:
     error: str = ""
 
 
-def backups_in(directory: str | PathLike[str], store_id: str) -> list[Path]:
-    """The backups of a store below a directory, the oldest first."""
-    folder = Path(directory, store_id)
-    if not folder.is_dir():
-        return []
-    return sorted(path for path in folder.iterdir() if _is_backup(path.name, store_id))
-
-
-def _is_backup(name: str, store_id: str) -> bool:
-    if not name.startswith(f"{store_id}.") or not name.endswith(SUFFIX):
-        return False
-    return _STAMP.fullmatch(name[len(store_id) + 1 : -len(SUFFIX)]) is not None
-
-
 def newest_backups(directory: str | PathLike[str]) -> dict[str, Path]:
-    """The newest backup of each store below a directory, by id; for restoring all of them."""
-    folders = sorted(path.name for path in Path(directory).iterdir() if path.is_dir())
-    found = {store_id: backups_in(directory, store_id) for store_id in folders}
-    return {store_id: paths[-1] for store_id, paths in found.items() if paths}
+    """The newest backup of each store below a directory, by id, except those of erased stores."""
+    found = {store_id: backups_in(directory, store_id) for store_id in ids_in(directory)}
+    newest = {store_id: paths[-1] for store_id, paths in found.items() if paths}
+    return {id_: path for id_, path in newest.items() if not erased_backups.is_erased(path)}
 
 
 def back_up(
@@ -75,7 +59,10 @@ def back_up(
     `on_progress(done, total)` counts stores.
 
     Old backups are deleted only if they are complete, and belong to an existing store and to its
-    own history. Raises InvalidConfig, RequestError, StoreNotFound (for an id in `stores`).
+    own history. Without `stores`, the call also records the templates and access tokens, marks the
+    backups of erased stores, and deletes those after `keep` rounds. If that fails, a last row for
+    "$system" has the error. Raises InvalidConfig, RequestError, StoreNotFound (for an id in
+    `stores`).
     """
     if type(keep) is not int or keep < 1:
         raise pyesdb.InvalidConfig(f"keep must be an int of at least 1, not {keep!r:.60}")
@@ -84,16 +71,67 @@ def back_up(
     ids = list(db.list_stores()) if stores is None else list(stores)
     for store_id in ids if stores is not None else ():
         db.get_store_status(store_id)
+    place = Path(directory)
+    if stores is not None:
+        return _back_up_stores(db, place, keep, ids, on_progress, everything=False)
+    with suppress(pyesdb.PyesdbError, OSError):  # in case this round is killed; repeated below
+        record_catalog(db, place)
+    rows = _back_up_stores(db, place, keep, ids, on_progress, everything=True)
+    try:
+        if not record_catalog(db, place):
+            logger.warning(
+                "The server is too old to list templates, access tokens and erased stores for a "
+                "backup. The stores are backed up. Upgrade the server."
+            )
+        rotate_erased(place, keep, {row.store_id for row in rows})
+    except (pyesdb.PyesdbError, OSError) as error:
+        rows.append(BackedUp(SYSTEM, None, error=str(error)))
+    return rows
+
+
+def record_catalog(db: pyesdb.Database, directory: Path, *, always: bool = True) -> bool:
+    """Record templates and tokens, and mark the backups of erased stores.
+
+    Without `always`, an unchanged record is not written. Returns False if the server is too old.
+    """
+    summary = catalog_record.summarize(db)
+    if summary is None:
+        return False
+    database = catalog_record.identity_of(db)
+    try:
+        catalog_record.write(directory, database, summary, always=always)
+    finally:  # a failure of one must not prevent the other
+        if directory.is_dir():
+            erased_backups.mark(directory, database, summary.erased)
+    return True
+
+
+def rotate_erased(directory: Path, keep: int, in_use: set[str], round_s: float = 0.0) -> None:
+    """Count a round for all marked backups. `in_use`: the ids of the existing stores."""
+    for store_id in ids_in(directory) if directory.is_dir() else ():
+        folder = directory / store_id
+        erased_backups.rotate(folder, keep, in_use=store_id in in_use, round_s=round_s)
+
+
+def _back_up_stores(
+    db: pyesdb.Database,
+    directory: Path,
+    keep: int,
+    ids: list[str],
+    on_progress: Callable[[int, int], None] | None,
+    *,
+    everything: bool,
+) -> list[BackedUp]:
     rows: dict[str, BackedUp] = {}
     passing: set[str] = set()
     end = inf
     while ids:
         for store_id in ids:
-            rows[store_id], may_pass = back_up_one(db, Path(directory), store_id, keep)
+            rows[store_id], may_pass = back_up_one(db, directory, store_id, keep)
             (passing.add if may_pass else passing.discard)(store_id)
             if on_progress is not None:
                 on_progress(len(rows), max(len(rows), len(ids)))
-        there = list(db.list_stores()) if stores is None else list(rows)
+        there = list(db.list_stores()) if everything else list(rows)
         rows = {id_: row for id_, row in rows.items() if row.info or id_ in there}
         ids = [id_ for id_ in there if id_ not in rows or id_ in passing]
         if passing.issuperset(ids):  # no new stores: wait a little for busy ones
@@ -125,17 +163,10 @@ def _history(path: Path) -> tuple[str, set[int]]:
 
     A restored store continues an earlier incarnation. No incarnations: the backup is not readable.
     """
-    try:
-        manifest = read_manifest(path)
-    except pyesdb.PyesdbError:
+    manifest = manifest_of(path)
+    if manifest is None:
         return "", set()
     return manifest.database, {manifest.incarnation, *manifest.lives}
-
-
-def time_of(path: Path) -> float:
-    """When a backup was begun, as its name says (seconds since 1970)."""
-    stamp = path.name.removesuffix(SUFFIX).rpartition(".")[2]
-    return datetime.strptime(stamp, _TIME).replace(tzinfo=UTC).timestamp()
 
 
 def back_up_one(
@@ -150,7 +181,7 @@ def back_up_one(
     `on_progress` is that of `backup_store`.
     """
     folder = directory / store_id
-    name = f"{store_id}.{to_datetime(now_us()).strftime(_TIME)}{SUFFIX}"
+    name = new_name(store_id)
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         info = db.backup_store(store_id, folder / name, on_progress=on_progress)

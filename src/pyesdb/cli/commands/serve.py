@@ -50,8 +50,8 @@ if TYPE_CHECKING:
 @click.option(
     "--insecure",
     is_flag=True,
-    help="Start without TLS. Until a token is added, anyone who can reach the port has full "
-    "access, except in a cluster.",
+    help="Start without TLS. Until the first token is added, anyone who can reach the port has "
+    "full access, except in a cluster.",
 )
 @click.option(
     "--log",

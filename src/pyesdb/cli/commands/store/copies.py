@@ -11,7 +11,7 @@ import click
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.failures import Failures
+from pyesdb.cli.failures import Failures, report_warning
 from pyesdb.cli.options.completing import store_ids
 from pyesdb.cli.options.selection import selection, selection_options
 from pyesdb.cli.options.settings import (
@@ -29,6 +29,7 @@ from pyesdb.cli.output.progress import progress
 
 if TYPE_CHECKING:
     from pyesdb.operations import BackedUp
+    from pyesdb.operations.restoring import Restore
 
 KEEP = 7
 _PATH = click.Path(dir_okay=False)
@@ -58,8 +59,9 @@ def backup(
     """Write the current state of a store into the new file PATH.
 
     The store stays in use meanwhile. With --all --dir DIRECTORY: every store, into
-    DIRECTORY/<store>/; old backups are deleted. With the directory of a cluster's node in --data,
-    which must be stopped: the copy of that node.
+    DIRECTORY/<store>/, and a record of the templates and access tokens. Old backups are deleted,
+    also those of erased stores. With the directory of a cluster's node in --data, which must be
+    stopped: the copy of that node.
     """
     if everything:
         if store_id is not None or directory is None:
@@ -135,34 +137,70 @@ def _print_row(row: "BackedUp") -> None:
 def restore(path: str | None, as_: str | None, directory: str | None) -> int:
     """Create a store from a backup, after verifying it. Nothing is overwritten.
 
-    With --from DIRECTORY: every store that `store backup --all` or `serve` has backed up there.
+    With --from DIRECTORY: every store that `store backup --all` or `serve` has backed up there,
+    except erased ones, and the templates and access tokens.
     """
-    from pyesdb.operations.backups import check_backup, newest_backups
+    from pyesdb.operations.backups import check_backup
 
     if (path is None) == (directory is None) or (directory is not None and as_ is not None):
         raise click.UsageError("give PATH, or --from DIRECTORY without --as")
     if directory is None:
         check_backup(path or "", as_)
         with database(create=True) as db:
-            _restore(db, path or "", as_)
+            with progress("restoring") as bar:
+                store = db.restore_backup(path or "", as_=as_, on_progress=bar.at)
+            _print_restored(store)
         return exits.OK
-    found = newest_backups(directory)
-    if not found:
+    return _restore_everything(Path(directory))
+
+
+def _restore_everything(directory: Path) -> int:
+    from pyesdb.operations.backup_files import backups_in, ids_in
+    from pyesdb.operations.restoring import Restore
+
+    if not any(backups_in(directory, store_id) for store_id in ids_in(directory)):
         raise click.UsageError(f"{directory} has no backups: it is the --dir of `store backup`")
     failed = Failures()
     with database(create=True) as db:
-        for each in found.values():
-            try:
-                _restore(db, each, None)
-            except pyesdb.PyesdbError as error:
-                failed.add(error)
+        work = Restore(db, directory)
+        try:
+            work.begin()
+            for path in work.backups:
+                try:
+                    with progress("restoring") as bar:
+                        store = work.restore_store(path, bar.at)
+                    _print_restored(store)
+                except pyesdb.PyesdbError as error:
+                    failed.add(error)
+            work.finish()
+        finally:  # the operator must learn of tokens that are valid now, also after an error
+            _print_catalog(work)
     return failed.code
 
 
-def _restore(db: pyesdb.Database, path: str | Path, as_: str | None) -> None:
-    with progress("restoring") as bar:
-        info = db.restore_backup(path, as_=as_, on_progress=bar.at).info()
-        stats = db.store_stats(info.store_id)
+def _print_catalog(work: "Restore") -> None:
+    """List templates and tokens. Under --json they go to stderr: stdout has only stores."""
+    done, as_json = work.outcome, current().json
+    written = work.record.written.isoformat(timespec="seconds") if work.record else ""
+
+    def say(words: str, **fields: object) -> None:
+        if as_json:
+            click.echo(show.encoded({"code": "restored", **fields, "as_of": written}), err=True)
+        else:
+            click.echo(people.visible(words))
+
+    for name, settings in done.templates.items():
+        say(f"template {name} is restored", template=name, settings=settings)
+    for token in done.tokens:
+        rights = f"may {','.join(token.may)} on {' '.join(token.stores)}"
+        words = f"access token {token.name} is restored as of {written}: {rights}"
+        say(words, token=token.name, stores=token.stores, may=token.may)
+    for warning in done.warnings:
+        report_warning(warning, RuntimeWarning, as_json=as_json)
+
+
+def _print_restored(store: pyesdb.Store) -> None:
+    info, stats = store.info(), store.stats()
     show.say(
         f"{info.store_id} is {info.status}: {people.counted(stats.events, 'event')} up to position "
         f"{stats.position:,}",

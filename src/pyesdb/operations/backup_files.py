@@ -1,0 +1,69 @@
+"""The names of the files in a directory of backups, and the history that a backup belongs to.
+
+DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb           a backup
+DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb.erased    its mark (`erased_backups`)
+DIRECTORY/catalog.<database id>.json                        see `catalog_record`
+"""
+
+import re
+from contextlib import suppress
+from datetime import UTC, datetime
+from os import PathLike
+from pathlib import Path
+
+import pyesdb
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.names import check_store_id
+from pyesdb.sqlite.archive import Manifest, read_manifest
+from pyesdb.telemetry.clock import now_us
+
+SUFFIX = ".pyesdb"
+_TIME = "%Y%m%dT%H%M%S%fZ"
+_STAMP = re.compile(r"[0-9]{8}T[0-9]{12}Z")
+
+
+def backups_in(directory: str | PathLike[str], store_id: str) -> list[Path]:
+    """The backups of a store below a directory, the oldest first."""
+    return files_of(Path(directory, store_id), store_id, SUFFIX)
+
+
+def files_of(folder: Path, store_id: str, suffix: str) -> list[Path]:
+    """The files in a store's folder that are named by a time and `suffix`, the oldest first."""
+    if not folder.is_dir():
+        return []
+    return sorted(path for path in folder.iterdir() if _is_dated(path.name, store_id, suffix))
+
+
+def _is_dated(name: str, store_id: str, suffix: str) -> bool:
+    if not name.startswith(f"{store_id}.") or not name.endswith(suffix):
+        return False
+    return _STAMP.fullmatch(name[len(store_id) + 1 : -len(suffix)]) is not None
+
+
+def ids_in(directory: str | PathLike[str]) -> list[str]:
+    """The store ids that have a folder in a directory of backups. `lost+found` is not one."""
+    found: list[str] = []
+    for path in Path(directory).iterdir():
+        with suppress(pyesdb.InvalidStoreId):
+            if check_store_id(path.name) and path.is_dir():
+                found.append(path.name)
+    return sorted(found)
+
+
+def new_name(store_id: str) -> str:
+    """The name of a backup that begins now."""
+    return f"{store_id}.{to_datetime(now_us()).strftime(_TIME)}{SUFFIX}"
+
+
+def time_of(path: Path) -> float:
+    """When a backup was begun, as its name says (seconds since 1970)."""
+    stamp = path.name.removesuffix(SUFFIX).rpartition(".")[2]
+    return datetime.strptime(stamp, _TIME).replace(tzinfo=UTC).timestamp()
+
+
+def manifest_of(path: Path) -> Manifest | None:
+    """The manifest of a backup; None if it is not readable."""
+    try:
+        return read_manifest(path)
+    except pyesdb.PyesdbError:
+        return None

@@ -1,0 +1,123 @@
+"""The record of a round of backups: the templates and token digests, which no store's backup has.
+
+Each database has a file of its own. A new server that backs up into the same directory before the
+restore must not overwrite the record that the restore needs.
+
+Invariant: a record is replaced as a whole, and a changed byte is detected by its checksum.
+"""
+
+import os
+from datetime import datetime
+from hashlib import sha256
+from pathlib import Path
+from urllib.parse import quote
+from uuid import uuid4
+
+import msgspec
+from msgspec.structs import replace
+
+import pyesdb
+from pyesdb.model.administration import SummarizeCatalog
+from pyesdb.model.catalog_summary import CatalogSummary
+from pyesdb.model.durations import to_datetime
+from pyesdb.sqlite import files
+from pyesdb.sqlite.errors import typed_errors
+from pyesdb.sqlite.flushing import flush
+from pyesdb.telemetry.clock import now_us
+
+VERSION = 1
+
+
+class CatalogRecord(msgspec.Struct, frozen=True):
+    """The summary of a database's catalog at the time `written`, without its erasures."""
+
+    database: str
+    written: datetime
+    catalog: CatalogSummary
+
+
+class _File(msgspec.Struct, frozen=True):
+    version: int
+    sha256: str
+    """The checksum of `record`, as its bytes are in the file."""
+    record: msgspec.Raw
+
+
+def identity_of(db: pyesdb.Database) -> str:
+    """The id of a database, as the manifests of its backups have it."""
+    return db._backend.identity  # pyright: ignore[reportPrivateUsage]
+
+
+def summarize(db: pyesdb.Database) -> CatalogSummary | None:
+    """The summary of a database's catalog; None if its server is too old to give one."""
+    try:
+        return db._backend.administer(SummarizeCatalog())  # pyright: ignore[reportPrivateUsage]
+    except pyesdb.RequestError:
+        return None
+
+
+def path_of(directory: Path, database: str) -> Path:
+    """Where the record of a database is."""
+    return directory / f"catalog.{quote(database, safe='')}.json"
+
+
+def write(directory: Path, database: str, summary: CatalogSummary, *, always: bool = True) -> None:
+    """Replace the record of a database, durably. Without `always`: only if it differs."""
+    try:
+        former = read(directory, database)
+    except pyesdb.Corrupt:
+        former = None
+    # A catalog that was lost and rebuilt does not know that there were tokens.
+    guarded = summary.guarded or (former is not None and former.catalog.guarded)
+    catalog = replace(summary, guarded=guarded, erased={})
+    encode = msgspec.json.encode  # compared as JSON, which has no tuples
+    if not always and former is not None and encode(former.catalog) == encode(catalog):
+        return
+    body = msgspec.json.format(encode(CatalogRecord(database, to_datetime(now_us()), catalog)))
+    content = encode(_File(VERSION, sha256(body).hexdigest(), msgspec.Raw(body))) + b"\n"
+    _replace_file(path_of(directory, database), content)
+
+
+def _replace_file(path: Path, content: bytes) -> None:
+    part = path.with_name(f"{path.name}.{uuid4().hex}.part")
+    with typed_errors(path):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        try:
+            with os.fdopen(descriptor, "wb") as file:
+                file.write(content)
+                file.flush()
+                flush(file.fileno())
+            os.replace(part, path)
+        finally:
+            part.unlink(missing_ok=True)
+        files.sync(path.parent)
+
+
+def read(directory: Path, database: str) -> CatalogRecord | None:
+    """The record of a database; None if there is none. Raises Corrupt, NewerFormat."""
+    path = path_of(directory, database)
+    with typed_errors(path):
+        if not path.exists():
+            return None
+        content = path.read_bytes()
+    try:
+        found = msgspec.json.decode(content, type=_File)
+        if found.version > VERSION:
+            raise pyesdb.NewerFormat(
+                f"{path} is a record of version {found.version}, and this pyesdb knows {VERSION}. "
+                "Upgrade pyesdb."
+            )
+        if sha256(found.record).hexdigest() != found.sha256:
+            raise _damaged(path, "its checksum is wrong")
+        return msgspec.json.decode(found.record, type=CatalogRecord)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise _damaged(path, str(error)) from None
+
+
+def _damaged(path: Path, reason: str) -> pyesdb.Corrupt:
+    return pyesdb.Corrupt(
+        f"The record of templates and access tokens, {path}, is damaged ({reason}). Nothing was "
+        "restored. Replace the file with an intact copy. Or move it away to restore the stores "
+        "alone, and add access tokens before you start a server."
+    )

@@ -1,0 +1,103 @@
+"""Backups of erased stores: each gets a mark, and is deleted when rotation would have deleted it.
+
+An erased store gets no new backups that could displace the old ones. So a mark counts the rounds.
+
+Invariant: a backup is marked only if its manifest names this database and an incarnation that the
+catalog records as erased. A store that is merely absent, or in the trash, keeps its backups.
+"""
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, ids_in, manifest_of
+from pyesdb.sqlite import files
+from pyesdb.telemetry.clock import now_us
+from pyesdb.telemetry.log import logger
+
+MARK = ".erased"
+
+
+class _Mark(msgspec.Struct, frozen=True):
+    rounds: int = 0
+    """How many newer backups there would be if the store still existed."""
+    counted_us: int = 0
+    """When `rounds` was last changed."""
+
+
+def is_erased(backup: Path) -> bool:
+    """True if this backup is marked, or a later one of its store id is or was.
+
+    An older backup may be from the database that the store was restored from. It has no mark, but
+    it would bring the erased data back.
+    """
+    marks = _marks(backup.parent)
+    return bool(marks) and _backup_of(marks[-1]).name >= backup.name
+
+
+def mark(directory: Path, database: str, erased: Mapping[str, Collection[int]]) -> None:
+    """Mark the backups of these incarnations, which are given by store id. Raises OSError."""
+    for store_id in sorted(erased.keys() & ids_in(directory)):
+        backups = backups_in(directory, store_id)
+        own = [path for path in backups if _belongs_to(path, database, erased[store_id])]
+        for newer, path in enumerate(reversed(own)):
+            if not _mark_of(path).exists():
+                _mark_of(path).write_bytes(msgspec.json.encode(_Mark(newer, now_us())))
+                files.sync(path.parent)  # the name is the mark: its content only counts rounds
+
+
+def _belongs_to(path: Path, database: str, incarnations: Collection[int]) -> bool:
+    found = manifest_of(path)
+    return found is not None and found.database == database and found.incarnation in incarnations
+
+
+def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> None:
+    """Count a round for the marked backups of a store id, and delete those that `keep` have passed.
+
+    `in_use`: a store has this id now. `round_s`: the least time between two rounds. Raises OSError.
+    """
+    marks = _marks(folder)
+    if not marks:
+        return
+    backups = backups_in(folder.parent, folder.name)
+    if in_use and backups and is_erased(backups[-1]):
+        return  # the store may have been restored from them, and has no other backup yet
+    for path in marks:
+        if _backup_of(path).exists() and _count_round(path, round_s) >= keep:
+            _backup_of(path).unlink(missing_ok=True)
+            files.sync(folder)  # before the mark is deleted
+            logger.info("the backup %s of an erased store was deleted", _backup_of(path))
+    left = backups_in(folder.parent, folder.name)
+    for path in marks:
+        hides_older = path == marks[-1] and bool(left) and is_erased(left[-1])
+        if not hides_older and not _backup_of(path).exists():
+            path.unlink(missing_ok=True)
+    if not left and not in_use:
+        with suppress(OSError):  # it has other files
+            folder.rmdir()
+
+
+def _count_round(path: Path, round_s: float) -> int:
+    """Count a round in a mark, unless the last one is too recent; returns the count."""
+    try:
+        found = msgspec.json.decode(path.read_bytes(), type=_Mark)
+    except (msgspec.MsgspecError, UnicodeDecodeError, FileNotFoundError):  # a write was interrupted
+        found = _Mark()
+    if abs(now_us() - found.counted_us) >= round_s * 1e6:  # the clock may have been set back
+        found = _Mark(found.rounds + 1, now_us())
+        path.write_bytes(msgspec.json.encode(found))
+    return found.rounds
+
+
+def _marks(folder: Path) -> list[Path]:
+    return files_of(folder, folder.name, SUFFIX + MARK)
+
+
+def _mark_of(backup: Path) -> Path:
+    return backup.with_name(backup.name + MARK)
+
+
+def _backup_of(path: Path) -> Path:
+    return path.with_name(path.name.removesuffix(MARK))

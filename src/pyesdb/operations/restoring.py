@@ -1,0 +1,231 @@
+"""A restore of everything: the newest backup of each store, the templates and the access tokens.
+
+Invariant: nothing that the target has is changed, so an interrupted restore can be repeated.
+"""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+import pyesdb
+from pyesdb.embedded.database import EmbeddedDatabase
+from pyesdb.model.administration import RestoreCatalog
+from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
+from pyesdb.operations import catalog_record
+from pyesdb.operations.backup_files import backups_in, ids_in, manifest_of
+from pyesdb.operations.catalog_record import CatalogRecord
+from pyesdb.operations.erased_backups import is_erased
+from pyesdb.sqlite.archive import Manifest
+
+_REQUEST_BYTES = 48 << 10
+"""Tokens are sent in requests of about this size, because a server accepts at most 64 KiB."""
+
+
+@dataclass
+class Outcome:
+    """What became of templates and tokens. `warnings`: what is missing, and what to do."""
+
+    templates: dict[str, dict[str, Any]] = field(default_factory=dict[str, dict[str, Any]])
+    tokens: list[TokenDigest] = field(default_factory=list[TokenDigest])
+    warnings: list[str] = field(default_factory=list[str])
+
+
+class Restore:
+    """One restore from a directory of backups: `begin`, `restore_store` for each, `finish`."""
+
+    def __init__(self, db: pyesdb.Database, directory: Path) -> None:
+        """Choose backups and record, and change nothing. Raises Corrupt for a damaged record."""
+        self._db = db
+        self._backend = db._backend  # pyright: ignore[reportPrivateUsage]
+        self._target = catalog_record.summarize(db)
+        self.outcome = Outcome()
+        self.backups: list[Path] = []
+        """The backups to restore."""
+        self._manifests: dict[Path, Manifest] = {}
+        self._linkable: set[str] = set()
+        """The templates that the target has with the recorded settings."""
+        for store_id in ids_in(directory):
+            self._choose(backups_in(directory, store_id))
+        self.record = self._newest_record(directory)
+        # The first token ends the connection to a server that lets everybody in.
+        is_open = self._target is not None and not self._target.guarded
+        self._tokens_last = is_open and not isinstance(self._backend, EmbeddedDatabase)
+
+    def _choose(self, backups: list[Path]) -> None:
+        if not backups:
+            return
+        # A new server may have backed up its unused default store before this restore.
+        path = next((path for path in reversed(backups) if not self._is_unused(path)), backups[-1])
+        found = manifest_of(path)
+        if is_erased(path) or (found is not None and self._is_erased_here(found)):
+            self.outcome.warnings.append(
+                f"The store {path.parent.name} is left out, because it was erased. To bring it "
+                f"back, restore its file: pyesdb store restore {path}"
+            )
+            return
+        self.backups.append(path)
+        if found is not None:  # otherwise its restore reports the damage
+            self._manifests[path] = found
+
+    def _is_unused(self, path: Path) -> bool:
+        """True for a backup of the target's own default store without events."""
+        own = self._backend.identity, self._backend.default, 0
+        found = manifest_of(path)
+        return found is not None and (found.database, found.store_id, found.position) == own
+
+    def _is_erased_here(self, found: Manifest) -> bool:
+        erased = self._target.erased.get(found.store_id, ()) if self._target else ()
+        return found.database == self._backend.identity and found.incarnation in erased
+
+    def _newest_record(self, directory: Path) -> CatalogRecord | None:
+        """The newest record of the databases whose stores are restored.
+
+        The target's own record, and one without content, count only if there is no other.
+        """
+        databases = sorted({found.database for found in self._manifests.values()})
+        records = [found for id_ in databases if (found := catalog_record.read(directory, id_))]
+        if not records:
+            return None
+
+        def rank(record: CatalogRecord) -> tuple[bool, bool, float]:
+            has_content = record.catalog.guarded or bool(record.catalog.templates)
+            is_other = record.database != self._backend.identity
+            return has_content, is_other, record.written.timestamp()
+
+        newest = max(records, key=rank)
+        guarded = any(record.catalog.guarded for record in records)
+        replace = msgspec.structs.replace
+        return replace(newest, catalog=replace(newest.catalog, guarded=guarded))
+
+    def begin(self) -> None:
+        """Restore the templates. Restore the tokens now if possible, so no store is unguarded."""
+        if (wanted := self._wanted()) is None:
+            self._warn_of_all()
+            return
+        if not self._tokens_last:
+            self._restore_tokens(wanted)
+        self._restore_templates(wanted)
+
+    def finish(self) -> None:
+        """Restore the tokens, unless `begin` has done that."""
+        if self._tokens_last and (wanted := self._wanted()) is not None:
+            self._restore_tokens(wanted)
+
+    def _wanted(self) -> CatalogSummary | None:
+        """What the record has; None if there is none, or if this client cannot restore it."""
+        is_able = self._target is not None and self._target.tokens is not None
+        return self.record.catalog if self.record is not None and is_able else None
+
+    def _warn_of_all(self) -> None:
+        if self.record is None:
+            reason = "These backups have no record of them. Add them again, if there were any."
+        elif not (self.record.catalog.guarded or self.record.catalog.templates):
+            return
+        elif self._target is None:
+            reason = "The server is too old for that. Upgrade it, and repeat the restore."
+        else:
+            reason = "Repeat the restore with the token of an administrator."
+        if self.backups:
+            self.outcome.warnings.append(f"Templates and access tokens are not restored. {reason}")
+
+    def _restore_templates(self, wanted: CatalogSummary) -> None:
+        before = self._db.templates()
+        for name, settings in wanted.templates.items():
+            if name not in before:
+                self._backend.administer(RestoreCatalog(templates={name: settings}))
+        after = self._db.templates()
+        for name, settings in wanted.templates.items():
+            if name in after and name not in before:
+                self.outcome.templates[name] = dict(after[name])
+            elif name not in after or not _has_same_effect(dict(after[name]), settings):
+                self._warn_of_name("template", name)
+                continue
+            self._linkable.add(name)
+
+    def _restore_tokens(self, wanted: CatalogSummary) -> None:
+        if not wanted.guarded:
+            return
+        before = set(self._target.tokens or ()) if self._target else set[TokenDigest]()
+        missing = [token for token in wanted.tokens or () if token not in before]
+        batches = list(_batches(missing))
+        try:
+            for batch in batches:
+                self._backend.administer(RestoreCatalog(tokens=batch, guarded=True))
+            found = catalog_record.summarize(self._db)
+            after = set(found.tokens or ()) if found else before
+        except pyesdb.Unauthenticated:
+            if not self._tokens_last:
+                raise
+            if len(batches) > 1:
+                raise pyesdb.Unauthenticated(
+                    "The stores and the first access tokens are restored, so the server needs a "
+                    "token now. Repeat the restore with the token of an administrator."
+                ) from None
+            after = set(missing)  # they have closed the server, which had no tokens before
+        for token in missing:
+            if token in after:
+                self.outcome.tokens.append(token)
+            else:
+                self._warn_of_name("access token", token.name)
+        if wanted.tokens is None:
+            self.outcome.warnings.append(
+                "The access tokens are not restored, because the backups were made without the "
+                "token of an administrator. Add them again: pyesdb access add"
+            )
+        elif not after:
+            self.outcome.warnings.append(
+                "The database has had access tokens, and none is left. A server refuses clients "
+                "without one, also with --insecure. Add one: pyesdb access add"
+            )
+
+    def _warn_of_name(self, kind: str, name: str) -> None:
+        self.outcome.warnings.append(
+            f"The {kind} {name} is not restored, because this database has or had one of that name."
+        )
+
+    def restore_store(self, path: Path, on_progress: Callable[[int, int], None]) -> pyesdb.Store:
+        """Restore one of `backups`, and give the store its template again."""
+        store = self._db.restore_backup(path, on_progress=on_progress)
+        found = self._manifests.get(path)
+        if found is None or self.record is None or found.database != self.record.database:
+            return store
+        if found.template in self._linkable:
+            try:
+                self._db.update_store(store.id, template=found.template, **_inherited(found))
+            except pyesdb.InvalidConfig as error:
+                self.outcome.warnings.append(
+                    f"The store {store.id} has the values of the template {found.template} as its "
+                    f"own settings: {error}"
+                )
+        return store
+
+
+def _has_same_effect(found: dict[str, Any], recorded: dict[str, Any]) -> bool:
+    """True if a template is the recorded one. A restore may have dropped these two settings."""
+    dropped = {"replicas", "durability"} - found.keys()
+    kept = {name: value for name, value in recorded.items() if name not in dropped}
+    return msgspec.json.encode(found, order="sorted") == msgspec.json.encode(kept, order="sorted")
+
+
+def _inherited(found: Manifest) -> dict[str, Any]:
+    """The change that resets the settings which a restored store got from its template."""
+    names = set(found.template_settings) - set(found.settings)
+    if "template_settings" in found.replicas and "settings" not in found.replicas:
+        names.add("replicas")
+    return dict.fromkeys(names)
+
+
+def _batches(tokens: list[TokenDigest]) -> Iterator[tuple[TokenDigest, ...]]:
+    """The tokens in parts for one request each; at least one part. Administrators come first."""
+    batch: list[TokenDigest] = []
+    size = 0
+    for token in sorted(tokens, key=lambda token: "admin" not in token.may):
+        if size > _REQUEST_BYTES:
+            yield tuple(batch)
+            batch, size = [], 0
+        batch.append(token)
+        size += len(msgspec.msgpack.encode(token))
+    yield tuple(batch)
