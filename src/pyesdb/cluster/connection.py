@@ -25,8 +25,14 @@ from pyesdb.telemetry.log import logger
 T = TypeVar("T")
 API_S = 5.0
 """How long an answer of JetStream may take."""
-NO_MESSAGE, NO_STREAM, NO_SPACE, LOG_FULL, NO_SERVERS = 10037, 10059, 10047, 10077, 10005
-"""Codes of errors of JetStream."""
+
+# error codes of JetStream
+NO_MESSAGE = 10037
+NO_STREAM = 10059
+NO_SERVERS = 10005
+"""Too few servers can take the replicas of a stream."""
+LOG_FULL = 10023
+"""The logs on the leader's server have reached its limit. Streams and the account have none."""
 
 
 class StreamError(Unavailable):

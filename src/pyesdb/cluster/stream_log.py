@@ -6,6 +6,7 @@ message on as soon as it is committed. That may lose one, so a gap is filled fro
 Everything but `deliver` happens on the connection's thread. Invariants:
 - Entries are delivered in order and without a gap.
 - An acknowledgement means nothing but that the entry will come.
+- In a cluster of several nodes, no batch is sent to a leader that is the only replica.
 """
 
 from __future__ import annotations
@@ -35,6 +36,10 @@ _AGAIN_S, _AGAIN_MAX_S = 0.05, 0.5
 """How soon to send a batch again; doubles up to the second value."""
 _LATE_S = 0.05
 """How long an acknowledged entry may take to arrive before it is read from the stream."""
+_FULL_REFUSALS = 3
+"""After so many refusals in a row the log is full. A leader without space steps down, and the next
+one may have space."""
+_PAIR = 2
 _OLD_ANSWERS_S = 30.0
 _WAITING_MAX = 2048
 """Entries kept in memory for a store that applies slower than others write."""
@@ -92,6 +97,10 @@ class StreamLog:
         self._idle.set()
         self._reading: asyncio.Task[None] | None = None
         self._sending: dict[Batch, asyncio.Task[None]] = {}
+        self._may_be_alone = True
+        """False once the stream is known to have all its replicas: see `_check_replicas`."""
+        self._full_refusals = 0
+        """How often a leader had no space since the last entry."""
         self._standing = Standing(State.OPEN)
 
     # -- from any thread
@@ -170,7 +179,7 @@ class StreamLog:
     async def _state(self) -> _Extent | None:
         """Which entries the stream has; None if no server answers now."""
         try:
-            found = await self._connection.ask(f"STREAM.INFO.{self.stream}")
+            found = await self._info()
         except c.StreamError as error:
             if error.number == c.NO_STREAM:
                 self._stand(State.GONE)
@@ -182,6 +191,13 @@ class StreamLog:
             has_leader = "cluster" not in found or bool(found["cluster"].get("leader"))
             return _Extent(state["first_seq"], state["last_seq"], last_time, has_leader)
         return None
+
+    async def _info(self) -> dict[str, Any]:
+        """What JetStream says of the stream; raises Unavailable."""
+        found = await self._connection.ask(f"STREAM.INFO.{self.stream}")
+        is_changing = "desired" in found.get("cluster", {})
+        self._may_be_alone = is_changing or found.get("config", {}).get("num_replicas") == _PAIR
+        return found
 
     async def _has(self, applied: int, clock: int) -> bool:
         """Whether the stream's entry `applied` may be the one that was applied here.
@@ -229,6 +245,7 @@ class StreamLog:
             self._times[self._next] = message.time
             self._times.pop(self._next - _WAITING_MAX, None)
             self._next += 1
+            self._full_refusals = 0
         if self._early:
             self._read_missing()
         self._call()
@@ -347,10 +364,12 @@ class StreamLog:
         pause = _AGAIN_S
         while now_us() <= batch.expires:
             try:
+                if self._may_be_alone:
+                    await self._check_replicas()
                 answer = await self._connection.request(self._subject, body, _ACKNOWLEDGED_S)
                 found = msgspec.json.decode(answer)
             except LeaderUnavailable:
-                self._stand(State.NO_LEADER)
+                self._stand_refused()
             except Unavailable as error:  # it may have become an entry: the same again does no harm
                 logger.debug("%s: %s", self.stream, error)
             else:
@@ -366,15 +385,31 @@ class StreamLog:
         self._tell = True
         self._call()
 
+    async def _check_replicas(self) -> None:
+        """Raise LeaderUnavailable if the stream's leader could commit an entry alone.
+
+        A log that was made while a node was missing has two replicas. If the server of one is
+        removed, JetStream lets the other one commit alone until it has added a new replica.
+        """
+        try:
+            group = (await self._info()).get("cluster", {})
+        except Unavailable as error:
+            raise LeaderUnavailable(str(error)) from None
+        others: list[dict[str, Any]] = group.get("replicas") or []
+        has_second = group.get("leader") and any(each.get("active") for each in others)
+        if self._may_be_alone and not has_second:
+            raise LeaderUnavailable("the log has no second replica at the moment")
+
     def _refused(self, error: dict[str, object]) -> None:
-        code = error.get("err_code")
-        if code in (c.NO_SPACE, c.LOG_FULL):
-            self._stand(State.FULL)
-        elif code == c.NO_STREAM:
-            self._stand(State.GONE)
+        if error.get("err_code") == c.LOG_FULL:
+            self._full_refusals += 1
         else:
-            self._stand(State.NO_LEADER)
             logger.warning("the log %s refuses entries: %s", self.stream, error.get("description"))
+        self._stand_refused()
+
+    def _stand_refused(self) -> None:
+        """A batch was not stored. A full log has no leader after each refusal, and stays full."""
+        self._stand(State.FULL if self._full_refusals >= _FULL_REFUSALS else State.NO_LEADER)
 
     def _stand(self, state: State, error: PyesdbError | None = None) -> None:
         """Take another standing, and tell the store.

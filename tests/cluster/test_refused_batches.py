@@ -1,0 +1,159 @@
+"""Why the log of a store takes no batch: it is full, or its leader is the only replica."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import closing
+from itertools import chain, cycle, repeat
+from typing import Any
+
+import pytest
+
+from pyesdb import LeaderUnavailable
+from pyesdb.cluster import log_server, stream_log
+from pyesdb.cluster.connection import (
+    LOG_FULL,
+    NO_MESSAGE,
+    NO_SERVERS,
+    NO_STREAM,
+    Connection,
+    StreamError,
+)
+from pyesdb.log.contract import State
+from tests.cluster.conftest import Make
+from tests.cluster.nodes import log_servers
+from tests.cluster.test_log_server import one
+from tests.cluster.test_stream_log import Server, proposing, run, stored, until
+
+NO_LEADER, STORED = -1, 0
+STORE_CLOSED, TOO_MANY_REQUESTS = 10077, 10167
+
+
+class Scripted(Server):
+    """Answers the batches with these error codes."""
+
+    def __init__(self, codes: Iterable[int]) -> None:
+        super().__init__(10)
+        self.codes = iter(codes)
+        self.sent = self.asked = 0
+        self.info: dict[str, Any] = {}
+
+    async def ask(self, _: str) -> dict[str, Any]:
+        self.asked += 1
+        return await super().ask(_) | self.info
+
+    async def request(self, _: str, __: bytes, ___: float) -> bytes:
+        self.sent += 1
+        code = next(self.codes)
+        if code == NO_LEADER:
+            raise LeaderUnavailable("no leader")
+        return b'{"error": {"err_code": %d}}' % code if code else b'{"seq": 1}'
+
+
+@pytest.fixture(autouse=True)
+def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stream_log, "_AGAIN_S", 0.0)
+
+
+@pytest.mark.parametrize(
+    ("codes", "state"),
+    [
+        (repeat(LOG_FULL), State.FULL),
+        (chain([LOG_FULL, NO_LEADER] * 3, repeat(NO_LEADER)), State.FULL),  # each leader steps down
+        (chain([LOG_FULL], repeat(NO_LEADER)), State.NO_LEADER),  # the next one may have space
+        (cycle([STORE_CLOSED, TOO_MANY_REQUESTS]), State.NO_LEADER),
+    ],
+)
+def test_a_log_is_full_when_its_leaders_keep_saying_so(codes: Iterable[int], state: State) -> None:
+    async def test() -> None:
+        server = Scripted(codes)
+        log, _ = await proposing(server)
+        await until(lambda: server.sent > 10)
+        assert log.standing.state is state
+
+    run(test)
+
+
+def test_a_log_that_has_taken_an_entry_is_no_longer_full() -> None:
+    async def test() -> None:
+        log, _ = await proposing(Scripted(chain([LOG_FULL] * 3, repeat(NO_LEADER))))
+        await until(lambda: log.standing.state is State.FULL)
+        log.arrived(stored(2, 20))
+        await until(lambda: log.standing.state is State.NO_LEADER)
+
+    run(test)
+
+
+def info(count: int, *active: int, **group: Any) -> dict[str, Any]:
+    """A stream whose leader has heard the other replicas so long ago; 0 for never."""
+    others = [{"active": nanoseconds} for nanoseconds in active]
+    return {
+        "config": {"num_replicas": count},
+        "cluster": {"leader": "a", "replicas": others} | group,
+    }
+
+
+@pytest.mark.parametrize(
+    "alone", [info(2), info(2, 0), info(2, 5, 5, leader=""), info(3, 0, 0, desired={})]
+)
+def test_no_batch_is_sent_to_a_leader_that_is_the_only_replica(alone: dict[str, Any]) -> None:
+    async def test() -> None:
+        server = Scripted([STORED])
+        server.info = alone
+        log, _ = await proposing(server)
+        await until(lambda: server.asked > 5 or server.sent > 0)
+        assert (server.sent, log.standing.state) == (0, State.NO_LEADER)
+        server.info = info(2, 5)
+        await until(lambda: log.standing.state is State.OPEN)
+        assert server.sent == 1
+
+    run(test)
+
+
+@pytest.mark.parametrize("whole", [info(3, 5, 5), info(1)])
+def test_a_log_with_all_its_replicas_is_not_checked_for_each_batch(whole: dict[str, Any]) -> None:
+    async def test() -> None:
+        server = Scripted([NO_LEADER, STORED])
+        server.info = whole
+        await proposing(server)
+        await until(lambda: server.sent == 2)
+        assert server.asked == 1
+
+    run(test)
+
+
+def code_of(connection: Connection, what: str, body: dict[str, Any] | None = None) -> int:
+    with pytest.raises(StreamError) as raised:
+        connection.call(connection.ask(what, body, 60), 60)
+    return raised.value.number
+
+
+@pytest.mark.slow
+def test_the_error_codes_are_those_of_nats_server(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = log_servers()[0]
+    with closing(Connection(member.url, member.user, member.password)) as connection:
+        connection.open(60)
+        five = {"name": "five", "num_replicas": 5}
+        assert code_of(connection, "STREAM.CREATE.five", five) == NO_SERVERS
+
+    usual = log_server.configuration
+    monkeypatch.setattr(
+        log_server,
+        "configuration",
+        lambda *given: usual(*given).replace(f"max_file: {given[1].max_file}", "max_file: 1MB"),
+    )
+    server = make(one())
+    server.start()
+    server.wait_until_formed(60)
+    with closing(Connection(server.url, server.user, server.password)) as connection:
+        connection.open(60)
+        assert code_of(connection, "STREAM.INFO.log") == NO_STREAM
+        assert code_of(connection, "STREAM.DELETE.log") == NO_STREAM
+        connection.call(connection.ask("STREAM.CREATE.log", {"name": "log"}, 60), 60)
+        assert code_of(connection, "STREAM.MSG.GET.log", {"seq": 1}) == NO_MESSAGE
+        answers = [
+            connection.call(connection.request("log", bytes(600_000), 60), 60) for _ in "abcd"
+        ]
+        assert b'"err_code":%d' % LOG_FULL in answers[-1]
