@@ -158,3 +158,8 @@ def test_backups_do_not_go_to_a_directory_named_like_an_address() -> None:
     with pytest.raises(pyesdb.InvalidConfig, match="not an address"):
         pyesdb.open("data", config={"backup_to": "s3://bucket/events"})
     assert list(Path().iterdir()) == []
+
+
+def test_an_address_in_place_of_the_settings_is_not_shown() -> None:
+    with pytest.raises(pyesdb.InvalidConfig, match="not an address"):
+        pyesdb.open("data", config=ADDRESS)

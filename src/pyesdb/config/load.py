@@ -13,6 +13,7 @@ from os import PathLike
 from typing import Any, NamedTuple, cast
 
 from pyesdb.config import text
+from pyesdb.config.mistyped_addresses import looks_like_an_address
 from pyesdb.config.paths import from_home
 from pyesdb.config.settings import BY_NAME, EVERY, unknown
 from pyesdb.model.errors import InvalidConfig
@@ -104,6 +105,8 @@ def _from_file(path: str | PathLike[str]) -> Loaded:
         raise InvalidConfig(
             f"config must be a mapping or the path of a TOML file, not {type(path).__name__}"
         )
+    if looks_like_an_address(place) and not os.path.exists(place):  # it may contain a token
+        raise InvalidConfig("config must be a mapping or the path of a TOML file, not an address")
     import tomllib  # imported only if there is a file
 
     try:

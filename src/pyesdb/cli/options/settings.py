@@ -87,7 +87,8 @@ def _check_one_target(context: click.Context) -> None:
 
 def _option(*names: str, **attributes: Any) -> Callable[[F], F]:
     keep = {"--data": _keep_directory, "--url": _keep_url}.get(names[0], _keep)
-    return click.option(*names, expose_value=False, **{"callback": keep, **attributes})
+    attributes.setdefault("callback", keep)
+    return click.option(*names, expose_value=False, **attributes)
 
 
 ON_ITS_MACHINE = "it needs the files of the database: run it on the server's machine, with --data"
