@@ -20,6 +20,9 @@ if TYPE_CHECKING:  # asyncio is a third of the time of an import
     from pyesdb.client.address import Address
     from pyesdb.embedded.database import EmbeddedDatabase
 
+_DEFAULT_TIMEOUT = float("15")
+"""Compared by identity: for a server, `timeout=15` differs from giving none."""
+
 
 def target_of(target: Any) -> Any:
     """The target, or the one that the environment names."""
@@ -35,8 +38,8 @@ def is_address(target: object) -> TypeGuard[str]:
 
 def remote(
     target: str, exclusive: object, durability: object, config: object, timeout: Any
-) -> tuple[Address, float]:
-    """The address of a server, and the timeout. Raises RequestError for what is for directories."""
+) -> tuple[Address, float | None]:
+    """A server's address, and the timeout if given. Raises RequestError for directory options."""
     from importlib.util import find_spec
 
     from pyesdb.client.address import parse
@@ -47,7 +50,7 @@ def remote(
         )
     if find_spec("websockets") is None:
         raise RequestError('to open a server: pip install "pyesdb[client]"')
-    return parse(target), timeout_s(timeout)
+    return parse(target), None if timeout is _DEFAULT_TIMEOUT else timeout_s(timeout)
 
 
 def open(  # noqa: A001  (binding name)
@@ -57,15 +60,16 @@ def open(  # noqa: A001  (binding name)
     read_only: bool = False,
     exclusive: bool = False,
     durability: Literal["fsync", "os"] = "fsync",
-    timeout: Duration = 15.0,
+    timeout: Duration = _DEFAULT_TIMEOUT,
     config: Mapping[str, Any] | str | PathLike[str] | None = None,
 ) -> Database:
     """Open a directory as a database, making it if it is missing; ":memory:" is a private one.
 
     "pyesdb://[TOKEN@]HOST[:PORT][/STORE]" is the database of a server (`pyesdb serve`); of the
-    arguments only `read_only` and `timeout` apply then. A `timeout` other than 15 is the deadline
-    of all calls that give none, in place of each store's setting. `target` None: PYESDB_URL, else
-    PYESDB_DATA_DIR. For a directory, `durability` and `timeout` (seconds, at most
+    arguments only `read_only` and `timeout` apply then. The timeout limits connecting. If it is
+    given, it is also the deadline of all calls that give none, in place of each store's setting.
+    `target` None: PYESDB_URL, else PYESDB_DATA_DIR.
+    For a directory, `durability` and `timeout` (seconds, at most
     120) are defaults for stores created through this handle; `config` holds more of them: a
     mapping of ServerSettings, or the path of a TOML file (None: PYESDB_CONFIG). `exclusive`: no
     other process may open it meanwhile. `read_only`: no file is created or changed.
@@ -175,7 +179,7 @@ def open_async(
     read_only: bool = False,
     exclusive: bool = False,
     durability: Literal["fsync", "os"] = "fsync",
-    timeout: Duration = 15.0,
+    timeout: Duration = _DEFAULT_TIMEOUT,
     config: Mapping[str, Any] | str | PathLike[str] | None = None,
 ) -> Opening:
     """Open a database for asyncio: enter the result with `async with`, or await it.

@@ -31,7 +31,7 @@ STORES = [f"shop-{number}" for number in range(6)]
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """No client leaves a node because the machine is busy."""
     monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", LONGEST_S)
-    monkeypatch.setattr(reconnecting, "_PING_S", LONGEST_S)
+    monkeypatch.setattr("pyesdb.client.database._OPEN_MIN_S", 5 * LONGEST_S)
     monkeypatch.setattr(websocket, "TICK_S", LONGEST_S)
 
 

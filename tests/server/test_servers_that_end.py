@@ -144,7 +144,7 @@ def test_a_call_that_a_stopping_server_refused_goes_to_the_next_one_at_once(
         first.app.service.stopping = True
         append = pool.submit(store.append, "s", NewEvent("E"), timeout=SOON_S)
         waiting = client._backend.connection.link._waiting  # type: ignore[attr-defined]
-        wait_for(lambda: any(call.not_before for call in list(waiting)))
+        wait_for(lambda: any(call.paused for call in list(waiting)))
         (leaving,) = first.app.sessions
         leaving._loop.call_soon_threadsafe(leaving.leave)
         assert append.result().version == 1

@@ -11,7 +11,6 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from websockets.protocol import State
 
 import pyesdb
 from pyesdb import NewEvent
@@ -27,8 +26,9 @@ NEVER_S = 3600.0
 @pytest.fixture
 def proxy(database: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Proxy]:
     """The first host. The limits that apply to a single server never end a connection."""
-    monkeypatch.setattr(reconnecting, "_PING_S", NEVER_S)
+    monkeypatch.setattr(websocket, "DEAD_TICKS", 1 << 30)
     monkeypatch.setattr(reconnecting, "_CONNECT_S", NEVER_S)
+    monkeypatch.setattr("pyesdb.client.database._OPEN_MIN_S", NEVER_S)
     monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", SOON_S)
     with serving(database, open_to_all=True) as server, through_proxy(server.port) as found:
         yield found
@@ -96,13 +96,15 @@ def test_a_host_that_answers_pings_may_take_its_time(
         assert db._backend.connection.link.welcome is welcome
 
 
-@pytest.mark.parametrize(("unanswered", "ticks"), [(300, 8), (1 << 20, 72)])
+@pytest.mark.parametrize(
+    ("urgent", "unanswered", "ticks"),
+    [(True, 300, 8), (True, 1 << 20, 72), (False, 300, 30), (False, 1 << 20, 94)],
+)
 def test_a_ping_behind_large_calls_gets_more_time(
-    unanswered: int, ticks: int, monkeypatch: pytest.MonkeyPatch
+    urgent: bool, unanswered: int, ticks: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(websocket, "TICK_S", 0)
-    silent, is_awaited = Mock(_heard=False), Mock(return_value=True)
-    silent.protocol.state = State.OPEN
+    silent, is_awaited = Mock(_heard=False, _is_open=True), Mock(return_value=urgent)
     asyncio.run(websocket.WebSocket.end_when_silent(silent, is_awaited, lambda: unanswered))
     assert (is_awaited.call_count, silent.transport.abort.call_count) == (ticks, 1)
 

@@ -233,7 +233,10 @@ def test_a_request_does_not_meet_its_own_success_after_a_restart(
             db.create_store("a")
 
 
-@pytest.mark.parametrize(("given", "least", "most"), [({}, 15, 60), ({"timeout": 120}, 60, 120)])
+@pytest.mark.parametrize(
+    ("given", "least", "most"),
+    [({}, 15, 60), ({"timeout": 120}, 60, 120), ({"timeout": 15.0}, 0, 15)],
+)
 def test_the_timeout_of_a_client_goes_before_that_of_the_store(
     database: Any,
     server: Serving,

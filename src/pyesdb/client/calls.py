@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 _ENDING_S = 10.0
 """How long a call whose progress function raised an error waits for the end of its work."""
+_BRIEF_S = 0.01
+"""A shorter time is not deducted from a timeout."""
 _STEPS = 1_000
 """Reports of progress that wait for a slow function. Older ones are dropped."""
 
@@ -78,6 +80,8 @@ def call(
     ahead: ReadAhead | None = None,
 ) -> Value:
     """Make a call and wait on this thread. An error of `on_progress` ends the work."""
+    if connection.check_thread is not None:
+        connection.check_thread()
     again = False
     lane = connection.lanes.get(connection.homes.of(sent.store))
     if lane is not None and ahead is None and sent.kind in ("command", "query"):
@@ -87,10 +91,11 @@ def call(
                 return answer
         except LostError:
             again = True
+        if again or (time.monotonic() - began) > _BRIEF_S:  # opening a lane takes time, too
             left = began + sent.timeout_s - time.monotonic()
-            if left <= 0:
-                raise late(sent) from None
-            sent = sent._replace(timeout_s=left)
+            if again and left <= 0:
+                raise late(sent)
+            sent = sent._replace(timeout_s=max(left, _BRIEF_S))
     reply = Reply()
     told = reply.told if on_progress else None
     if ahead is None:

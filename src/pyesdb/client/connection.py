@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import threading
+import time
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -93,7 +94,8 @@ class Connection:
         """The last entry of the catalog that this client has seen, on any node."""
         self.lanes: dict[Link, Lane] = {}
         """Only callers on threads have them."""
-        self._running = running
+        self.check_thread: Callable[[], None] | None = None
+        """Called before a thread waits for an answer, if the links' loop can be blocked."""
 
         def link_to(hosts: Address) -> Link:
             return Link(hosts, running, self._changed, self._connected, self._ended, caller)
@@ -120,7 +122,7 @@ class Connection:
         `done(value, applied, error)` is called once, on the loop of the link. `again`: whether the
         lane has sent it before.
         """
-        call = PendingCall(sent, self._running.time() + sent.timeout_s, done, on_progress)
+        call = PendingCall(sent, time.monotonic() + sent.timeout_s, done, on_progress)
         call.doubtful = again and call.changes
         link = self.homes.of(sent.about or sent.store)
         link.call(call)

@@ -8,8 +8,8 @@ import threading
 import time
 import warnings
 from collections.abc import Generator
-from concurrent.futures import Future
 from contextlib import contextmanager
+from importlib import import_module
 from os import urandom
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -18,9 +18,10 @@ import msgspec
 from pyesdb.client.calls import Reply, Value, call, call_async, on_worker
 from pyesdb.client.connection import Connection, Known
 from pyesdb.client.lane import Lane
+from pyesdb.client.loop_thread import LoopThread
 from pyesdb.client.reconnecting import Call
 from pyesdb.client.store import AsyncRemoteStore, SyncRemoteStore
-from pyesdb.concurrency.loops import Loop
+from pyesdb.concurrency.loops import Loop, on_thread
 from pyesdb.config.settings import BY_NAME
 from pyesdb.model.administration import (
     Audit,
@@ -40,7 +41,7 @@ from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable
     from pathlib import Path
 
     from pyesdb.api.backend import OnProgress
@@ -50,6 +51,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _DEFAULT_S = BY_NAME["timeout"].default
+_OPEN_MIN_S = 1.0
+"""The least time for opening. A timeout that is enough for a call may not be for handshakes."""
 _LONG_S = 24 * 3600.0
 _found = msgspec.msgpack.Decoder(m.Found)
 _READS = Audit, DescribeStore, ListStores, ListTemplates, ListTokens, ListTrash
@@ -59,16 +62,17 @@ _READS = Audit, DescribeStore, ListStores, ListTemplates, ListTokens, ListTrash
 class RemoteDatabase:
     """The part that both halves share; see `api.backend.OpenDatabase`."""
 
-    def __init__(self, connection: Connection, timeout_s: float, *, read_only: bool) -> None:
+    def __init__(self, connection: Connection, timeout_s: float | None, *, read_only: bool) -> None:
+        """`timeout_s` None: calls on a store have its setting, and others the default."""
         self.connection = connection
         welcome = connection.link.welcome
         if welcome is None:
             raise DatabaseClosed
         connection.read_only = read_only
-        connection.timeout_s = None if timeout_s == _DEFAULT_S else timeout_s
+        connection.timeout_s = timeout_s
         self.identity = welcome.database
         self.default = connection.address.default or welcome.default
-        self._timeout_s = timeout_s
+        self._timeout_s = timeout_s or _DEFAULT_S
 
     def __str__(self) -> str:
         return "closed" if self.connection.link.ended else str(self.connection.address)
@@ -153,11 +157,17 @@ class SyncRemoteDatabase(RemoteDatabase):
     """A database for callers that wait on their own thread."""
 
     def __init__(
-        self, thread: LoopThread, connection: Connection, timeout_s: float, *, read_only: bool
+        self,
+        thread: LoopThread,
+        connection: Connection,
+        timeout_s: float | None,
+        *,
+        read_only: bool,
     ) -> None:
         super().__init__(connection, timeout_s, read_only=read_only)
         self._thread = thread
         self._closing = threading.RLock()
+        connection.check_thread = thread.check if thread.is_green else None
 
     def find(self, store_id: str, types: Types | None, timeout_s: float | None) -> SyncRemoteStore:
         """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
@@ -191,7 +201,10 @@ class SyncRemoteDatabase(RemoteDatabase):
             lane.close()
         if link.forked:  # the thread is the parent's
             return
-        if self._thread.is_current:  # a garbage collection runs there: it must not wait for itself
+        if self._thread.ended:
+            return
+        # a garbage collection may run on the loop's thread, which must not wait for itself
+        if self._thread.is_current or self._thread.is_blocked:
             self._thread.end_after(self.connection.close())
             return
         with self._closing:
@@ -212,6 +225,14 @@ class SyncRemoteDatabase(RemoteDatabase):
 
 class AsyncRemoteDatabase(RemoteDatabase):
     """A database for the tasks of one event loop."""
+
+    _closed = False
+
+    def check(self) -> None:
+        """Raise DatabaseClosed or Forked. After its loop has ended, calls raise WrongEventLoop."""
+        link = self.connection.link
+        if link.ended is not None and (self._closed or link.forked or not link.loop.is_closed()):
+            link.check()
 
     @property
     def loop(self) -> Loop:
@@ -244,9 +265,14 @@ class AsyncRemoteDatabase(RemoteDatabase):
 
     async def close(self) -> None:
         """Return what consumers hold, and end the connection."""
-        if self.connection.link.ended is None:
-            await asyncio.to_thread(self.connection.close_members)
-            await self.connection.close()
+        self._closed = True
+        connection = self.connection
+        if connection.link.ended is not None:
+            return
+        try:
+            await on_thread(asyncio.get_running_loop(), None, connection.close_members)
+        finally:  # also if this task is cancelled
+            await connection.close()
 
     def warn_if_open(self) -> None:
         """Warn that the database was not closed. Its event loop may be gone, so it stays open."""
@@ -260,64 +286,26 @@ def _warn(database: RemoteDatabase) -> None:
     )
 
 
-class LoopThread:
-    """An event loop on a thread of its own, for the connection of synchronous callers."""
-
-    def __init__(self) -> None:
-        self.loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._run, name="pyesdb-client", daemon=True)
-        self._thread.start()
-
-    def _run(self) -> None:
-        asyncio.set_event_loop(self.loop)
-        self.loop.run_forever()
-        self.loop.close()
-
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Do something on the loop, and wait for it."""
-        future: Future[T] = asyncio.run_coroutine_threadsafe(work, self.loop)
-        try:
-            return future.result()
-        except BaseException:
-            future.cancel()
-            raise
-
-    @property
-    def is_current(self) -> bool:
-        """Whether the caller runs on it."""
-        return threading.current_thread() is self._thread
-
-    @property
-    def ended(self) -> bool:
-        """Whether it has ended."""
-        return not self._thread.is_alive()
-
-    def end_after(self, work: Coroutine[Any, Any, None]) -> None:
-        """On this thread: do something, and then end. Does not wait."""
-        self._last = self.loop.create_task(work)  # loops keep no reference to their tasks
-        self._last.add_done_callback(lambda _: self.loop.stop())
-
-    def stop(self) -> None:
-        """End the loop and its thread, from another one."""
-        self.loop.call_soon_threadsafe(self.loop.stop)
-        self._thread.join()
-
-
-async def _connected(address: Address, loop: Loop) -> Connection:
+async def _connected(address: Address, timeout_s: float | None) -> Connection:
+    import_module("pyesdb.client.websocket")  # the time for this is not the server's
+    loop = Loop()
     connection = Connection(address, loop, loop.check())
     try:
-        await connection.link.start()
+        await connection.link.start(max(_OPEN_MIN_S, timeout_s or _DEFAULT_S))
     except BaseException:
         await connection.close()
         raise
     return connection
 
 
-def open_server(address: Address, timeout_s: float, *, read_only: bool) -> SyncRemoteDatabase:
+def open_server(
+    address: Address, timeout_s: float | None, *, read_only: bool
+) -> SyncRemoteDatabase:
     """Connect to a server, for callers on threads."""
     thread = LoopThread()
     try:
-        connection = thread.run(_connected(address, Loop()))
+        thread.check()
+        connection = thread.run(_connected(address, timeout_s))
         connection.lanes = {link: Lane(link) for link in connection.homes.links}
         return SyncRemoteDatabase(thread, connection, timeout_s, read_only=read_only)
     except BaseException:
@@ -326,7 +314,7 @@ def open_server(address: Address, timeout_s: float, *, read_only: bool) -> SyncR
 
 
 async def open_server_async(
-    address: Address, timeout_s: float, *, read_only: bool
+    address: Address, timeout_s: float | None, *, read_only: bool
 ) -> AsyncRemoteDatabase:
     """Connect to a server, for tasks of the running loop."""
-    return AsyncRemoteDatabase(await _connected(address, Loop()), timeout_s, read_only=read_only)
+    return AsyncRemoteDatabase(await _connected(address, timeout_s), timeout_s, read_only=read_only)

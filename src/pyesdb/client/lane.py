@@ -5,6 +5,7 @@ is not the usual answer ends it, and the link makes the call, once more if it wa
 
 Invariants:
 - A lane is used only while the link has no call, so no call overtakes another.
+- Opening it, sending and receiving all end at the deadline of the call.
 - Its server is the one to which the link is connected.
 """
 
@@ -30,13 +31,19 @@ OPEN_AFTER = 50
 """A lane is opened after so many calls in a row that could have used one."""
 _OPEN_S, _AGAIN_S = 2.0, 60.0
 """How long opening may take, and when to try again after a failure."""
+_OPEN_SHARE = 0.25
+"""The part of a call's timeout that opening may use. The link needs the rest if that fails."""
 _IDLE_S = 15.0
 """A lane that was idle for longer is not used again: the server's pings begin after 20 seconds, get
 no answer, and end the connection."""
 _LOOK_S = 1.0
 """How often a waiting caller looks whether the link is still connected."""
 _GRACE_S = 1.0
-"""How long after its deadline a call may be answered."""
+"""How long after its deadline a command may be answered."""
+_STALLED_S = 2.0
+"""A call that follows a store continues past its deadline until nothing arrives for this long."""
+_ALIVE_S = 5.0
+"""How often the server gets a sign of life while a long message arrives: its pings wait behind."""
 _BINARY, _PING, _PONG = 0x82, 0x89, 0x8A
 
 
@@ -71,6 +78,12 @@ class Lane:
         self._used = 0.0
         self._not_before = 0.0
         self._closed = False
+        self._deadline = 0.0
+        """Of the current call, or of opening (monotonic seconds)."""
+        self._follows = False
+        """See `Call.follows`."""
+        self._half_sent = False
+        """Whether only the beginning of a frame was sent."""
 
     def call(self, sent: Call) -> Value | None:
         """Make a call; None if the link must make it. Raises the server's error, or LostError."""
@@ -82,7 +95,7 @@ class Lane:
             now = time.monotonic()
             if now > self._used + _IDLE_S or not self._is_beside_link:
                 self._end()
-            if self._socket is None and not self._open(now):
+            if self._socket is None and not self._open(now, sent.timeout_s):
                 return None
             return self._ask(sent, now + sent.timeout_s)
         finally:
@@ -97,9 +110,10 @@ class Lane:
         self._n += 1
         left = max(1, int(sent.timeout_s * 1000))
         place = sent.kind, sent.store, sent.incarnation, left, sent.body
+        self._deadline, self._follows = end + _GRACE_S if sent.id else end, sent.follows
         try:
             self._send(m.encode(m.Call(self._n, *place, sent.applied, traceparent())))
-            answer = self._answer(end + _GRACE_S)
+            answer = self._answer()
         except PyesdbError:
             raise
         except Exception as error:  # noqa: BLE001  (of the network, or of a message)
@@ -107,18 +121,20 @@ class Lane:
             self._end()
             raise LostError from None
         except BaseException:  # the caller has given up, so a queued command must not be stored
+            self._deadline = 0.0
             with suppress(OSError):
-                self._send(m.encode(m.Cancel(self._n)))
+                if not self._half_sent:
+                    self._send(m.encode(m.Cancel(self._n)))
             self._end()
             raise
         self._used = time.monotonic()
         return answer
 
-    def _answer(self, end: float) -> Value:
+    def _answer(self) -> Value:
         """The answer to the last call; raises an error for everything else."""
         parts: list[bytes] = []
         while True:
-            for message in m.from_server(self._message(end)):
+            for message in m.from_server(self._message()):
                 match message:
                     case m.Answer(n=self._n):
                         parts.append(message.value)
@@ -139,21 +155,22 @@ class Lane:
 
     # -- the connection
 
-    def _open(self, now: float) -> bool:
+    def _open(self, now: float, timeout_s: float) -> bool:
         """Connect, if it is worth it; returns whether it is connected."""
         self._alone += 1
         if self._alone <= OPEN_AFTER or now < self._not_before or self._closed:
             return False
         self._alone, self._not_before = 0, now + _AGAIN_S
+        limit = min(_OPEN_S, timeout_s * _OPEN_SHARE)
+        self._deadline, self._follows = now + limit, False
         try:
             self._welcome = self._link.welcome
-            self._socket = self._link.another_socket(_OPEN_S)
-            self._held = b""
+            self._socket = self._link.another_socket(limit)
+            self._held, self._half_sent = b"", False
             self._send(m.encode(m.Hello(m.PROTOCOL, m.package_version())))
-            (welcome,) = m.from_server(self._message(now + _OPEN_S))
+            (welcome,) = m.from_server(self._message())
             if not isinstance(welcome, m.Welcome):
                 raise ConnectionError(f"{welcome!r:.80}")
-            self._socket.settimeout(_LOOK_S)
         except Exception as error:  # noqa: BLE001  (whatever it is: there is the link)
             logger.debug("there is no second connection: %r", error)
             self._end()
@@ -182,30 +199,47 @@ class Lane:
             self._end()
 
     def _send(self, message: bytes) -> None:
-        self._connected().sendall(binary(m.frame([message]), masked=True))
+        self._send_frame(binary(m.frame([message]), masked=True))
 
-    def _connected(self) -> socket.socket:
-        if self._socket is None:
-            raise ConnectionError("it was closed")
-        return self._socket
+    def _send_pong(self, data: bytes) -> None:
+        self._send_frame(bytes([_PONG]) + binary(data, masked=True)[1:])
 
-    def _message(self, end: float) -> bytes | bytearray:
+    def _send_frame(self, frame: bytes | memoryview) -> None:
+        while (count := self._transfer("send", frame)) < len(frame):
+            self._half_sent = True
+            frame = memoryview(frame)[count:]
+        self._half_sent = False
+
+    def _transfer(self, method: str, data: bytes | memoryview) -> int:
+        """Send or receive some bytes. After the deadline, only what needs no waiting."""
+        while True:
+            if (found := self._socket) is None:
+                raise ConnectionError("it was closed")
+            left = self._deadline - time.monotonic()
+            wait_s = _LOOK_S if left > _LOOK_S else max(left, 0.001)
+            if wait_s != found.gettimeout():
+                found.settimeout(wait_s)
+            try:
+                return getattr(found, method)(data)
+            except TimeoutError:
+                if left <= _LOOK_S or not self._is_beside_link:
+                    raise
+
+    def _message(self) -> bytes | bytearray:
         """The next message of the server."""
         while True:
-            kind, data = self._frame(end)
+            kind, data = self._frame()
             if kind == _BINARY:
                 return data
             if kind != _PING:  # the end, or a message in parts
                 raise ConnectionError(f"a frame {kind:#x}")
-            pong = bytearray(binary(bytes(data), masked=True))
-            pong[0] = _PONG
-            self._connected().sendall(pong)
+            self._send_pong(bytes(data))
 
-    def _frame(self, end: float) -> tuple[int, bytes | bytearray]:
+    def _frame(self) -> tuple[int, bytes | bytearray]:
         """The first byte of the next frame, and its content."""
-        data = self._held or self._receive(end)
+        data = self._held or self._receive()
         while not (start := _header(data)):
-            data += self._receive(end)
+            data += self._receive()
         size = data[1] if start == 2 else int.from_bytes(data[2:start])
         if len(data) >= start + size:
             self._held = data[start + size :]
@@ -215,25 +249,25 @@ class Lane:
         self._held = b""
         whole, at = bytearray(size), len(data) - start
         whole[:at] = data[start:]
+        alive = time.monotonic()
         with memoryview(whole) as view:
             while at < size:
-                at += self._receive_into(view[at:], end)
+                now = time.monotonic()
+                if self._follows:
+                    self._deadline = max(self._deadline, now + _STALLED_S)
+                if now > alive + _ALIVE_S:
+                    alive = now
+                    self._send_pong(b"")
+                at += self._receive_into(view[at:])
         return data[0], whole
 
-    def _receive(self, end: float) -> bytes:
-        return bytes(self._place[: self._receive_into(self._place, end)])
+    def _receive(self) -> bytes:
+        return bytes(self._place[: self._receive_into(self._place)])
 
-    def _receive_into(self, place: memoryview, end: float) -> int:
-        while True:
-            try:
-                count = self._connected().recv_into(place)
-            except TimeoutError:
-                if time.monotonic() > end or not self._is_beside_link:
-                    raise
-                continue
-            if not count:
-                raise ConnectionError("the server has ended it")
-            return count
+    def _receive_into(self, place: memoryview) -> int:
+        if not (count := self._transfer("recv_into", place)):
+            raise ConnectionError("the server has ended it")
+        return count
 
 
 def _header(data: bytes) -> int:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -63,9 +64,9 @@ _OFTEN_S = 5.0
 """A connection that is lost again within this time after the last report is not reported."""
 _LONG = "job", "request"
 """The kinds of calls that may take long."""
-_PING_S = 5.0
-"""How often the connection is tested. One that does not answer for twice as long is given up.
-If calls wait, and another node can answer them, that takes less: `WebSocket.end_when_silent`."""
+_AWAY_S = 1.0
+"""How long the query of a follower or consumer waits for a connection. Its caller then checks
+whether it was stopped, and asks again."""
 
 
 class Call(NamedTuple):
@@ -81,6 +82,9 @@ class Call(NamedTuple):
     """The last entry of the store that this client has seen."""
     about: str = ""
     """The store whose home is to answer a request."""
+    follows: bool = False
+    """Whether a follower or consumer asks, and repeats the query after a failure. Its deadline is
+    extended while long messages arrive, because on a slow network no attempt would succeed."""
 
 
 class PendingCall:
@@ -90,7 +94,7 @@ class PendingCall:
     """
 
     __slots__ = (
-        "doubtful", "end", "late", "n", "not_before", "on_done", "on_progress", "parts", "sent",
+        "doubtful", "end", "late", "n", "on_done", "on_progress", "parts", "paused", "sent",
         "size", "trace",
     )  # fmt: skip
 
@@ -101,7 +105,7 @@ class PendingCall:
         on_done: Callable[[bytes, int, PyesdbError | None], None],
         on_progress: Callable[[int, int], None] | None = None,
     ) -> None:
-        """`end`: the deadline by the clock of the link's loop."""
+        """`end`: the deadline, in monotonic seconds. The clock of uvloop lags behind."""
         self.sent = sent
         self.end = end
         self.on_done = on_done
@@ -112,8 +116,8 @@ class PendingCall:
         """The first parts of a long answer."""
         self.n = 0
         """Its number on the present connection; 0: it was not sent there."""
-        self.not_before = 0.0
-        """When the server takes it, if it has refused it for now."""
+        self.paused = False
+        """Whether the server has refused it for now, and asked for a pause."""
         self.late = False
         """Whether its deadline has passed, or its caller has left, and the server was told."""
         self.doubtful = False
@@ -180,6 +184,8 @@ class Link:
         self._connected: asyncio.Future[None] = loop.create_future()
         self._place = ("", 0)
         """The host and the port of the present or last connection."""
+        self._share_s = float("inf")
+        """The time of each host in the timeout of the first connection."""
         self._turn = 0
         """Which of the hosts is tried next."""
         self.moving = Moving(self._welcome_of, self._go_to, self._go_home)
@@ -198,6 +204,11 @@ class Link:
         """Whether a call on the second connection is not answered."""
 
     # -- calls
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """The event loop on which it runs."""
+        return self._loop
 
     @property
     def forked(self) -> bool:
@@ -303,7 +314,19 @@ class Link:
             self._waiting.append(call)
             if call.end < self._armed:
                 self._arm(call.end)
+            if self._socket is None:
+                self._limit_waiting(call)
         self._send_waiting()
+
+    def _limit_waiting(self, call: PendingCall) -> None:
+        """Let the query of a follower or consumer fail soon, unless there is a connection then."""
+
+        def check() -> None:
+            if self._socket is None:
+                self._cancel(call)
+
+        if call.sent.follows:
+            self._loop.call_later(_AWAY_S, check)
 
     def _send_waiting(self) -> None:
         """Send what the server takes now, as one message if its size allows."""
@@ -321,7 +344,7 @@ class Link:
             return
         while self._waiting:
             call = self._waiting[0]
-            if call.not_before > self._loop.time():
+            if call.paused:
                 return  # a timer calls this again
             full = len(self._sent) >= welcome.calls_max or (
                 self._sent and self._sent_bytes + call.size > welcome.bytes_max
@@ -334,7 +357,7 @@ class Link:
             self._sent[call.n] = call
             self._sent_bytes += call.size
             sent, call.parts = call.sent, []
-            left = max(1, int((call.end - self._loop.time()) * 1000))
+            left = max(1, int((call.end - time.monotonic()) * 1000))
             place = sent.kind, sent.store, sent.incarnation, left, sent.body
             request = sent.id if sent.kind == "request" else b""
             made = m.Call(call.n, *place, sent.applied, call.trace, request, call.doubtful)
@@ -361,16 +384,18 @@ class Link:
         if self._timer is not None:
             self._timer.cancel()
         self._armed = end
-        self._timer = self._loop.call_at(end, self._check_deadlines)
+        self._timer = self._loop.call_later(end - time.monotonic(), self._check_deadlines)
 
     def _check_deadlines(self) -> None:
         self._armed, self._timer = float("inf"), None
-        now = self._loop.time()
+        now = time.monotonic()
         for call in [call for call in self._waiting if call.end <= now]:
             self._waiting.remove(call)
             self._done(call, b"", 0, self._not_sent(call))
         for call in [call for call in self._sent.values() if call.end <= now]:
-            if not call.changes:
+            if call.sent.follows and self._socket is not None and self._socket.is_receiving:
+                call.end = now + _GRACE_S
+            elif not call.changes:
                 self._out.append(m.encode(m.Cancel(call.n)))
                 self._done(call, b"", 0, _unanswered())
             elif call.late:
@@ -400,9 +425,15 @@ class Link:
 
     # -- connections
 
-    async def start(self) -> None:
+    async def start(self, timeout_s: float | None = None) -> None:
         """Connect. Raises why that is not possible; later the link connects again by itself."""
-        await asyncio.wait([self._connected, self._begin()], return_when=asyncio.FIRST_COMPLETED)
+        if timeout_s is not None:  # a silent host must leave time for the others
+            self._share_s = timeout_s / len(self._address.hosts)
+        waits = [self._connected, self._begin()]
+        done, _ = await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        self._share_s = float("inf")
+        if not done:
+            raise self._dialer.unreachable(TimeoutError(f"no answer within {timeout_s:g} s"))
         if self._connected.done():
             self._connected.result()
 
@@ -445,7 +476,8 @@ class Link:
             number += 1
             failures += 1
             try:
-                await self._connection(host, port, _FIRST_CONNECT_S if is_brief else _CONNECT_S)
+                limit = min(_FIRST_CONNECT_S, self._share_s) if is_brief else _CONNECT_S
+                await self._connection(host, port, limit)
                 retry, failures = _RETRY_S, 0
             except asyncio.CancelledError:
                 raise
@@ -495,13 +527,9 @@ class Link:
 
     async def _opened(self, host: str, port: int, connect_s: float) -> WebSocket:
         """A new connection, after the handshake of the WebSocket."""
+        # no keepalive of the library: it gives up a ping that waits behind a long message
         return await self._dialer.connect(
-            host,
-            port,
-            connect_s,
-            close_timeout=_CLOSE_S,
-            ping_interval=_PING_S,
-            ping_timeout=2 * _PING_S,
+            host, port, connect_s, close_timeout=_CLOSE_S, ping_interval=None
         )
 
     async def _greeted(self, socket: WebSocket, url: str, connect_s: float) -> m.Welcome:
@@ -523,10 +551,8 @@ class Link:
 
         url = f"{host}:{port}"
         socket = await self._opened(host, port, connect_s)
-        guard = None
-        if len(self._address.hosts) > 1 or self._caller is not None:
-            ending = socket.end_when_silent(self._would_go_elsewhere, lambda: self._sent_bytes)
-            guard = asyncio.create_task(ending)
+        ending = socket.end_when_silent(self._would_go_elsewhere, lambda: self._sent_bytes)
+        guard = asyncio.create_task(ending)
         try:
             first = await self._greeted(socket, url, connect_s)
             self.welcome, self._socket, self._trouble = first, socket, None
@@ -542,15 +568,16 @@ class Link:
             while True:
                 self._receive(await socket.recv(decode=False))
         except ConnectionClosed as error:
-            if guard is not None and guard.done():
+            if guard.done():
                 self._trouble = TimeoutError(f"{host} does not answer")
             elif self._socket is None or self._trouble is None:  # else it was ended for a reason
                 self._trouble = error
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
             raise ConnectionLost(f"{url} sent a message that means nothing: {error}") from None
         finally:
-            if guard is not None:
-                guard.cancel()
+            guard.cancel()
+            if self._socket is None:  # the server has not answered, so do not wait for it
+                socket.transport.abort()
             self.moving.stop()
             self._socket = None
             self._resend()
@@ -558,6 +585,8 @@ class Link:
 
     def _would_go_elsewhere(self) -> bool:
         """Whether calls wait that another node can take."""
+        if len(self._address.hosts) == 1 and self._caller is None:
+            return False
         return (self.lane_waits() or bool(self._sent)) and not self._has_long_work()
 
     def _has_long_work(self) -> bool:
@@ -601,7 +630,7 @@ class Link:
     def _resend(self) -> None:
         """What was sent and not answered is sent again by the next connection."""
         for call in self._waiting:
-            call.not_before = 0.0  # the next server has not asked for a pause
+            call.paused = False  # the next server has not asked for a pause
         sent, self._sent, self._sent_bytes = self._sent, {}, 0
         for call in reversed(sent.values()):
             if call.sent.kind == "job":
@@ -613,6 +642,7 @@ class Link:
                 self._done(call, b"", 0, self._not_sent(call))
             else:
                 self._waiting.appendleft(call)
+                self._limit_waiting(call)
 
     def _received(self, data: BytesLike) -> bool:
         """Take a message; returns False if it ends the connection, which `_connection` does."""
@@ -671,13 +701,17 @@ class Link:
         del self._sent[call.n]
         self._sent_bytes -= call.size
         call.n = 0
-        call.not_before = self._loop.time() + pause_s
+        call.paused = True
         self._waiting.append(call)
-        self._loop.call_at(call.not_before, self._send_waiting)
+        self._loop.call_later(pause_s, self._resume, call)
         if call.end < self._armed:
             self._arm(call.end)
         if self._leaving and not self._sent:
             self._hang_up()
+
+    def _resume(self, call: PendingCall) -> None:
+        call.paused = False
+        self._send_waiting()
 
     def _hang_up(self) -> None:
         """End the connection to a server that stops. `_run` looks for the next one."""
@@ -687,7 +721,13 @@ class Link:
     # -- the end
 
     async def close(self) -> None:
-        """End the connection. Calls in flight raise DatabaseClosed."""
+        """End the connection. Calls in flight raise DatabaseClosed. Any loop may do this."""
+        if asyncio.get_running_loop() is not self._loop:
+            with self._mutex:
+                self.closed = self.closed or DatabaseClosed()
+            with suppress(RuntimeError):  # the loop is closed. Else it may be idle: do not wait
+                self._loop.call_soon_threadsafe(self.give_up, DatabaseClosed())
+            return
         self.give_up(DatabaseClosed())
         if self._task is not None:
             await asyncio.wait([self._task])

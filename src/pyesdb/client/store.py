@@ -33,6 +33,8 @@ _position = itemgetter(3)
 _FROM_ANY_COPY = q.ContinueRead, q.Progress, q.Head, q.Examine, q.EventsAt, q.Poll
 """Queries that need not be linearizable. The end of a read is fixed by its first page; followers
 and consumers get every event in order, however late their node is."""
+_FOLLOWING = frozenset((q.Examine, q.EventsAt, q.Poll))
+"""Queries that followers and consumers repeat until they are answered; see `Call.follows`."""
 
 
 class RemoteStore:
@@ -85,7 +87,10 @@ class RemoteStore:
         limit = self.timeout_s if timeout_s is None else timeout_s
         latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_COPY)
         applied = m.LATEST if latest else self.known.seen.entry
-        return self._call("query", codec.encode_query(query), limit, applied=applied)
+        body, follows = codec.encode_query(query), type(query) in _FOLLOWING
+        return Call(
+            "query", self.store_id, self.incarnation, body, limit, b"", applied, "", follows
+        )
 
     def read_ahead(self, read: q.ReadStream | q.ReadAll) -> ReadAhead:
         """What asks for the pages of a long read."""

@@ -6,7 +6,10 @@ Those tasks and their queues cost a call more than the rest of its way through t
 import asyncio
 import socket
 import ssl
+import time
 from collections.abc import Callable
+from itertools import count
+from math import inf
 from typing import Any
 
 from websockets.asyncio.client import ClientConnection
@@ -16,15 +19,21 @@ from websockets.protocol import Event, State
 from websockets.uri import parse_uri
 
 from pyesdb.model.access import Secret
-from pyesdb.wire.frames import Frames, binary
+from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, binary
 
 BytesLike = bytes | bytearray | memoryview
 TICK_S = 0.5
+"""Silence is counted in ticks, because a program that blocks its event loop receives nothing."""
+KEEPALIVE_TICKS, DEAD_TICKS = 10, 30
+"""How often a server gets a ping, and after how much silence it is given up. The pings also show
+the server that a client is alive while it receives a long message."""
 PING_TICKS, SILENT_TICKS = 2, 8
-"""After so many ticks of silence a server gets a ping, and is given up. Ticks are counted instead
-of time, because a program that blocks its event loop receives nothing meanwhile."""
+"""The same while calls wait that another node can answer."""
+STALLED_S = 2.0
+"""A message has stopped arriving if no part of it came for this long."""
 TICK_BYTES = 16 << 10
-"""What a slow network carries in a tick. A ping waits behind the calls that were sent before it."""
+"""What a slow network carries in a tick. A ping waits behind the calls that were sent before it,
+and older servers send nothing while they receive a long message."""
 
 
 class WebSocket(ClientConnection):
@@ -41,12 +50,21 @@ class WebSocket(ClientConnection):
         self._incoming = Frames(masked=False)
         self._heard = False
         """Whether something was received since the last tick."""
+        self._last_part = -inf
+        """When a part of a long message last arrived (monotonic seconds)."""
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether long messages are arriving."""
+        return time.monotonic() < self._last_part + STALLED_S
 
     def data_received(self, data: bytes) -> None:
         """Take what the server sends. Called by the event loop."""
         self._heard = True
         for whole, part in self._incoming.split(data):
             if not whole:
+                if len(part) > CONTROL_BYTES_MAX:
+                    self._last_part = time.monotonic()
                 super().data_received(part)
             elif self.protocol.state is not State.OPEN:
                 return
@@ -71,9 +89,14 @@ class WebSocket(ClientConnection):
         if not self.on_message(data):
             super().process_event(Frame(Opcode.BINARY, data))
 
+    @property
+    def _is_open(self) -> bool:
+        # uvloop raises an error for a write to a transport that was closed
+        return self.protocol.state is State.OPEN and not self.transport.is_closing()
+
     def send_now(self, frames: list[bytes]) -> None:
         """Send messages without waiting for the network. A connection that ends ignores them."""
-        if self.protocol.state is State.OPEN:  # else `recv` raises why it ends
+        if self._is_open:  # else `recv` raises why it ends
             for data in frames:
                 self.transport.write(binary(data, masked=True))
 
@@ -88,18 +111,27 @@ class WebSocket(ClientConnection):
             raise
 
     async def end_when_silent(
-        self, is_awaited: Callable[[], bool], unanswered_bytes: Callable[[], int]
+        self, is_urgent: Callable[[], bool], unanswered_bytes: Callable[[], int]
     ) -> None:
-        """End the connection if the server sends nothing while an answer is awaited."""
-        silent = ahead = 0
-        while silent < SILENT_TICKS + ahead // TICK_BYTES:
+        """Send pings, and end the connection if no byte at all arrives for too long.
+
+        `is_urgent()`: whether calls wait that another node can answer.
+        """
+        silent = urgent = 0
+        ahead: int | None = None  # the size of the calls before the first ping of this silence
+        for tick in count(1):
             await asyncio.sleep(TICK_S)
-            silent = 0 if self._heard or not is_awaited() else silent + 1
-            self._heard = False
-            if silent == PING_TICKS and self.protocol.state is State.OPEN:
-                ahead = unanswered_bytes()
+            if self._heard:
+                self._heard, silent, urgent, ahead = False, 0, 0, None
+            else:
+                silent, urgent = silent + 1, urgent + 1 if is_urgent() else 0
+            if (urgent == PING_TICKS or tick % KEEPALIVE_TICKS == 0) and self._is_open:
+                ahead = unanswered_bytes() if ahead is None else ahead
                 self.protocol.send_ping(b"")
                 self.send_data()
+            extra = min(ahead or 0, unanswered_bytes()) // TICK_BYTES
+            if silent >= DEAD_TICKS + extra or urgent >= SILENT_TICKS + extra:
+                break
         self.transport.abort()
 
 
@@ -107,11 +139,19 @@ def connected(
     url: str, token: Secret, peer: tuple[str, int], tls: ssl.SSLContext | None, timeout_s: float
 ) -> socket.socket:
     """A blocking socket after the handshake of a WebSocket. `peer`: the address behind `url`."""
+    end = time.monotonic() + timeout_s
+
+    def limit(blocking: socket.socket) -> None:
+        if (left := end - time.monotonic()) <= 0:
+            raise TimeoutError("the handshake took too long")
+        blocking.settimeout(left)
+
     found = socket.create_connection(peer, timeout_s)
     try:
         found.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         place = parse_uri(url)
         if tls is not None:
+            limit(found)
             found = tls.wrap_socket(found, server_hostname=place.host)
         protocol = ClientProtocol(place)
         request = protocol.connect()
@@ -120,7 +160,10 @@ def connected(
         protocol.send_request(request)
         found.sendall(b"".join(protocol.data_to_send()))
         while protocol.state is State.CONNECTING and protocol.handshake_exc is None:
-            protocol.receive_data(found.recv(1))  # no byte of what follows
+            limit(found)
+            if not (byte := found.recv(1)):  # no byte of what follows
+                raise ConnectionError("the connection ended during the handshake")
+            protocol.receive_data(byte)
         if protocol.handshake_exc is not None:
             raise protocol.handshake_exc
     except BaseException:

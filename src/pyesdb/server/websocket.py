@@ -5,7 +5,7 @@ three turns of the event loop for a call. So a `Session` may take small messages
 send small answers at once. Everything else goes through the application, as with other servers.
 """
 
-from asyncio import AbstractEventLoop
+from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable
 from typing import Any, cast
 
@@ -15,12 +15,14 @@ from websockets.protocol import State
 
 from pyesdb.server.listening import Listener
 from pyesdb.server.session import DIRECT
-from pyesdb.wire.frames import Frames, binary
+from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, binary
 
 FRAGMENTS_MAX = 4096
 """How many parts a message may have."""
 _LINGER_S = 10.0
 """How long a client may take to read the last message."""
+_ALIVE_S = 1.0
+"""How often a client gets a sign of life while its long message arrives: its pings wait behind."""
 
 
 class WebSocket(WebSocketsSansIOProtocol):
@@ -35,6 +37,9 @@ class WebSocket(WebSocketsSansIOProtocol):
         self.conn.debug = False  # its log of the handshake would have the token
         self._incoming = Frames(masked=True)
         self._take: Callable[[bytes], bool] | None = None
+        self._heard = False
+        """Whether something was received since the last ping of the keepalive."""
+        self._alive: TimerHandle | None = None
 
     def take_with(self, take: Callable[[bytes], bool]) -> None:
         """See `session.Direct`."""
@@ -47,10 +52,17 @@ class WebSocket(WebSocketsSansIOProtocol):
         self.transport.write(binary(data, masked=False))
         return True
 
+    def unsent_bytes(self) -> int:
+        """See `session.Direct`."""
+        return 0 if self.transport.is_closing() else self.transport.get_write_buffer_size()
+
     def data_received(self, data: bytes) -> None:
         """Take what the client sends."""
+        self._heard = True
         for whole, part in self._incoming.split(data):
             if not whole:
+                if self._alive is None and self._take and len(part) > CONTROL_BYTES_MAX:
+                    self._alive = self.loop.call_later(_ALIVE_S, self._show_life)
                 super().data_received(part)
             elif self.conn.state in (State.CLOSING, State.CLOSED):
                 return
@@ -62,6 +74,29 @@ class WebSocket(WebSocketsSansIOProtocol):
         """Called after the handshake."""
         self.listener.admit(self.transport)
         super().start_keepalive()
+
+    def _show_life(self) -> None:
+        self._alive = None
+        is_open = self.conn.state is State.OPEN and not self.transport.is_closing()
+        if is_open and not self.unsent_bytes():
+            self.conn.send_ping(b"")
+            self.transport.write(b"".join(self.conn.data_to_send()))
+
+    def send_keepalive_ping(self) -> None:
+        """Called by the keepalive."""
+        self._heard = False
+        super().send_keepalive_ping()
+
+    def keepalive_timeout(self) -> None:
+        """Called if a pong is late. It may wait behind a long message, so any byte counts instead.
+
+        While the server does not read, `Session.check_progress` decides.
+        """
+        if self._heard or self.read_paused:
+            self.stop_keepalive()
+            super().start_keepalive()
+        else:
+            super().keepalive_timeout()
 
     def handle_cont(self, event: Frame) -> None:
         """Take the next part of a message. Each needs memory, even an empty one."""

@@ -14,6 +14,8 @@ from websockets.frames import apply_mask  # pyright: ignore[reportPrivateImportU
 _BINARY, _END = 0x82, 0x80
 """The first byte of a whole binary message, and the bit of a frame that ends its message."""
 _MASKED = 0x80
+CONTROL_BYTES_MAX = 131
+"""The size of the largest ping, pong or close frame. Anything longer is part of a message."""
 _short, _medium, _long = Struct("!BB"), Struct("!BBH"), Struct("!BBQ")
 
 

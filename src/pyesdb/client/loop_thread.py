@@ -1,0 +1,176 @@
+"""The event loop on which the links of a synchronous database run, and its thread.
+
+Under gevent a thread is a greenlet, but asyncio knows one running loop for each thread of the
+operating system. All greenlets would see this loop as theirs, and no second one could run. So there
+the loop runs only while it has work, and waits for the network outside of `run_forever`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import selectors
+import threading
+import time
+from collections.abc import Callable, Coroutine, Mapping
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+from pyesdb.concurrency.threads import run_on_thread
+from pyesdb.model.errors import WrongEventLoop
+
+T = TypeVar("T")
+_Events = list[tuple[selectors.SelectorKey, int]]
+_BLOCKED_S, _POLL_S = 1.0, 0.01
+"""Under gevent: how long a call waits for another event loop to end, and how often it checks."""
+
+
+class LoopThread:
+    """An event loop on a thread of its own."""
+
+    loop: asyncio.AbstractEventLoop
+    is_green: bool
+    """Whether the thread is a greenlet."""
+
+    def __init__(self) -> None:
+        self._ending = False
+        made: Future[None] = Future()
+        arguments = threading.get_native_id(), made
+        self._thread = threading.Thread(
+            target=self._run, args=arguments, name="pyesdb-client", daemon=True
+        )
+        self._thread.start()
+        made.result()
+
+    def _run(self, creator: int, made: Future[None]) -> None:
+        self.is_green = threading.get_native_id() == creator
+        try:
+            # not the program's choice of loop: most calls come from other threads
+            self.loop = loop = _GreenLoop() if self.is_green else asyncio.SelectorEventLoop()
+        except Exception as error:  # noqa: BLE001  (raised by the constructor)
+            made.set_exception(error)
+            return
+        made.set_result(None)
+        while not self._ending:
+            loop.run_forever()
+        loop.close()
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the loop cannot run, because another one runs in a greenlet of this thread."""
+        return self.is_green and _running_loop() not in (None, self.loop)
+
+    def check(self) -> None:
+        """Raise WrongEventLoop if the loop stays blocked."""
+        end = time.monotonic() + _BLOCKED_S
+        while self.is_blocked:
+            if time.monotonic() > end:
+                raise WrongEventLoop(
+                    "under gevent, a synchronous client of a server cannot work while an asyncio "
+                    "loop runs in the same thread. Nothing was sent. Use open_async() in that loop"
+                )
+            time.sleep(_POLL_S)
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine on the loop, and wait for it."""
+        future: Future[T] = asyncio.run_coroutine_threadsafe(work, self.loop)
+        try:
+            return future.result()
+        except BaseException:
+            future.cancel()
+            raise
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs on this thread."""
+        return threading.current_thread() is self._thread
+
+    @property
+    def ended(self) -> bool:
+        """Whether the thread has ended."""
+        return not self._thread.is_alive()
+
+    def end_after(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine on the loop, and then end the thread, without blocking."""
+        self._last = asyncio.run_coroutine_threadsafe(work, self.loop)
+        self._last.add_done_callback(lambda _: self.loop.call_soon_threadsafe(self._end))
+
+    def stop(self) -> None:
+        """End the loop and its thread, from another thread."""
+        self.loop.call_soon_threadsafe(self._end)
+        if not self.is_blocked:
+            self._thread.join()
+
+    def _end(self) -> None:
+        self._ending = True
+        self.loop.stop()
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+class _GreenLoop(asyncio.SelectorEventLoop):
+    """A loop that never switches to another greenlet while it counts as running."""
+
+    def __init__(self) -> None:
+        self._outside = _OutsideSelector(self.stop)
+        super().__init__(self._outside)
+
+    def run_forever(self) -> None:
+        """Wait until there is work, and return when it is done."""
+        self._outside.wait()
+        while _running_loop() is not None:
+            time.sleep(_POLL_S)
+        super().run_forever()
+
+    def run_in_executor(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, executor: object, func: Callable[..., T], *args: Any
+    ) -> asyncio.Future[T]:
+        """Call a function in a new greenlet. An executor would wait here for its start."""
+        result: Future[T] = Future()
+
+        def work() -> None:
+            if result.set_running_or_notify_cancel():
+                try:
+                    result.set_result(func(*args))
+                except Exception as error:  # noqa: BLE001  (raised by the future)
+                    result.set_exception(error)
+
+        run_on_thread(work)
+        return asyncio.wrap_future(result, loop=self)
+
+
+class _OutsideSelector(selectors.BaseSelector):
+    """Stops its loop instead of waiting. `wait` then waits as long as the loop has asked for."""
+
+    def __init__(self, stop_loop: Callable[[], None]) -> None:
+        self._real = selectors.DefaultSelector()
+        self._stop_loop = stop_loop
+        self._events: _Events = []
+        self._timeout_s: float | None = 0
+
+    def wait(self) -> None:
+        self._events = self._real.select(self._timeout_s)
+        self._timeout_s = 0
+
+    def select(self, timeout: float | None = None) -> _Events:
+        events, self._events = self._events, []
+        if not events:
+            self._timeout_s = timeout
+            self._stop_loop()
+        return events
+
+    def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
+        return self._real.register(fileobj, events, data)
+
+    def unregister(self, fileobj: Any) -> selectors.SelectorKey:
+        return self._real.unregister(fileobj)
+
+    def get_map(self) -> Mapping[Any, selectors.SelectorKey]:
+        return self._real.get_map()
+
+    def close(self) -> None:
+        self._real.close()
