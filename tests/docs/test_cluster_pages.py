@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import pyesdb
 from pyesdb.cluster.certificates import Tls, check_tls
 from pyesdb.cluster.members import cluster_of, parse_members
 from tests.cluster.conftest import program  # noqa: F401  (a fixture)
@@ -39,6 +40,20 @@ def test_the_secret_and_the_certificates_fit_to_the_service(tmp_path: Path) -> N
         assert cluster_of(given["--cluster"], member.name, members, secret).own == member
         files = [tmp_path / f"{member.name}.{kind}" for kind in ("pem", "key")]
         check_tls(Tls(files[0], files[1], tmp_path / "ca.pem"), member.host)
+
+
+def test_an_authority_that_is_made_again_keeps_its_certificates(tmp_path: Path) -> None:
+    if shutil.which("openssl") is None:
+        pytest.skip("openssl makes the certificates")
+    lax = block("**1. A secret", "sh").replace("-addext keyUsage=critical,keyCertSign,cRLSign", "")
+    subprocess.run(["sh", "-ec", lax], cwd=tmp_path, check=True, capture_output=True)
+    tls = Tls(tmp_path / "a.pem", tmp_path / "a.key", tmp_path / "ca.pem")
+    with pytest.raises(pyesdb.RequestError, match="needs keyUsage"):
+        check_tls(tls, "a.example.com")
+    text = (HOWTO / "cluster-operating.md").read_text("utf-8")
+    (again,) = re.findall(r"^openssl req -x509 -key .*", text, re.MULTILINE)
+    subprocess.run(["sh", "-ec", again], cwd=tmp_path, check=True, capture_output=True)
+    check_tls(tls, "a.example.com")
 
 
 def test_the_nodes_of_the_example_for_kubernetes_are_its_pods() -> None:

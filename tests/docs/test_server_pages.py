@@ -9,6 +9,7 @@ import re
 import shlex
 import subprocess
 import sys
+from datetime import UTC, datetime
 from pathlib import Path
 
 import click
@@ -18,6 +19,7 @@ import pyesdb
 from pyesdb.cli import main
 from pyesdb.config.load import load
 from pyesdb.config.settings import SERVER
+from pyesdb.model.results import CertificateState
 from pyesdb.server.access import Identity
 from pyesdb.server.app import app
 from tests.server.test_operating import get, samples
@@ -67,6 +69,7 @@ def test_every_metric_exists(tmp_path: Path) -> None:
         meter.count("append", "default", 0.1, "disk_full")
         meter.backups = {"default": 1.0}
         meter.unheard = 0  # as on a node of a cluster
+        meter.certificate = lambda: CertificateState(datetime(2100, 1, 1, tzinfo=UTC))
         _, answer = asyncio.run(get(application, "/metrics"))
         application.close()
     assert named
