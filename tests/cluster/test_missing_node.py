@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+import shutil
+from contextlib import closing, suppress
+from functools import partial
 from typing import Any
 
 import pytest
 
-from pyesdb import Unavailable
+import pyesdb
+from pyesdb import NewEvent, Unavailable
 from pyesdb.cluster import replication
 from pyesdb.cluster.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.moving_logs import leaving_server, next_change
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.replication import Replication
+from pyesdb.operations.cluster import describe
+from tests.cluster.serving import Cluster
+from tests.cluster.test_copies import wait_until
+from tests.cluster.test_operating import wait_until_well
 from tests.cluster.test_replicas import moving
 from tests.cluster.test_replication import Answers
 from tests.cluster.test_zones import log, placed
@@ -112,3 +119,81 @@ def test_one_of_two_replicas_does_not_leave_a_drained_node() -> None:
     for stream in log("ab", 2), log("ab", 3):
         stream["cluster"]["replicas"][0]["current"] = True
         assert leaving_server(stream, {"b"}) is None
+
+
+# -- real nodes
+
+
+class Running:
+    """Nodes whose stores get numbered events."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.nodes = cluster.start()
+
+    def stop(self, names: str) -> None:
+        for name in names:
+            self.nodes[name].stop()
+
+    def start(self, names: str) -> None:
+        self.nodes |= {name: self.cluster.begin(name) for name in names}
+        for name in names:
+            self.nodes[name].wait_until_ready()
+
+    def append(self, node: str, store_id: str, number: int) -> None:
+        """Create the store if necessary, and append the event with this number."""
+        with pyesdb.open(self.cluster.url(node), timeout=60) as db:
+
+            def is_stored() -> bool:
+                with suppress(Unavailable):
+                    db.create_store(store_id, exist_ok=True).append("s", NewEvent("E", number))
+                    return True
+                return False
+
+            wait_until(is_stored)
+            events = db.store(store_id).read("s", consistency="linearizable")
+            assert [event.json() for event in events] == [*range(number + 1)]
+
+    def says(self, node: str, store_id: str, words: str) -> bool:
+        """Whether the status of the cluster has these words about a store."""
+        with pyesdb.open(self.cluster.url(node), timeout=60) as db:
+            return any(words in store.problem for store in describe(db, store_id).stores)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_a_store_that_two_nodes_have_created_gets_its_third_replica(cluster: Cluster) -> None:
+    running = Running(cluster)
+    running.stop("cba")
+    running.start("ab")
+    running.append("a", "shop", 0)
+    wait_until(lambda: running.says("a", "shop", "to have: start the nodes that are down"))
+
+    running.start("c")
+    wait_until_well(cluster.url("a"))
+    running.stop("a")
+    running.append("c", "shop", 1)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_logs_that_a_node_has_never_had_wait_for_the_node_that_is_down(cluster: Cluster) -> None:
+    """That node may come back without its directory: the other one has every event."""
+    running = Running(cluster)
+    running.stop("c")
+    running.append("a", "three-replicas", 0)
+    running.stop("ab")
+    running.start("ab")
+    running.append("a", "two-replicas", 0)
+    running.stop("ab")
+    running.start("bc")
+    running.append("c", "default", 0)
+    for store_id in "three-replicas", "two-replicas":
+        words = "no leader at the moment: if that lasts, start the nodes that are down"
+        wait_until(partial(running.says, "b", store_id, words))
+
+    shutil.rmtree(cluster.folder / "a")
+    running.start("a")
+    for store_id in "three-replicas", "two-replicas":
+        running.append("c", store_id, 1)
+    wait_until_well(cluster.url("a"))

@@ -42,11 +42,14 @@ def compared(
 
 def _problem_of(log: LogSize) -> str:
     if not log.leader:
-        return "its log has no leader at the moment"
+        return (
+            "its log has no leader at the moment: if that lasts, start the nodes that are down. A "
+            "node that has never had this log does not count for its majority"
+        )
     if log.lacking:
         return (
-            "its log has fewer replicas than it is to have: if that lasts, give all nodes the same "
-            "release and the same --replicas"
+            "its log has fewer replicas than it is to have: start the nodes that are down. If all "
+            "run and it lasts, give them the same release and the same --replicas"
         )
     if log.is_moving:
         return "its log is moving to other nodes"
