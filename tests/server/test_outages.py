@@ -162,3 +162,19 @@ def test_a_cancelled_consumer_does_not_wait_for_the_server(proxy: Proxy) -> None
     running = Caller(lambda: asyncio.run(consume()))
     running.join(SOON_S / 3)
     assert isinstance(running.error, asyncio.CancelledError)
+
+
+@pytest.mark.usefixtures("holding")
+@pytest.mark.parametrize("kind", ["follower", "consumer"])
+def test_a_stop_does_not_wait_for_the_server(
+    kind: str, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyesdb.client.reconnecting._AWAY_S", 0.05)
+    with pyesdb.open(proxy.url) as db:
+        events = db.store().follow() if kind == "follower" else db.store().consume("sub")
+        take_away(proxy, db)
+        waiting = Caller(lambda: list(events))
+        wait_for(lambda: db._backend.connection.link.busy)  # type: ignore[attr-defined]
+        events.stop()
+        waiting.join(SOON_S / 3)
+        assert (waiting.is_alive(), waiting.error) == (False, None)

@@ -243,6 +243,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
         self, store_id: str, types: Types | None, timeout_s: float | None
     ) -> AsyncRemoteStore:
         """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
+        self.check()
         calls = self._finding(store_id, timeout_s)
         try:
             sent = next(calls)
@@ -253,6 +254,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
 
     async def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """The answer to a request about stores; `on_progress` is called on another thread."""
+        self.check()
         if type(request) in codec.LOCAL:
 
             def work(told: OnProgress) -> T:

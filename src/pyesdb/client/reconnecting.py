@@ -181,8 +181,10 @@ class Link:
         """Whether the log says that there is no connection."""
         self.closed: PyesdbError | None = None
         self._task: asyncio.Task[None] | None = None
+        self._was_cancelled = False
+        """Whether the program has cancelled that task, and no new one runs yet."""
         self._connected: asyncio.Future[None] = loop.create_future()
-        self._place = ("", 0)
+        self._place = address.hosts[0]
         """The host and the port of the present or last connection."""
         self._share_s = float("inf")
         """The time of each host in the timeout of the first connection."""
@@ -316,6 +318,7 @@ class Link:
                 self._arm(call.end)
             if self._socket is None:
                 self._limit_waiting(call)
+                self._begin_again()
         self._send_waiting()
 
     def _limit_waiting(self, call: PendingCall) -> None:
@@ -459,10 +462,24 @@ class Link:
         self._task.add_done_callback(self._stopped)
         return self._task
 
-    def _stopped(self, _: asyncio.Task[None]) -> None:
-        """Nothing connects any more: the loop ends, and has cancelled its tasks."""
-        if self.closed is None and self._connected.done():
+    def _stopped(self, task: asyncio.Task[None]) -> None:
+        """Nothing connects any more. A program that cancels all tasks may still want to clean up.
+
+        So the link starts again for the next call, or after a pause in which the loop may end.
+        """
+        if self.closed is not None or not self._connected.done():
+            return
+        if not task.cancelled() or self._caller is not None:
             self._end(DatabaseClosed("the event loop of this database ends: open it again"))
+            return
+        self._turn = self._address.hosts.index(self._place)
+        self._was_cancelled = True
+        self._loop.call_later(0 if self._waiting else _RETRY_MAX_S, self._begin_again)
+
+    def _begin_again(self) -> None:
+        if self._was_cancelled and self.closed is None:
+            self._was_cancelled = False
+            self._begin()
 
     async def _run(self) -> None:
         retry = _RETRY_S
