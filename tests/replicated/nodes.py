@@ -50,6 +50,9 @@ class Replicated:
     def first_entry(self, incarnation: int) -> int:
         return self.logs[incarnation].after + 1
 
+    def catalog_begins(self) -> int:
+        return 0
+
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
         raise Unavailable("no other node has a copy")
 

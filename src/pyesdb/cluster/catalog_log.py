@@ -13,8 +13,10 @@ from uuid import uuid4
 import msgspec
 
 from pyesdb.cluster.connection import API_S, NO_STREAM, Connection, StreamError
+from pyesdb.cluster.replication import BEGINS
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
+from pyesdb.node.catalog.incarnations import random_beginning
 from pyesdb.node.directory import is_database
 from pyesdb.telemetry.log import logger
 
@@ -114,7 +116,8 @@ def _make_catalog(replication: Replication, cluster: Cluster) -> str:
                 f"node {first} has to delete the logs of an earlier cluster: see its log"
             )
         delete_logs(replication, left)
-    return replication.create(SYSTEM, 0, facts={DATABASE: str(uuid4())})[DATABASE]
+    facts = {DATABASE: str(uuid4()), BEGINS: str(random_beginning())}
+    return replication.create(SYSTEM, 0, 1, facts)[DATABASE]  # each node writes entry 1 itself
 
 
 def find_or_make_catalog(

@@ -30,6 +30,8 @@ from pyesdb.node.replication import PlacementRules
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
+BEGINS = "begins"
+"""Among the facts of the catalog's log: the position after which its events begin."""
 _MESSAGE_BYTES_MAX = 6 << 20
 _THREADS = 32
 """How many stores can apply entries at the same time."""
@@ -198,6 +200,10 @@ class Replication:
         """See `node.replication.Replication`."""
         found = self._connection.call(self._info(incarnation), 2 * API_S)
         return max(1, found["state"]["first_seq"])
+
+    def catalog_begins(self) -> int:
+        """See `node.replication.Replication`."""
+        return int(self.facts(0).get(BEGINS, 0))
 
     def stale_since(self, incarnation: int) -> int | None:
         """See `node.replication.Replication`. The settings of a store are in the catalog's log."""

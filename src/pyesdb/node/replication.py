@@ -81,6 +81,10 @@ class Replication(Protocol):
         """The number of the first entry that the log of a store still has, or will have."""
         ...
 
+    def catalog_begins(self) -> int:
+        """The position that entry 1 of the catalog sets; 0 if its log does not record one."""
+        ...
+
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
         """Write a backup of another node's copy of a store into a new file.
 

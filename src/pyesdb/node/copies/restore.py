@@ -12,6 +12,7 @@ from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import RequestError
 from pyesdb.model.keys import Key
 from pyesdb.model.names import check_store_id
+from pyesdb.node.catalog import incarnations
 from pyesdb.node.lifecycle.stores import check_free, create_from_draft
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import drafts, reconcile, unpacking
@@ -59,6 +60,7 @@ def restore_backup(
         draft.sync()
         reconcile.hook("draft proved")
         data["draft"] = draft.name
+        incarnations.avoid(node.catalog, node.system, manifest.incarnation)
         create_from_draft(node, store_id, data, max_stores, default)
     return store_id
 

@@ -3,7 +3,7 @@
 Each store's file records its identity: database, incarnation, freeze and the settings that the
 machine uses. Other settings and templates are read from the old catalog, as far as it is readable.
 Stores are added as recovered ones with their old incarnation, so tokens and cursors stay valid. New
-positions start far after all old ones, so that no position is assigned twice.
+positions start at a random distance after all old ones, so that none is assigned twice.
 
 Invariants: an intact catalog is not replaced; no store's file is changed; the damaged catalog is
 kept; the new catalog is complete before it is in place, and knows every store that exists.
@@ -28,6 +28,7 @@ from pyesdb.model.outcomes import Outcome
 from pyesdb.node.catalog import catalog as c
 from pyesdb.node.catalog import tokens
 from pyesdb.node.catalog.actor import actor
+from pyesdb.node.catalog.incarnations import random_beginning
 from pyesdb.node.directory import MARKER, Layout, Marker, lock_database, make_folders, prepare
 from pyesdb.node.keyring import Keyring
 from pyesdb.node.rebuild import salvage
@@ -43,8 +44,6 @@ from pyesdb.store.writing.applier import Applier
 from pyesdb.telemetry.clock import now_us
 
 Identity = dict[str, int | str]
-_APART = 1_000_000
-"""Gap between the highest known position and the first new one: later ones may be lost."""
 _TOGETHER = 100
 _KEEP_US = 24 * 3600 * 1_000_000
 """How long a store stays in the trash if its expiry time is lost."""
@@ -131,7 +130,7 @@ def _rebuild(layout: Layout, marker: Marker, ring: Keyring) -> Rebuilt:
     shutil.rmtree(draft, ignore_errors=True)
     draft.mkdir(mode=0o700)
     try:
-        _fill(draft / "store.db", identity, ring, first + _APART, _changes(found, old))
+        _fill(draft / "store.db", identity, ring, random_beginning(first), _changes(found, old))
         proof = verify_file(draft / "store.db", identity, keys=ring.of(SYSTEM))
         if not proof.ok:
             raise Internal(f"the new catalog is damaged ({proof.problems[0]}): please report this")

@@ -1,7 +1,11 @@
 """The catalog of a node that other nodes have, too, if its file is missing, damaged or too old.
 
-It is made again from its log if that still has the first entry, else from another node's copy. The
-logs of a directory that a cluster has taken over begin later, and a large log is shortened.
+It is made again from its log if that still has all events, else from another node's copy. The logs
+of a directory that a cluster has taken over begin later, and a large log is shortened.
+
+In a new cluster, entry 1 sets the catalog's first position. No command does that, so each node
+writes this entry itself and the log begins with entry 2. Nodes of earlier releases copy the catalog
+from another node instead, as after a take-over.
 """
 
 from __future__ import annotations
@@ -13,6 +17,7 @@ from typing import TYPE_CHECKING
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.node.recovery import reconcile, unpacking
+from pyesdb.node.recovery.system_store import make_system
 from pyesdb.sqlite import files
 from pyesdb.store.checking.repair import repaired
 from pyesdb.store.offline import commit
@@ -61,9 +66,12 @@ def _fetch_unless_whole(node: Context, replication: Replication, deadline: float
     while True:
         try:
             first = replication.first_entry(0)
+            begins = replication.catalog_begins() if first == 2 else 0
         except Unavailable:
-            first = 0
-        if first == 1:
+            first = begins = 0
+        if begins:
+            _begin_again(node, begins)
+        if begins or first == 1:
             return True
         try:
             _fetch(node, replication)
@@ -74,6 +82,13 @@ def _fetch_unless_whole(node: Context, replication: Replication, deadline: float
             time.sleep(_AGAIN_S)
         else:
             return first > 0
+
+
+def _begin_again(node: Context, begins: int) -> None:
+    """Replace the file by one that has only entry 1."""
+    if node.layout.folder(SYSTEM).exists():
+        reconcile.discard(node, SYSTEM)
+    make_system(node, node.layout.file(SYSTEM), begins)
 
 
 def _fetch(node: Context, replication: Replication) -> None:

@@ -46,7 +46,7 @@ from pyesdb.sqlite import files, replace_directory
 from pyesdb.sqlite.cipher import Keys
 from pyesdb.sqlite.errors import FAILURES, MovedError, translate, typed_errors
 from pyesdb.store.offline import commit
-from pyesdb.store.offline.identity import adopt
+from pyesdb.store.offline.identity import adopt, begin_after
 from pyesdb.store.reading import answers
 from pyesdb.store.writing.applier import CommitInDoubtError, Control
 from pyesdb.telemetry.clock import now_us
@@ -230,16 +230,20 @@ def discard(node: Context, store_id: str) -> None:
 
 
 def make_file(
-    layout: Layout, identity: Mapping[str, int | str | bytes], key: Key | None = None
+    layout: Layout,
+    identity: Mapping[str, int | str | bytes],
+    key: Key | None = None,
+    begins: int = 0,
 ) -> None:
     """Create a store's directory with its file, complete and durable. Under the store's lock.
 
-    The file has no entry yet: everything in it comes from the event in the catalog.
+    The file has no entry yet, unless its positions are to begin after `begins`. Everything in it
+    follows from the arguments, so it is the same on all nodes.
     """
     folder = layout.folder(str(identity["store"]))
     draft = layout.stores / f".{folder.name}.{identity['incarnation']}.new"
     with _given_up_on_error(draft, folder):
-        _fill(draft, identity, key)
+        _fill(draft, identity, key, begins)
         hook("file made")
         files.sync(draft / "store.db")
         files.sync(draft)
@@ -248,7 +252,9 @@ def make_file(
     files.sync(layout.stores)
 
 
-def _fill(draft: Path, identity: Mapping[str, int | str | bytes], key: Key | None) -> None:
+def _fill(
+    draft: Path, identity: Mapping[str, int | str | bytes], key: Key | None, begins: int
+) -> None:
     try:
         draft.mkdir(mode=0o700)
     except FileExistsError:  # left by a process that ended
@@ -256,6 +262,8 @@ def _fill(draft: Path, identity: Mapping[str, int | str | bytes], key: Key | Non
         draft.mkdir(mode=0o700)
     connection = files.draft(draft / "store.db", identity, key)
     try:
+        if begins:
+            begin_after(connection, begins, 0)
         files.finish_draft(connection)
     finally:
         connection.close()

@@ -13,6 +13,7 @@ import msgspec
 from pyesdb.model.errors import Corrupt, StoreFailed
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import VerifyResult
+from pyesdb.node.catalog.incarnations import random_beginning
 from pyesdb.node.context import Context
 from pyesdb.node.directory import MARKER, REBUILD
 from pyesdb.node.locking import locked
@@ -22,8 +23,11 @@ from pyesdb.store.checking.verify import unreadable, verify
 _TIMEOUT_S = 15.0
 
 
-def make_system(node: Context, path: Path) -> None:
-    """Create the file unless another process does; raises StoreFailed if it was lost."""
+def make_system(node: Context, path: Path, begins: int = 0) -> None:
+    """Create the file unless another process does; raises StoreFailed if it was lost.
+
+    `begins`: in a cluster, the position after which the catalog begins on all nodes.
+    """
 
     def make() -> None:
         if path.exists():
@@ -32,7 +36,8 @@ def make_system(node: Context, path: Path) -> None:
         if others and node.replication is None:  # else its shared log has everything
             raise lost(path)
         identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
-        reconcile.make_file(node.layout, identity, node.keys.for_new(SYSTEM))
+        after = random_beginning() if node.replication is None else begins
+        reconcile.make_file(node.layout, identity, node.keys.for_new(SYSTEM), after)
 
     locked(node, SYSTEM, time.monotonic() + _TIMEOUT_S, make)
 
