@@ -73,6 +73,13 @@ def value_of(message: list[Any]) -> Any:
     return decode(message[2]) if message[2] else None
 
 
+@pytest.fixture
+def recorded_incarnations(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The recorded calls name the incarnations of a catalog that begins at position 1."""
+    monkeypatch.setattr("pyesdb.node.recovery.system_store.random_beginning", lambda: 0)
+
+
+@pytest.mark.usefixtures("recorded_incarnations")
 def test_an_old_client_is_answered_as_before(recorded: Recorded, database: Any) -> None:
     wanted = answers(recorded)
     found: dict[int, Any] = {}

@@ -8,7 +8,7 @@ taken for it.
 from typing import Generic, TypeVar
 
 from pyesdb.api.backend import RunningStore
-from pyesdb.model.errors import PyesdbError, StoreRemoved
+from pyesdb.model.errors import HistoryChanged, PyesdbError, StoreRemoved
 from pyesdb.model.results import StoreInfo
 
 S = TypeVar("S", bound=RunningStore)
@@ -28,6 +28,7 @@ class Binding(Generic[S]):
 
     def bind(self, found: S) -> S:
         """Use a store from now on; raises StoreRemoved if it is another one than before."""
+        self._check_history()
         if self._incarnation is None:
             self._incarnation = found.incarnation
         elif self._incarnation != found.incarnation:
@@ -37,9 +38,18 @@ class Binding(Generic[S]):
 
     def checked(self, info: StoreInfo) -> StoreInfo:
         """A description of this store; raises StoreRemoved if it is that of another one."""
+        self._check_history()
         if info.incarnation != self._incarnation:
             raise self._replaced()
         return info
+
+    def _check_history(self) -> None:
+        """Raise HistoryChanged if the server has lost the history of this handle.
+
+        The incarnation does not show that, because an older copy of the store has the same one.
+        """
+        if self.store is not None and isinstance(ended := self.store.ended, HistoryChanged):
+            raise ended.with_traceback(None)
 
     def _replaced(self) -> StoreRemoved:
         return StoreRemoved(
@@ -50,5 +60,6 @@ class Binding(Generic[S]):
     def error(self, error: PyesdbError) -> PyesdbError:
         """The error of a search that found nothing: a store that was there before was removed."""
         if self._incarnation is not None and error.code == "store_not_found":
+            self._check_history()
             return StoreRemoved(str(error))
         return error

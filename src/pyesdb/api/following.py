@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from pyesdb.api.backend import RunningStore
 from pyesdb.api.reconnecting import Outage
 from pyesdb.model import queries as q
+from pyesdb.model.errors import HistoryChanged
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import Cursor
@@ -24,6 +25,20 @@ _PATIENCE_S = 1.0
 def passed(end: float | None) -> bool:
     """Whether a moment (monotonic seconds; None: never) has passed."""
     return end is not None and time.monotonic() >= end
+
+
+def is_past(after: object, head: int) -> bool:
+    """Whether `after` is a cursor past the last position. A plain position may be in the future."""
+    return isinstance(after, Cursor) and after.position > head
+
+
+def check_not_past(after: object, head: int, store_id: str) -> None:
+    """Raise HistoryChanged for a cursor past the head, which must be that of the newest copy."""
+    if is_past(after, head):
+        raise HistoryChanged(
+            f"Cursor {after} is past the end of store {store_id!r}, which is at position {head}. "
+            "The store was replaced by an older copy. Start again with after=0."
+        )
 
 
 class Following:

@@ -17,7 +17,7 @@ from pyesdb.client.homes import Homes
 from pyesdb.client.reconnecting import Call, Link, PendingCall
 from pyesdb.concurrency.changes import Changes
 from pyesdb.concurrency.groups import close_members
-from pyesdb.model.errors import AccessDenied, PyesdbError
+from pyesdb.model.errors import AccessDenied, HistoryChanged, PyesdbError
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 
@@ -47,12 +47,21 @@ class Known:
     """What this client knows of one history of a store. All its handles share it."""
 
     def __init__(
-        self, store_id: str, found: m.Found, seen: Seen, watch: Callable[[Known], None]
+        self,
+        store_id: str,
+        found: m.Found,
+        welcome: m.Welcome | None,
+        seen: Seen,
+        watch: Callable[[Known], None],
     ) -> None:
         self.store_id = store_id
         self.incarnation = found.incarnation
         self.timeout_s = found.timeout_s
+        self.welcome = welcome
+        """Identifies the last connection on which the store was found with this history."""
         self.seen = seen
+        self._newest = 0, b""
+        """Position and id of the newest event that this client has seen."""
         self.ended: PyesdbError | None = None
         self.watched = False
         """Whether the server was asked to report changes."""
@@ -66,8 +75,35 @@ class Known:
         """The numbers of the subscriptions that have consumers here."""
         return tuple(self.changes.groups.numbers())
 
+    def saw(self, position: int, event_id: bytes) -> None:
+        """Record an event. If threads race, either event is part of this history."""
+        if position > self._newest[0]:
+            self._newest = position, event_id
+
+    def check_database(self, welcome: m.Welcome) -> None:
+        """End this history if a server has another database."""
+        if self.welcome is not None and self.welcome.database != welcome.database:
+            self.end(
+                HistoryChanged(
+                    f"The server has another database now, so this handle of store "
+                    f"{self.store_id!r} cannot be used any more. Get a new one with store(), and "
+                    "read the store again."
+                )
+            )
+
+    def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
+        """What a server is to check; None if no event was seen. Raises HistoryChanged."""
+        self.check_database(welcome)
+        if isinstance(self.ended, HistoryChanged):
+            raise self.ended.with_traceback(None)
+        position, event_id = self._newest
+        head = max(position, self.changes.head.position)
+        return m.Mark(head, position, event_id) if head else None
+
     def end(self, error: PyesdbError) -> None:
         """The store is gone: wake all waiters."""
+        if isinstance(error, HistoryChanged):
+            self.seen.entry = 0  # new handles must not wait for entries that are lost
         self.ended = self.ended or error
         self.changes.notify_all()
 
@@ -92,6 +128,8 @@ class Connection:
         """The deadline of calls on stores that give none; None: the setting of each store."""
         self.catalog = 0
         """The last entry of the catalog that this client has seen, on any node."""
+        self._identity = ""
+        """The database of the last connection."""
         self.lanes: dict[Link, Lane] = {}
         """Only callers on threads have them."""
         self.check_thread: Callable[[], None] | None = None
@@ -147,14 +185,14 @@ class Connection:
 
     def known(self, store_id: str, found: m.Found) -> Known:
         """What is known of a store; one object for each history."""
-        key = store_id, found.incarnation
+        key, welcome = (store_id, found.incarnation), self.homes.of(store_id).welcome
         with self._mutex:
             known = self._known.get(key)
             if known is None or known.ended is not None:  # perhaps it was recovered
                 self._seen[key] = seen = self._seen.pop(key, None) or Seen()
                 if len(self._seen) > SEEN_MAX:
                     self._seen.popitem(last=False)
-                self._known[key] = known = Known(store_id, found, seen, self._watch)
+                self._known[key] = known = Known(store_id, found, welcome, seen, self._watch)
             known.timeout_s = found.timeout_s
             return known
 
@@ -186,11 +224,17 @@ class Connection:
 
         known.link = self.homes.of(known.store_id)
         body = _encode(m.Watch(on=True, subscriptions=known.reported))
-        self.call(Call("watch", known.store_id, known.incarnation, body, _WATCH_S), done)
+        sent = Call("watch", known.store_id, known.incarnation, body, _WATCH_S, known=known)
+        self.call(sent, done)
 
     def _connected(self, link: Link) -> None:
         """After each connect: watch again, and let all waiters read what they may have missed."""
+        assert link.welcome is not None
+        if self._identity != link.welcome.database:
+            self._identity, self.catalog = link.welcome.database, 0
         for known in list(self._known.values()):
+            if self.homes.of(known.store_id) is link:
+                known.check_database(link.welcome)
             if known.watched and known.link is link:
                 with self._watching:
                     self._send_watch(known)

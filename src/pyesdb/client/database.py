@@ -34,7 +34,7 @@ from pyesdb.model.administration import (
     RemoveStore,
 )
 from pyesdb.model.checks import check_progress
-from pyesdb.model.errors import DatabaseClosed, StoreRemoved
+from pyesdb.model.errors import DatabaseClosed, HistoryChanged, StoreRemoved
 from pyesdb.model.events import Origin
 from pyesdb.model.names import SYSTEM
 from pyesdb.wire import codec
@@ -125,9 +125,23 @@ class RemoteDatabase:
         return lambda: self._answer(request, reply.wait(None))
 
     def _finding(self, store_id: str, timeout_s: float | None) -> Generator[Call, Value, Known]:
-        """The calls that find a store at its home. Usually that is known, and one is enough."""
-        connection, homes = self.connection, self.connection.homes
+        """The calls that find a store for a new handle. Usually one is enough.
+
+        A new handle shares what older ones have seen, so that is checked after a reconnect. If a
+        call raises HistoryChanged, the older handles have ended, and the next search succeeds.
+        """
         end = time.monotonic() + (self._timeout_s if timeout_s is None else timeout_s)
+        known = yield from self._finding_at_home(store_id, end)
+        welcome = self.connection.homes.of(store_id).welcome
+        if known.welcome is not welcome:
+            left = max(0.001, end - time.monotonic())
+            yield Call("find", store_id, known.incarnation, b"", left, known=known)
+            known.welcome = welcome
+        return known
+
+    def _finding_at_home(self, store_id: str, end: float) -> Generator[Call, Value, Known]:
+        """The calls that find a store at its home. `end`: monotonic seconds."""
+        connection, homes = self.connection, self.connection.homes
 
         def find(body: bytes = b"") -> Generator[Call, Value, m.Found]:
             left = max(0.001, end - time.monotonic())
@@ -178,6 +192,8 @@ class SyncRemoteDatabase(RemoteDatabase):
                 sent = calls.send(call(self.connection, sent))
         except StopIteration as end:
             return SyncRemoteStore(self.connection, end.value, types)
+        except HistoryChanged:
+            return self.find(store_id, types, timeout_s)
 
     def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """The answer to a request about stores."""
@@ -251,6 +267,8 @@ class AsyncRemoteDatabase(RemoteDatabase):
                 sent = calls.send(await call_async(self.connection, sent))
         except StopIteration as end:
             return AsyncRemoteStore(self.connection, end.value, types)
+        except HistoryChanged:
+            return await self.find(store_id, types, timeout_s)
 
     async def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """The answer to a request about stores; `on_progress` is called on another thread."""

@@ -17,7 +17,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.model.errors import HistoryChanged, PyesdbError, Unavailable
 from pyesdb.telemetry.log import logger
 from pyesdb.telemetry.tracing import traceparent
 from pyesdb.wire import codec
@@ -111,9 +111,14 @@ class Lane:
         left = max(1, int(sent.timeout_s * 1000))
         place = sent.kind, sent.store, sent.incarnation, left, sent.body
         self._deadline, self._follows = end + _GRACE_S if sent.id else end, sent.follows
+        mark = self._welcome and sent.mark_for(self._welcome)
         try:
-            self._send(m.encode(m.Call(self._n, *place, sent.applied, traceparent())))
+            self._send(m.encode(m.Call(self._n, *place, sent.applied, traceparent(), mark=mark)))
             answer = self._answer()
+        except HistoryChanged as error:
+            if sent.known is not None:
+                sent.known.end(error)
+            raise
         except PyesdbError:
             raise
         except Exception as error:  # noqa: BLE001  (of the network, or of a message)

@@ -32,6 +32,7 @@ from pyesdb.model.errors import (
     DatabaseClosed,
     DeadlineExceeded,
     Forked,
+    HistoryChanged,
     OutcomeUnknown,
     PyesdbError,
     Unavailable,
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
     import socket
 
     from pyesdb.client.address import Address
+    from pyesdb.client.connection import Known
     from pyesdb.client.websocket import BytesLike, WebSocket
 
 _RETRY_S, _RETRY_MAX_S = 0.05, 2.0
@@ -85,6 +87,14 @@ class Call(NamedTuple):
     follows: bool = False
     """Whether a follower or consumer asks, and repeats the query after a failure. Its deadline is
     extended while long messages arrive, because on a slow network no attempt would succeed."""
+    known: Known | None = None
+    """The history that the caller's handle belongs to."""
+    mark: m.Mark | None = None
+    """What the client of a forwarded call has seen."""
+
+    def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
+        """What a server is to check. Raises HistoryChanged if it must not get this call."""
+        return self.mark if self.known is None else self.known.mark_for(welcome)
 
 
 class PendingCall:
@@ -355,6 +365,11 @@ class Link:
             if full:
                 return
             self._waiting.popleft()
+            try:
+                mark = call.sent.mark_for(welcome)
+            except HistoryChanged as error:
+                self._done(call, b"", 0, error)
+                continue
             self._last += 1
             call.n = self._last
             self._sent[call.n] = call
@@ -363,7 +378,7 @@ class Link:
             left = max(1, int((call.end - time.monotonic()) * 1000))
             place = sent.kind, sent.store, sent.incarnation, left, sent.body
             request = sent.id if sent.kind == "request" else b""
-            made = m.Call(call.n, *place, sent.applied, call.trace, request, call.doubtful)
+            made = m.Call(call.n, *place, sent.applied, call.trace, request, call.doubtful, mark)
             self._out.append(m.encode(made))
 
     def _done(
@@ -708,6 +723,8 @@ class Link:
         call = self._sent.get(message.n)
         if call is None:
             return
+        if isinstance(error, HistoryChanged) and call.sent.known is not None:
+            call.sent.known.end(error)
         if again and not call.late:
             self._refused_for_now(call, error.retry_after or 0.0)
         else:

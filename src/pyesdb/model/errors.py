@@ -280,7 +280,7 @@ class SubscriptionRemoved(Ended):
 
 
 class HistoryChanged(Ended):
-    """The token or cursor belongs to another history of the store: start again from a read."""
+    """A token, cursor or handle belongs to another history of the store: read the store again."""
 
 
 class Forked(Ended):

@@ -128,6 +128,8 @@ class Examined(msgspec.Struct, frozen=True):
     """The position of the newest event of the store."""
     page: int
     """How many rows the next part has."""
+    scanned_id: bytes = b""
+    """The id of the event at `scanned`, if a selector has left it out."""
 
 
 class Examine(Query[Examined], frozen=True):

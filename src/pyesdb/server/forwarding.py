@@ -295,7 +295,14 @@ class Forwarded:
         self._pause_s = PAUSE_S
         self._call = call
         self._sent = Call(
-            call.kind, call.store, call.incarnation, call.body, 0.0, _id_of(call), call.applied
+            call.kind,
+            call.store,
+            call.incarnation,
+            call.body,
+            0.0,
+            _id_of(call),
+            call.applied,
+            mark=call.mark,
         )
         self._again = call.again
         """Whether a node may have carried it out, whose answer was lost."""

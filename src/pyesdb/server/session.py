@@ -33,6 +33,7 @@ from pyesdb.model.errors import (
     AccessDenied,
     DeadlineExceeded,
     Ended,
+    HistoryChanged,
     Internal,
     OutcomeUnknown,
     PyesdbError,
@@ -50,6 +51,7 @@ from pyesdb.server.access import Identity, needs
 from pyesdb.server.authentication import catalog_is_stuck
 from pyesdb.server.bounded import bounded
 from pyesdb.server.forwarding import Forwarded, Forwarder, concerns_one_node, may_be_forwarded
+from pyesdb.server.history import HistoryCheck
 from pyesdb.server.requests import Request
 from pyesdb.server.shares import OWED_BY_ONE, SMALL_BYTES, TAKEN_BY_ONE, Work
 from pyesdb.server.transfers import Client
@@ -182,6 +184,7 @@ class Session:
         self._forwarder = service.forwarding and Forwarder(
             service.forwarding, identity, lambda: self._is_slow
         )
+        self._history = HistoryCheck(self._store_to_check, self._on_thread, self._released)
         self._watchers: dict[tuple[str, int], Watcher] = {}
         self._watched = 0
         """How many subscriptions they watch."""
@@ -585,6 +588,30 @@ class Session:
         self._begin_here(call)
 
     def _begin_here(self, call: m.Call) -> None:
+        if not self._history.holds(call):
+            self._dispatch(call)
+
+    def _on_thread(self, work: Work) -> None:
+        self._share.waiting.put(work)  # the share changes if a node speaks for a client
+
+    def _store_to_check(self, call: m.Call) -> EmbeddedStore:
+        """On a thread: the store whose history is checked, if the client may use it."""
+        if not (self.identity.may("read", call.store) or self.identity.may("write", call.store)):
+            raise AccessDenied("the client has no right on this store")
+        return self._store(call)
+
+    def _released(self, call: m.Call, error: HistoryChanged | None) -> None:
+        """Begin or fail a call that has waited for the check of its store's history."""
+
+        def begin() -> None:
+            self._check_wanted(call.n)
+            if error is not None:
+                raise error
+            self._dispatch(call)
+
+        self._safely(begin, call.n)
+
+    def _dispatch(self, call: m.Call) -> None:
         match call.kind:
             case "command":
                 self._command(call)

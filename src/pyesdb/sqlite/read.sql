@@ -70,6 +70,9 @@ FROM event WHERE position > ? AND position < ? ORDER BY position DESC LIMIT ?;
 SELECT position, stream, version, type, id, created, time, content_type, data, metadata, tags
 FROM event WHERE position IN (?);
 
+-- name: id_at
+SELECT id FROM event WHERE position = ?;
+
 -- name: created_at
 SELECT position, created FROM event WHERE position <= ? ORDER BY position DESC LIMIT 1;
 

@@ -59,6 +59,16 @@ LATEST = 1 << 62
 """More than the number of any entry."""
 
 
+class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What a client has seen of a store. A server that lacks it answers with HistoryChanged."""
+
+    head: int
+    """The highest position that the store is known to have reached."""
+    position: int
+    """The position of the newest event whose id is known; 0 if there is none."""
+    event_id: bytes
+
+
 class Call(msgspec.Struct, frozen=True, array_like=True, tag="call"):
     """A call. `body` is what `codec` makes of a command, query, request or job.
 
@@ -82,6 +92,7 @@ class Call(msgspec.Struct, frozen=True, array_like=True, tag="call"):
     """Identifies a request, so that one that is sent again is not carried out twice."""
     again: bool = False
     """Whether a former connection has sent the request."""
+    mark: Mark | None = None
 
 
 class Cancel(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):

@@ -15,7 +15,7 @@ from pyesdb.api.aio.follower import AsyncFollower
 from pyesdb.api.aio.handle import handle
 from pyesdb.api.binding import Binding
 from pyesdb.api.consuming.consumer import ConsumerSteps
-from pyesdb.api.following import Following
+from pyesdb.api.following import Following, check_not_past, is_past
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, Unparking
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
@@ -506,6 +506,10 @@ class AsyncStore(AsyncSubscribing):
             store = await self._store()
             first = requests.position_after(after, store.store_id, store.incarnation)
             head = await store.ask(q.Head())
+            if is_past(after, head):  # this node may only be late
+                await store.catch_up(store.timeout_s)
+                head = await store.ask(q.Head())
+                check_not_past(after, head, store.store_id)
             return store, Following(store, first, selector, head, system=all_streams)
 
         return AsyncFollower(start, self._database.loop, self._database.check)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from pyesdb.api import appending, requests
 from pyesdb.api.binding import Binding
-from pyesdb.api.following import Following
+from pyesdb.api.following import Following, check_not_past, is_past
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, Unparking
 from pyesdb.api.sync.events import Events, Loaded
 from pyesdb.api.sync.follower import Follower
@@ -549,12 +549,17 @@ class Store(Subscribing):
         """Events after position `after`: stored ones, then those that come, in one iterator.
 
         `after`: a position, the `cursor` of an earlier follower, or "end": what comes from now on.
-        Raises HistoryChanged for a cursor of another history of the store.
+        Raises HistoryChanged for a cursor of another history of the store, or past its end.
         """
         selector, system = requests.selected(select), check_bool(system, "system")
         store = self._store()
         start = requests.position_after(after, store.store_id, store.incarnation)
-        state = Following(store, start, selector, store.ask(q.Head()), system=system)
+        head = store.ask(q.Head())
+        if is_past(after, head):  # this node may only be late
+            store.catch_up(store.timeout_s)
+            head = store.ask(q.Head())
+            check_not_past(after, head, store.store_id)
+        state = Following(store, start, selector, head, system=system)
         return Follower(store, state, self._database.check, self._owner)
 
     def stats(self) -> StoreStats:

@@ -626,4 +626,7 @@ def examined(reader: Reader, source: Source, query: q.Examine) -> q.Examined:
     wanted = q.ReadAll(after=query.after, before=before, select=query.select, system=query.system)
     read = AllRead(here, wanted, page=query.page)
     events = read.begin()
-    return q.Examined(events, max(query.after, read.scanned_to), read.reach, read._page)  # pyright: ignore[reportPrivateUsage]
+    scanned = max(query.after, read.scanned_to)
+    is_left_out = query.select is not None and not (events and events[-1].position == scanned)
+    found = reader.all("id_at", scanned) if is_left_out else []
+    return q.Examined(events, scanned, read.reach, read._page, found[0][0] if found else b"")  # pyright: ignore[reportPrivateUsage]
