@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable
 from contextlib import closing
 from itertools import chain, cycle, repeat
+from math import inf
 from typing import Any
+from unittest.mock import Mock
+from uuid import uuid4
 
 import pytest
 
-from pyesdb import LeaderUnavailable
+import pyesdb
+from pyesdb import LeaderUnavailable, NewEvent, OutcomeUnknown, Unavailable
 from pyesdb.cluster import log_server, stream_log
 from pyesdb.cluster.connection import (
     LOG_FULL,
@@ -19,11 +24,19 @@ from pyesdb.cluster.connection import (
     Connection,
     StreamError,
 )
+from pyesdb.cluster.replication import Replication
 from pyesdb.log.contract import State
+from pyesdb.operations.cluster import describe
 from tests.cluster.conftest import Make
 from tests.cluster.nodes import log_servers
+from tests.cluster.serving import Cluster
+from tests.cluster.test_copies import wait_until
 from tests.cluster.test_log_server import one
+from tests.cluster.test_operating import wait_until_well
+from tests.cluster.test_replication import Answers
 from tests.cluster.test_stream_log import Server, proposing, run, stored, until
+from tests.cluster.test_zones import log as log_on
+from tests.cluster.test_zones import placed
 
 NO_LEADER, STORED = -1, 0
 STORE_CLOSED, TOO_MANY_REQUESTS = 10077, 10167
@@ -157,3 +170,68 @@ def test_the_error_codes_are_those_of_nats_server(
             connection.call(connection.request("log", bytes(600_000), 60), 60) for _ in "abcd"
         ]
         assert b'"err_code":%d' % LOG_FULL in answers[-1]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "full", "is_full"),
+    [("abc", "a", False), ("abc", "bc", True), ("abc", "cde", False), ("ab", "b", True)],
+)
+def test_a_log_is_full_when_no_majority_of_its_servers_has_space(
+    nodes: str, full: str, is_full: bool
+) -> None:
+    stream, followed = log_on(nodes, len(nodes)), Mock()
+    answers: Any = Answers({"streams": [stream], "total": 1, "limit": 256})
+    with closing(Replication(answers, placed("     "), answers)) as logs:
+        logs._logs = {"pyesdb-3": followed}
+        logs.full_servers._heard = dict.fromkeys(full, inf) | {"a": inf if "a" in full else -inf}
+        answers.call(logs._check(), 60)
+        (size,) = logs.sizes([stream])
+    assert (followed.out_of_space.called, followed.works.called) == (is_full, not is_full)
+    assert size.full == set(nodes) & set(full)
+
+
+SMALL_LIMIT = """
+import sys
+from pyesdb.cli import main
+from pyesdb.cluster import log_server
+usual = log_server.configuration
+def small(cluster, kept, *places):
+    kept.max_file = 1 << 20
+    return usual(cluster, kept, *places)
+log_server.configuration = small
+del sys.argv[1:4]
+sys.exit(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_full_logs_are_reported_and_take_events_after_a_restart(cluster: Cluster) -> None:
+    """The node of the client has space."""
+    small = sys.executable, "-c", SMALL_LIMIT
+    nodes = {name: cluster.begin(name, wrapper=small if name in "ab" else ()) for name in "abc"}
+    for node in nodes.values():
+        node.wait_until_ready()
+    with pyesdb.open(cluster.url("c"), timeout=60) as db:
+        store, stored_ids = db.create_store("shop"), []
+
+        def is_refused() -> bool:
+            event = NewEvent("E", "x" * 400_000, id=uuid4())
+            try:
+                store.append("s", event, timeout=2)
+            except (Unavailable, OutcomeUnknown) as error:
+                return "log is full" in str(error)
+            stored_ids.append(event.id)
+            return False
+
+        wait_until(is_refused)
+        words = "full on a and b: make room on the disk of each such node and restart it"
+        wait_until(lambda: any(words in one.problem for one in describe(db, "shop").stores))
+        for name in "ab":
+            assert "have reached their limit of 1 MiB" in nodes[name].said
+            nodes[name].stop()
+            cluster.begin(name).wait_until_ready()
+        wait_until_well(cluster.url("c"))
+        count = len(stored_ids)
+        wait_until(lambda: not is_refused() and len(stored_ids) > count)
+        assert {event.id for event in store.read("s")} >= set(stored_ids)

@@ -41,6 +41,11 @@ def compared(
 
 
 def _problem_of(log: LogSize) -> str:
+    if log.full:
+        return (
+            f"its log is full on {' and '.join(sorted(log.full))}: make room on the disk of each "
+            "such node and restart it, which raises the limit for its logs"
+        )
     if not log.leader:
         return (
             "its log has no leader at the moment: if that lasts, start the nodes that are down. A "

@@ -123,6 +123,8 @@ class LogServer:
         """The size of the log when the node started."""
         self.emptied: frozenset[str] = frozenset()
         """Nodes that were drained, and whose servers have no logs any more."""
+        self.is_full = False
+        """Whether the logs have reached the server's limit, so that it takes no entries."""
         self._disabled = 0
         """How often in a row the server has said that it takes no entries."""
         self._had_others = False
@@ -392,7 +394,8 @@ class LogServer:
             if former.exists():  # nothing else: an administrator may have made copies beside them
                 shutil.rmtree(former.resolve())
         free = shutil.disk_usage(self.folder).free
-        kept.max_file = max(kept.max_file, MAX_FILE_MIN, free // 4 * 3)
+        used = sum(map(_size, self._streams.rglob("*")))
+        kept.max_file = max(kept.max_file, MAX_FILE_MIN, used + free // 4 * 3)
         reason = ""
         for _ in range(ATTEMPTS):
             ports = free_ports(kept.port, kept.monitor_port, among=OF_LOG_SERVERS)
@@ -488,7 +491,9 @@ class LogServer:
         while not stopping.wait(WATCH_S):
             try:
                 if time.monotonic() > asked + STATE_S:
-                    self._end_if_disabled()
+                    state = self.monitor.ask("/jsz") or {}
+                    self._note_if_full(state)
+                    self._end_if_disabled(state)
                     self._start_again_if_alone()
                     asked = time.monotonic()
                 if replicas.needs_restart(self.monitor):
@@ -512,13 +517,24 @@ class LogServer:
             except Exception:  # noqa: BLE001  (this thread must go on)
                 logger.exception("watching nats-server")
 
-    def _end_if_disabled(self) -> None:
+    def _note_if_full(self, state: dict[str, Any]) -> None:
+        settings: dict[str, Any] = state.get("config") or {}
+        was_full, limit = self.is_full, settings.get("max_storage", inf)
+        self.is_full = state.get("storage", 0) > limit
+        if self.is_full and not was_full:
+            logger.error(
+                "The logs in %s have reached their limit of %d MiB, so this node takes no entries. "
+                "Make room on its disk and restart it, which raises the limit.",
+                self.folder,
+                limit >> 20,
+            )
+
+    def _end_if_disabled(self, state: dict[str, Any]) -> None:
         """End a server that takes no entries since its disk was full, as soon as there is room.
 
         It would not begin again by itself.
         """
-        is_disabled = (self.monitor.ask("/jsz") or {}).get("disabled")
-        self._disabled = self._disabled + 1 if is_disabled else 0
+        self._disabled = self._disabled + 1 if state.get("disabled") else 0
         if self._disabled < _CERTAIN:
             return
         if shutil.disk_usage(self.folder).free >= ROOM_BYTES:

@@ -123,6 +123,7 @@ def join(
             checks.check_clock()
         replication = Replication(connection, placement, peers)
         replication.start()
+        replication.full_servers.start(cluster.node, lambda: server.is_full)
         stack.callback(replication.close)
         if taken is not None:
             check_new(replication, connection, cluster, base)

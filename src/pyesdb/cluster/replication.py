@@ -21,6 +21,7 @@ from pyesdb.cluster.connection import (
     microseconds,
     stored,
 )
+from pyesdb.cluster.full_servers import FullServers
 from pyesdb.cluster.log_configuration import node_of, only_on
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.stream_log import StreamLog
@@ -71,6 +72,8 @@ class LogSize(NamedTuple):
     """Whether one zone has more of its replicas than it must."""
     is_moving: bool = False
     """Whether JetStream is adding or removing replicas."""
+    full: frozenset[str] = frozenset()
+    """The nodes among `nodes` whose servers have reached their size limit."""
 
 
 class _Outage(NamedTuple):
@@ -120,6 +123,7 @@ class Replication:
         self._peers = peers
         self._prefix = prefix
         self.placement = placement
+        self.full_servers = FullServers(connection)
         self._pool = ThreadPoolExecutor(_THREADS, thread_name_prefix="pyesdb-apply")
         self._logs: dict[str, StreamLog] = {}
         """The logs in use, by the name of the stream."""
@@ -339,6 +343,7 @@ class Replication:
                 max(0, self.placement.log_replicas(incarnation) - config["num_replicas"]),
                 self.placement.is_crowded(nodes, config["num_replicas"]),
                 is_moving(stream),
+                self.full_servers.nodes() & (nodes or {self.placement.own}),
             )
             found.append(size)
         return found
@@ -418,13 +423,20 @@ class Replication:
                 log = unchecked.pop(name, None)
                 if log is not None:
                     log.seen(stream["state"]["last_seq"])
-                    if "cluster" not in stream or stream["cluster"].get("leader"):
+                    if self._is_full(stream):
+                        log.out_of_space()
+                    elif "cluster" not in stream or stream["cluster"].get("leader"):
                         log.works()
         finally:
             self._note(without_majority, outage)
             self._checked = began
             if unchecked or without_majority:
                 self._check_at = 0.0
+
+    def _is_full(self, stream: Mapping[str, Any]) -> bool:
+        """True if the servers of a log that have space are no majority."""
+        nodes = nodes_of(stream) or {self.placement.own}
+        return 2 * len(self.full_servers.nodes() & nodes) >= len(nodes)
 
     def _note(self, without_majority: Iterable[str], new: _Outage) -> None:
         """Go on with the outages of these logs, or begin them. All others are over."""

@@ -350,7 +350,13 @@ class StreamLog:
         """
         refuses = self._standing.state in (State.NO_LEADER, State.FULL)
         if refuses and self._compared and all(task.done() for task in self._sending.values()):
+            self._full_refusals = 0
             self._stand(State.OPEN)
+
+    def out_of_space(self) -> None:
+        """Note that too many of the stream's servers are full. They elect no leader to say so."""
+        self._full_refusals = _FULL_REFUSALS
+        self._stand_refused()
 
     def elected(self) -> None:
         """Send the batches in flight to a new leader: the former one drops them silently."""
