@@ -281,7 +281,10 @@ class Proposer(WaitingCalls):
         if error is not None:
             return error
         if state is State.FULL:
-            return Unavailable("The store's log is full. Nothing was stored. Try again later.")
+            return Unavailable(
+                "The store's log is full. Nothing was stored. Try again later. If this lasts, "
+                "`pyesdb cluster status` names the nodes that need space."
+            )
         if state is State.GONE:
             return self._moved_error()
         if state is State.BEHIND:
