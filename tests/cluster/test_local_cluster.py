@@ -18,6 +18,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.cluster.local_cluster import LocalCluster
 from pyesdb.cluster.log_process import process_of
 from tests.cli.conftest import run_here
 
@@ -99,6 +100,34 @@ def test_a_directory_with_other_files_is_refused(tmp_path: Path) -> None:
     answer = run_here("cluster", "dev", "--data", str(tmp_path))
     assert answer.code == 2
     assert "has other files and no local cluster" in answer.err
+
+
+def test_without_nats_server_no_node_starts_and_the_error_says_how_to_get_it(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr("shutil.which", lambda *_, **__: None)
+    monkeypatch.setattr("signal.signal", lambda *_: None)  # the command runs in this process
+    answer = run_here("cluster", "dev", "--data", str(tmp_path), "--json")
+    assert answer.code == 2
+    message = json.loads(answer.err)["message"]
+    assert message.startswith("a cluster needs the program nats-server")
+    for command in "apt install", "brew install", "pip install":
+        assert f"`{command} nats-server" in message
+    assert list(tmp_path.glob("*.log")) == []
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("program")
+def test_the_error_of_a_node_that_does_not_start_is_shown_as_text(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("PYESDB_DURABILITY", "never")
+    cluster = LocalCluster(tmp_path, 1)
+    try:
+        with pytest.raises(pyesdb.Fault, match=r"(?i)^node a did not start: [^{]*durability"):
+            cluster.start()
+    finally:
+        cluster.stop()
 
 
 def test_the_directory_must_be_given(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -315,8 +315,11 @@ def fake(path: Path, answer: str) -> Path:
     ("answer", "said"),
     [
         ("nats-server: v2.15.0", "is nats-server v2.15.0, which can lose acknowledged events"),
+        ("nats-server: v2.15.1-RC.1", "is nats-server v2.15.1-RC.1, which can lose"),
+        ("nats-server: v2.15.1-beta", "is nats-server v2.15.1-beta, which can lose"),
+        ("nats-server: v2.15.1-preview.2", "is nats-server v2.15.1-preview.2, which can lose"),
         ("nats-server: v2.9.25", "install 2.15.1 or newer"),
-        ("hello", "is no nats-server: it answers 'hello'"),
+        ("hello", "is not a nats-server: it answers 'hello'"),
     ],
 )
 def test_a_program_that_is_not_suitable_is_refused(tmp_path: Path, answer: str, said: str) -> None:
@@ -339,7 +342,7 @@ def test_the_program_is_found_by_its_variable_and_in_the_path(
     monkeypatch.setenv("PYESDB_NATS_SERVER", str(newer))
     assert find_program()[0] == newer
     monkeypatch.setenv("PYESDB_NATS_SERVER", str(tmp_path / "no"))
-    with pytest.raises(InvalidConfig, match=r"no \(PYESDB_NATS_SERVER\) is no program"):
+    with pytest.raises(InvalidConfig, match=r"no \(PYESDB_NATS_SERVER\) is not a program"):
         find_program()
 
 

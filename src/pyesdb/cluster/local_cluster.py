@@ -18,6 +18,7 @@ from pathlib import Path
 import msgspec
 
 from pyesdb.cluster.log_process import PID, process_of
+from pyesdb.cluster.log_program import find_program
 from pyesdb.cluster.log_server import end_left_server
 from pyesdb.cluster.members import (
     Cluster,
@@ -42,6 +43,10 @@ class Plan(msgspec.Struct):
 
     ports: dict[str, tuple[int, int]]
     """Of each node: for clients, and for the logs."""
+
+
+class _Error(msgspec.Struct):
+    message: str
 
 
 class LocalNode:
@@ -76,9 +81,14 @@ class LocalNode:
         return [pid for pid in found if pid is not None]
 
     def last_words(self) -> str:
-        """The end of its log."""
+        """The last line of its log. Of an error, which the node prints as JSON, the message."""
         lines = self.log.read_text("utf-8", "replace").strip().splitlines()
-        return lines[-1] if lines else "it said nothing"
+        if not lines:
+            return "its log is empty"
+        try:
+            return msgspec.json.decode(lines[-1], type=_Error).message
+        except msgspec.MsgspecError:
+            return lines[-1]
 
 
 class LocalCluster:
@@ -104,6 +114,7 @@ class LocalCluster:
 
     def start(self) -> None:
         """Start all nodes, and wait until they are ready. Raises Fault if one ends before that."""
+        find_program()  # else every node would fail with this error
         self.nodes = [self._launch(member.name) for member in self.members]
         self.wait_until_ready()
 
