@@ -1,4 +1,8 @@
-"""Processes of the first released commit and of this tree."""
+"""Processes of the released commits and of this tree.
+
+The releases come from the history of the repository, else their tests are skipped. With
+TESTS_HISTORY=1 that is a failure: so CI notices when they would not run.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +14,7 @@ import subprocess
 import sys
 import tarfile
 from collections.abc import Callable, Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -21,8 +26,8 @@ from tests.unpacking import unpack
 ROOT = Path(__file__).parents[2]
 TODAY = Path(pyesdb.__file__).parents[1]
 """The sources under test, which may be those of a mutant."""
-OLDER = "1a16b51"
-"""Directories of format 1; CONTRIBUTING.md has the table."""
+RELEASES = {"older": "1a16b51", "latest": "a22f5762"}
+"""The older one writes format 1 and has no server. CONTRIBUTING.md has the table of formats."""
 
 
 class Raised(Exception):
@@ -69,34 +74,44 @@ class Process:
             self.kill()
 
 
+Sources = Callable[[str], Path]
+
+
 @pytest.fixture(scope="session")
-def older_sources(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The package of the released commit; its documentation lies beside."""
-    archive = ["git", "archive", OLDER, "src", "docs", "README.md"]
-    try:
-        done = subprocess.run(archive, cwd=ROOT, capture_output=True, check=False)
-    except FileNotFoundError:
-        pytest.skip("git is not installed")
-    if done.returncode:
-        pytest.skip(f"commit {OLDER} is not in the history of this copy")
-    folder = tmp_path_factory.mktemp("older")
-    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as tar:
-        unpack(tar, folder)
-    return folder / "src"
+def sources(tmp_path_factory: pytest.TempPathFactory) -> Sources:
+    """The folder with the package of a release, or of "today". Its documentation is beside it."""
+
+    @cache
+    def of(version: str) -> Path:
+        if version == "today":
+            return TODAY
+        paths = "src", "docs", "README.md", "tests/__init__.py", "tests/surface"
+        absent = pytest.fail if os.environ.get("TESTS_HISTORY") else pytest.skip
+        try:
+            archive = subprocess.check_output(
+                ["git", "archive", RELEASES[version], *paths], cwd=ROOT
+            )
+        except (FileNotFoundError, subprocess.CalledProcessError):
+            absent(f"git cannot find commit {RELEASES[version]} in the history of this copy")
+        folder = tmp_path_factory.mktemp(version)
+        with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+            unpack(tar, folder)
+        return folder / "src"
+
+    return of
 
 
 Start = Callable[[str], Process]
 
 
 @pytest.fixture(scope="session")
-def start(older_sources: Path) -> Iterator[Start]:
-    """A process of the version "older" or "today": one of each, anew when it was killed."""
+def start(sources: Sources) -> Iterator[Start]:
+    """A process of a release or of "today": one of each, started again when it was killed."""
     running: dict[str, Process] = {}
 
     def started(version: str) -> Process:
         if version not in running or running[version].ended:
-            sources = older_sources if version == "older" else TODAY
-            running[version] = Process(version, sources)
+            running[version] = Process(version, sources(version))
         return running[version]
 
     yield started

@@ -1,4 +1,4 @@
-"""The examples in the documentation of the released version run today: so do programs like them."""
+"""The examples in the documentation of each release run today: so do programs like them."""
 
 from __future__ import annotations
 
@@ -7,15 +7,16 @@ from pathlib import Path
 import pytest
 
 from tests.docs.test_examples import BLOCK, NEEDS, program, run
+from tests.versions.conftest import Sources
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", [pytest.param("older", marks=pytest.mark.slow), "latest"])
 def test_what_was_documented_runs(
-    older_sources: Path, tmp_path: Path, subtests: pytest.Subtests
+    sources: Sources, release: str, tmp_path: Path, subtests: pytest.Subtests
 ) -> None:
-    """But for pages about other packages, and about ciphers."""
-    released = older_sources.parent
+    """Except for the pages about other packages, and about ciphers."""
+    released = sources(release).parent
     pages = [released / "README.md", *sorted((released / "docs").rglob("*.md"))]
     shown = [page for page in pages if BLOCK.search(page.read_text("utf-8"))]
     assert len(shown) > 20

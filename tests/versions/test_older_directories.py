@@ -1,8 +1,9 @@
-"""What the released version wrote is whole today: directories, backups, exports, read models."""
+"""What a release wrote is whole today: directories, backups, exports, cursors, read models."""
 
 from __future__ import annotations
 
 import os
+import pickle
 import sqlite3
 import time
 from collections.abc import Iterator
@@ -16,10 +17,13 @@ from pyesdb import NewEvent, encryption
 from pyesdb.operations import doctor, verify_catalog
 from pyesdb.telemetry.clock import set_source
 from pyesdb.transfer import export_events, import_events
+from tests.cli.conftest import run_here
 from tests.contract.test_erasing import found
-from tests.versions.conftest import Process, Raised, Start
+from tests.versions.conftest import RELEASES, Process, Raised, Start
 
 WRITE = """
+import pickle
+from pathlib import Path
 from uuid import UUID
 from pyesdb.operations import back_up
 from pyesdb.transfer import export_events
@@ -55,6 +59,9 @@ db.copy_store('default', 'copied', select=select.tags('t-1'))
 db.backup_store('default', BASE + '.backup')
 for kind in ('jsonl', 'cloudevents'):
     export_events(store, BASE + '.' + kind, format=kind)
+back_up(db, BASE + '.backups')
+cursors = [store.read('bytes').first().cursor, db.store('limited').read('s').first().cursor]
+Path(BASE + '.cursors').write_bytes(pickle.dumps(cursors))
 """
 
 PROJECT = """
@@ -90,10 +97,10 @@ datastore.close()
 """
 
 
-@pytest.fixture
-def older(start: Start, data_dir: Path) -> Process:
-    """It has written a directory with everything, and was killed."""
-    process = start("older")
+@pytest.fixture(params=RELEASES)
+def older(request: pytest.FixtureRequest, start: Start, data_dir: Path) -> Process:
+    """A process of each release. It has written a directory with everything, and was killed."""
+    process = start(request.param)
     process(f"BASE = {str(data_dir)!r}")
     process(WRITE)
     process.kill()
@@ -180,6 +187,55 @@ def test_its_backup_and_its_exports_are_taken(older: Process, data_dir: Path) ->
         whole(db)
 
 
+@pytest.mark.usefixtures("older")
+def test_its_cursors_stay_valid(data_dir: Path) -> None:
+    of_default, of_limited = pickle.loads(Path(f"{data_dir}.cursors").read_bytes())
+    with pyesdb.open(data_dir) as db:
+        with db.store().follow(after=of_default) as follower:
+            assert next(follower).stream == "once"
+        db.store("limited").append("later", NewEvent("E"))
+        with db.store("limited").follow(after=of_limited) as follower:
+            assert next(follower).stream == "later"
+        with pytest.raises(pyesdb.HistoryChanged), db.store().follow(after=of_limited) as follower:
+            next(follower)
+
+
+@pytest.mark.usefixtures("older")
+def test_everything_is_restored_from_its_backups(data_dir: Path) -> None:
+    target = f"{data_dir}.restored"
+    answer = run_here("store", "restore", "--from", f"{data_dir}.backups", "--data", target)
+    assert answer.code == 0, answer
+    with pyesdb.open(data_dir) as before, pyesdb.open(target) as after:
+        assert list(after.list_stores()) == list(before.list_stores())
+        for store_id in before.list_stores():
+            assert streams(after.store(store_id)) == streams(before.store(store_id))
+        whole(after)
+
+
+def test_the_latest_release_shares_a_directory_with_today(start: Start, data_dir: Path) -> None:
+    """Both have it open. Each uses the stores, backups and cursors of the other one."""
+    processes = start("latest"), start("today")
+    for process in processes:
+        process(f"import pickle; db = open({str(data_dir)!r}, durability='os')")
+    for maker, user in processes, processes[::-1]:
+        name, backup = maker.name, f"{data_dir}.{maker.name}"
+        maker(f"db.create_store({name!r}).append('s', NewEvent('E', 0))")
+        cursor = maker(f"pickle.dumps(db.store({name!r}).read('s').first().cursor)")
+        maker(f"db.backup_store({name!r}, {backup!r})")
+        assert user(f"db.store({name!r}).append('s', NewEvent('E', 1)).version") == 1
+        user(f"cursor = pickle.loads({cursor!r})")
+        user(f"with db.store({name!r}).follow(after=cursor) as follower: event = next(follower)")
+        assert user("event.json()") == 1
+        assert user(f"db.restore_backup({backup!r}, as_='{name}-again').version('s')") == 0
+        user(f"db.remove_store({name!r})")
+        assert maker(f"db.recover_store({name!r}).version('s')") == 1
+    for process in processes:
+        process("from pyesdb.operations import verify_catalog")
+        assert process("verify_catalog(db).problems") == ()
+        process("db.close()")
+
+
+@pytest.mark.parametrize("older", ["older"], indirect=True)
 def test_a_backup_of_today_is_refused_by_the_released_version(
     older: Process, start: Start, data_dir: Path
 ) -> None:
@@ -201,8 +257,9 @@ def test_a_backup_of_today_is_refused_by_the_released_version(
 
 
 @pytest.mark.slow
-def test_its_read_models_and_aggregates_go_on(start: Start, data_dir: Path) -> None:
-    for turn, version in enumerate(("older", "older", "today", "today"), 1):
+@pytest.mark.parametrize("release", RELEASES)
+def test_its_read_models_and_aggregates_go_on(start: Start, data_dir: Path, release: str) -> None:
+    for turn, version in enumerate((release, release, "today", "today"), 1):
         process = start(version)
         process(f"BASE = {str(data_dir)!r}")
         process(PROJECT)

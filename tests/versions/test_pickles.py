@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pickle
 
+import pytest
+
 import pyesdb
-from tests.versions.conftest import Start
+from tests.versions.conftest import RELEASES, Start
 
 OBJECTS = """
 import pickle
@@ -30,8 +32,9 @@ with open(":memory:") as db:
 """
 
 
-def test_what_the_released_version_pickled_is_the_same_object_today(start: Start) -> None:
-    older = start("older")
+@pytest.mark.parametrize("release", RELEASES)
+def test_what_a_release_pickled_is_the_same_object_today(start: Start, release: str) -> None:
+    older = start(release)
     older(OBJECTS)
     found = pickle.loads(older("pickle.dumps(objects)"))
     names = older("[type(one).__name__ for one in objects]")

@@ -7,7 +7,7 @@ import pytest
 from tests.versions.conftest import Start
 
 
-@pytest.mark.parametrize("version", ["older", "today"])
+@pytest.mark.parametrize("version", ["older", "latest", "today"])
 @pytest.mark.slow
 def test_typed_events_come_back_as_they_did(start: Start, version: str) -> None:
     process = start(version)
