@@ -20,14 +20,14 @@ from tests.chaos.run import run
 from tests.chaos.take_over import TAKE_OVER
 from tests.machine.plugin import other_pythons
 
-PYTHONS = "3.11", "3.12", "3.13"
+PYTHONS = "3.11", "3.12", "3.13", "3.14"
 
 
 def _has_other_pythons() -> bool:
     """Make the environments of other versions, as `make slow` does; False if there is none."""
     others = [one for one in PYTHONS if one != "{}.{}".format(*sys.version_info)]
-    script = Path(__file__).parents[2] / "tools" / "other-pythons.sh"
-    subprocess.run([script, "--prepare", *others], check=True)
+    environments = [f".venv-{version}/.made" for version in others]
+    subprocess.run(["make", "-k", *environments], cwd=Path(__file__).parents[2], check=False)
     return bool(other_pythons())
 
 
@@ -54,7 +54,7 @@ def main() -> int:
     try:
         with nullcontext() if lacking else Machines(ascii_lowercase[:count]) as machines:
             run(folder, seed, minutes * 60, say, faults, count=count, machines=machines)
-    except Broken as error:
+    except (Broken, TimeoutError) as error:
         say(f"BROKEN with SEED={seed}: {error}")
         say(f"The logs and directories of the nodes are in {folder}")
         return 1

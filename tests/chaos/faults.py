@@ -85,7 +85,7 @@ def _kill_copying(nodes: Nodes, random: Random, store: str) -> str:
     nodes.launch(name)
     while not (is_fetched := bool(set(drafts.iterdir()) - left)) and not folder.exists():
         if time.monotonic() > end:
-            raise Broken(f"{name} has not begun to copy {store} within {START_S:.0f} s")
+            raise TimeoutError(f"{name} has not begun to copy {store} within {START_S:.0f} s")
         time.sleep(0.001)
     time.sleep(random.uniform(0, 0.05))
     nodes.signal(victim, SIGKILL, node=True, log=False)

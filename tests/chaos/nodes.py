@@ -144,7 +144,9 @@ class Nodes:
         missing = set(self._incomplete_logs())
         while missing := missing.intersection(self._incomplete_logs()):
             if time.monotonic() > end:
-                raise Broken(f"after {START_S:.0f} s these logs have too few copies: {missing}")
+                raise TimeoutError(
+                    f"after {START_S:.0f} s these logs have too few copies: {missing}"
+                )
             time.sleep(0.2)
 
     def _incomplete_logs(self) -> list[str]:
@@ -180,7 +182,7 @@ class Nodes:
                 for found in describe(db, store).stores:
                     if found.leader:
                         return found
-        raise Broken(f"the log of {store} has no leader though a majority runs")
+        raise TimeoutError(f"the log of {store} has no leader though a majority runs")
 
     def _log_state(self, name: str) -> dict[str, Any]:
         """What a nats-server says on its monitoring port, which is on the loopback of its node."""
@@ -232,7 +234,7 @@ class Nodes:
         end = time.monotonic() + START_S
         while process_of(folder) in (None, killed):
             if time.monotonic() > end:
-                raise Broken(f"{name} has no nats-server after {START_S:.0f} s")
+                raise TimeoutError(f"{name} has no nats-server after {START_S:.0f} s")
             time.sleep(0.05)
         self._changed(name, healthy=True)
 
@@ -263,7 +265,7 @@ class Nodes:
         with selectors.DefaultSelector() as events:
             events.register(output, selectors.EVENT_READ)
             if not events.select(START_S):
-                raise Broken(f"node {name} was not ready within {START_S:.0f} s")
+                raise TimeoutError(f"node {name} was not ready within {START_S:.0f} s")
         is_ready = bool(output.readline())
         self._changed(name, healthy=is_ready)
         return is_ready

@@ -123,7 +123,9 @@ def _wait_for_writes(load: Load) -> None:
             raise Broken(load.failures[0])
         if time.monotonic() > end:
             stores = ", ".join(sorted(waiting) or SHARED)
-            raise Broken(f"no writes to {stores} within {SETTLE_S:.0f} s though all nodes run")
+            raise TimeoutError(
+                f"no writes to {stores} within {SETTLE_S:.0f} s though all nodes run"
+            )
         time.sleep(0.1)
 
 

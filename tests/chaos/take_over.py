@@ -77,7 +77,7 @@ def _start(nodes: Nodes, name: str) -> int:
     while not nodes.gets_ready(name):
         _check_refusal(nodes, name)
         if time.monotonic() > end:
-            raise Broken(f"{name} has not got its directory within {START_S:.0f} s")
+            raise TimeoutError(f"{name} has not got its directory within {START_S:.0f} s")
         refusals += 1
         nodes.launch(name)
     return refusals
@@ -94,5 +94,5 @@ def _wait(load: Load, what: str, is_done: Callable[[], bool]) -> None:
         if load.failures:
             raise Broken(load.failures[0])
         if time.monotonic() > end:
-            raise Broken(f"no {what} within {START_S:.0f} s")
+            raise TimeoutError(f"no {what} within {START_S:.0f} s")
         time.sleep(0.005)
