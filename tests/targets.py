@@ -59,6 +59,17 @@ QUICKLY_REMOTE = (
 )
 """Modules that every run tests through a server as well, on both halves of the client."""
 
+QUICKLY_ASYNC = (
+    "test_append",
+    "test_async_",
+    "test_consuming",
+    "test_follow",
+    "test_opening",
+    "test_read_all",
+)
+"""Beginnings of the names of the contract's modules that `make test` runs on the asynchronous half
+as well. CI runs the whole contract on that half with the newest Python."""
+
 LONGER = (
     "cli/test_bench",
     "cli/test_demo",
@@ -78,6 +89,10 @@ LONGER = (
     "cluster/test_stores_elsewhere",
     "cluster/test_take_over",
     "cluster/test_upgrade",
+    "contract/test_consumers_together",
+    "contract/test_forks",
+    "contract/test_main_ended",
+    "contract/test_process",
     "crash/lab/",
     "crash/test_power_failing",
     "docs/",
@@ -105,8 +120,8 @@ LONGER = (
     "stress/",
     "testing/test_plugin",
     "tidy/test_mutants",
-    "versions/test_imports",
-    "versions/test_one_directory",
+    "verify/test_online",
+    "versions/",
 )
 """Beginnings of the paths of tests that start many processes or try many cases. `make test` leaves
 them to `make slow`. Unlike slow tests, they also run on other interpreters and older libraries."""
@@ -146,12 +161,21 @@ def mark(item: pytest.Item) -> None:
     rare = kind != OFTEN and not (kind == "replicated" and module in QUICKLY)
     if rare or (face in REMOTE and module not in QUICKLY_REMOTE):
         item.add_marker("slow")
-    if item.nodeid.removeprefix("tests/").startswith(LONGER):
+    if _is_longer(item, face):
         item.add_marker("longer")
     target = "replicated" if REPLICATED else face
     stopped = "clock" in getattr(item, "fixturenames", ())
     if reason := inapplicable(target, module, getattr(item, "originalname", ""), stopped=stopped):
         item.add_marker(pytest.mark.skip(reason=reason))
+
+
+def _is_longer(item: pytest.Item, face: str) -> bool:
+    path = item.nodeid.removeprefix("tests/")
+    if path.startswith("projections/") and ("postgres" in item.name or "psycopg" in item.name):
+        return True  # `make postgres`
+    if path.startswith("contract/") and face == "async":
+        return not item.path.stem.startswith(QUICKLY_ASYNC)
+    return path.startswith(LONGER)
 
 
 def _params(item: pytest.Item) -> dict[str, Any]:

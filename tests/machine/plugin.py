@@ -8,7 +8,7 @@ page size, cache size, batch size, and no caches kept between entries. Chains an
 equal.
 
 TESTS_REPLAY=N: of N files that end one is replayed, another choice in each run (`make slow`: 1, all
-of them; `make test` in CI: 4); 0: none.
+of them; `make test` in `make check`: 4); 0: none.
 """
 
 from __future__ import annotations

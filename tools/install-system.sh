@@ -1,0 +1,19 @@
+#!/bin/sh
+# Installs the Debian packages that the tests need and this machine lacks, as root or through sudo.
+set -eu
+cd "$(dirname "$0")/.."
+
+missing=""
+for program in make git openssl; do
+    command -v $program >/dev/null || missing="$missing $program"
+done
+python=$(tools/find-python.sh)
+if ! "${python:-python3}" -c 'import ensurepip' 2>/dev/null &&
+    ! "${python:-python3}" -m pip --version >/dev/null 2>&1; then
+    missing="$missing python3 python3-venv"
+fi
+# to cut nodes off, which only root can do
+[ "$(id -u)" -ne 0 ] || command -v ip >/dev/null || missing="$missing iproute2"
+[ -n "$(tools/find-postgresql.sh)" ] || missing="$missing postgresql"
+# shellcheck disable=SC2086  # one word for each package
+[ -z "$missing" ] || tools/install-debian.sh $missing
