@@ -115,6 +115,10 @@ class Direct(Protocol):
         """Send a message, unless others wait to be sent. Returns whether it was sent."""
         ...
 
+    def unsent_bytes(self) -> int:
+        """How much waits for the network. With TLS this falls in steps of whole messages."""
+        ...
+
 
 class _Queued(RemoteCall):
     """A command in the write queue of its store."""
@@ -157,6 +161,8 @@ class Session:
         self._since = self._loop.time()
         self._sending: float | None = None
         """Since when the server waits for the client to read."""
+        self._unsent = 0
+        """How many bytes waited for the network at the last check."""
         self._held: list[tuple[Callable[[Work], None], Work]] = []
         """Queries that wait until the client has read its answers."""
         service.meter.connect(self)
@@ -260,7 +266,7 @@ class Session:
         now = self._loop.time()
         if not self._welcomed and now > self._since + HELLO_S:
             self.end(RequestError(f"the client said nothing for {HELLO_S:.0f} s"))
-        if self._sending is not None and now > self._sending + PATIENCE_S:
+        if self._is_stuck(now):
             self.end(Unavailable(f"the client read nothing for {PATIENCE_S:.0f} s"))
         is_of_cluster = self.identity.is_forwarded or self.identity.name in (PEER, CLUSTER)
         if not is_of_cluster and not self._service.database.node.follows_catalog:
@@ -268,6 +274,13 @@ class Session:
         for n, call in list(self._calls.items()):  # its entry may be applied on another node only
             if isinstance(call, _Queued) and self._may_forward(n) and call.store.runtime.halted:
                 self._forward(n, outcome_unknown(call))
+
+    def _is_stuck(self, now: float) -> bool:
+        """Whether the client has read nothing for too long. A part of a long message counts."""
+        before, self._unsent = self._unsent, self._direct.unsent_bytes() if self._direct else 0
+        if self._sending is not None and self._unsent < before:
+            self._sending = now
+        return self._sending is not None and now > self._sending + PATIENCE_S
 
     async def write(self, send: Callable[[bytes], Awaitable[None]]) -> None:
         """Send the answers, as fast as the client reads them."""
