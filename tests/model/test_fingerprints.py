@@ -6,7 +6,7 @@ import linecache
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import lru_cache, partial, singledispatchmethod
 from typing import Any
 
 import attrs
@@ -30,6 +30,28 @@ DESCRIBED: dict[str, tuple[Any, str]] = {
 def test_a_function_is_described_the_same_by_every_python(name: str) -> None:
     function, expected = DESCRIBED[name]
     assert digest(of_value(function, code=True)) == expected
+
+
+class Counting:
+    def __init__(self, step: int) -> None:
+        self.step = step
+
+    @singledispatchmethod
+    def evolve(self, state: object) -> int:
+        raise TypeError(state)
+
+    @evolve.register
+    def _(self, state: int) -> int:
+        return state + self.step
+
+
+def test_a_dispatching_method_is_described_the_same_by_every_python() -> None:
+    methods = Counting(1).evolve, Counting(2).evolve, Counting.evolve
+    assert [digest(of_value(method, code=True)) for method in methods] == [
+        "25ba5f1225eb6966",
+        "eba2c1e483f36fb5",
+        "4c4d3e3c790b6430",
+    ]
 
 
 FORMER = {

@@ -10,6 +10,7 @@ a running program, so it is used only if it compiles to the function.
 
 import ast
 import linecache
+import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, time, timedelta
@@ -341,7 +342,19 @@ def _hints(cls: type) -> dict[str, Any]:
     try:
         return get_type_hints(cls)
     except (NameError, TypeError, AttributeError):
-        return dict(getattr(cls, "__annotations__", {}))
+        return _annotations(cls)
+
+
+def _annotations(cls: type) -> dict[str, Any]:
+    """The annotations of a class; as text if one has a name that only type checkers know."""
+    try:
+        return dict(getattr(cls, "__annotations__", None) or {})
+    except (NameError, TypeError, AttributeError):
+        if sys.version_info >= (3, 14):  # it evaluates them at this access
+            from annotationlib import Format, get_annotations
+
+            return get_annotations(cls, format=Format.STRING)
+        raise
 
 
 def _fields(cls: Any) -> list[tuple[str, str, str]] | None:
@@ -361,9 +374,9 @@ def _fields(cls: Any) -> list[tuple[str, str, str]] | None:
             found = cls.model_fields.items()
             return [(name, f"{name}/{f.alias}", _default(f.default)) for name, f in found]
         case None:
-            names: Any = getattr(cls, "__annotations__", None)
             typed = hasattr(cls, "__total__") or hasattr(cls, "_fields")  # TypedDict, NamedTuple
-            return [(name, name, "") for name in names] if names and typed else None
+            names = _annotations(cls) if typed else None
+            return [(name, name, "") for name in names] if names else None
 
 
 def _default(value: object) -> str:

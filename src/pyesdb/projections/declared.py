@@ -1,6 +1,7 @@
 """The declaration of a projection: its name, its selector and its handlers. It runs nothing."""
 
 import inspect
+import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from typing import Any, Protocol, TypeVar
@@ -163,8 +164,13 @@ def _is(function: Callable[..., Any], *kinds: Callable[[object], bool]) -> bool:
 
 
 def _takes_store(hook: Hook) -> bool:
+    options: dict[str, Any] = {}
+    if sys.version_info >= (3, 14):  # it would evaluate names that only type checkers know
+        from annotationlib import Format
+
+        options["annotation_format"] = Format.STRING
     try:
-        inspect.signature(hook).bind(None, "")
+        inspect.signature(hook, **options).bind(None, "")
     except (TypeError, ValueError):  # another number of parameters, or an unknown one
         return False
     return True
