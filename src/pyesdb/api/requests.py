@@ -20,7 +20,7 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.names import EVENTS, check_label, check_stream, check_target
 from pyesdb.model.outcomes import Done, Outcome
-from pyesdb.model.results import Snapshot
+from pyesdb.model.results import Snapshot, snapshot_of
 from pyesdb.model.selectors import Selector, check_selector, restriction
 from pyesdb.model.subscriptions import (
     checked_settings,
@@ -96,15 +96,12 @@ def snapshot(
 def snapshotted(command: c.RecordSnapshot, outcome: Outcome) -> Snapshot:
     """The snapshot that was recorded, now or by an earlier identical call."""
     created = outcome.value if isinstance(outcome, Done) else 0
-    metadata: dict[str, Any] = {}
-    if command.metadata:
-        metadata = encoding.decode_json(command.metadata, "metadata")
-    return Snapshot(
+    return snapshot_of(
         command.source,
         command.stream,
         command.version,
         command.data,
-        metadata,
+        command.metadata,
         to_datetime(created),
     )
 

@@ -89,7 +89,10 @@ def render(
     metadata: dict[str, Any],
     tags: tuple[str, ...],
 ) -> dict[str, Any]:
-    """The CloudEvent of a recorded event, ready for any JSON encoder."""
+    """The CloudEvent of a recorded event, ready for any JSON encoder.
+
+    `metadata` comes from `decode_exactly`.
+    """
     event: dict[str, Any] = {"specversion": "1.0", "type": type}
     kept = _kept(metadata, id)
     if kept is None:
@@ -132,7 +135,7 @@ def _kept(metadata: dict[str, Any], id_: UUID) -> dict[str, Any] | None:
     del metadata[KEPT]
     if _METADATA in kept:
         metadata[KEPT] = kept.pop(_METADATA)
-    return kept
+    return encoding.decode_json(encoding.encode(kept, "metadata"), "metadata")
 
 
 def _id(source: str, name: str) -> UUID:
@@ -195,7 +198,7 @@ def _json_extension(event: dict[str, Any], name: str, default: Any) -> Any:
         return default
     if not isinstance(text, str):
         raise InvalidEvent(f"the extension {name} must be a JSON text")
-    value = encoding.decode_json(text.encode(), name)
+    value = encoding.decode_exactly(text.encode(), name)
     if type(value) is not type(default):
         raise InvalidEvent(f"the extension {name} must hold a JSON {type(default).__name__}")
     return value

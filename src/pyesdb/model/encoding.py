@@ -1,12 +1,11 @@
 """User values to bytes and back. The caller does this, outside every lock.
 
-Invariants: no value changes silently (NaN, keys that are not strings), and every encoded value can
-be decoded again.
+Invariants: no value changes silently (NaN, two keys with one text), and every encoded value can be
+decoded again.
 """
 
 import math
 from collections.abc import Mapping
-from decimal import Decimal
 from typing import Any, get_origin
 
 import msgspec
@@ -14,6 +13,7 @@ import msgspec
 from pyesdb.model import limits
 from pyesdb.model.all_fields import with_omitted_fields
 from pyesdb.model.errors import InvalidEvent
+from pyesdb.model.json_keys import check_keys
 from pyesdb.model.pydantic_models import dumped, is_model, reader
 
 JSON = "application/json"
@@ -23,8 +23,6 @@ OCTETS = "application/octet-stream"
 def _hook(value: Any) -> Any:
     if isinstance(value, msgspec.Raw):  # only reached by the check of numbers
         return _decoder.decode(value)
-    if isinstance(value, ExactNumber):
-        return msgspec.Raw(value.text)
     if is_model(value.__class__):
         return dumped(value)
     if isinstance(value, Mapping):
@@ -33,27 +31,14 @@ def _hook(value: Any) -> Any:
     raise TypeError(f"a {type(value).__name__} cannot be encoded as JSON")
 
 
-class ExactNumber(float):
-    """A number of a JSON text with more digits than a float has. It is encoded again with all its
-    digits; calculations use the float.
-    """
-
-    __slots__ = ("text",)
-    text: bytes
-
-
-def _digits(text: str) -> float:
-    number = float(text)
-    if Decimal(repr(number)) == Decimal(text):
-        return number
-    found = ExactNumber(number)
-    found.text = text.encode()
-    return found
+def _as_written(number: str) -> msgspec.Raw:
+    _decoder.decode(number)  # refuses a number that readers cannot decode: 1e400
+    return msgspec.Raw(number)
 
 
 _encoder = msgspec.json.Encoder(enc_hook=_hook)
 _decoder = msgspec.json.Decoder()
-_exact_decoder = msgspec.json.Decoder(float_hook=_digits)
+_exact_decoder = msgspec.json.Decoder(float_hook=_as_written)
 
 
 def _check_numbers(value: Any) -> None:
@@ -75,11 +60,23 @@ def encode(value: Any, what: str) -> bytes:
             given, value = value, with_omitted_fields(value)
             if value is not given:
                 encoded = _encoder.encode(value)
+            check_keys(value)
+        else:
+            try:
+                "".join(value)  # the fastest test that all keys are strings
+            except TypeError:
+                check_keys(value)
         if encoded.find(b"null") >= 0:  # how msgspec writes NaN and Infinity; `in` is slower
             _check_numbers(msgspec.to_builtins(value, enc_hook=_hook))
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidEvent(f"{what} cannot be encoded: {error}") from error
     return encoded
+
+
+def to_builtins(value: Any, what: str) -> Any:
+    """The dicts, lists and scalars that `encode` writes for a value. Raises InvalidEvent."""
+    encode(value, what)
+    return msgspec.to_builtins(with_omitted_fields(value), enc_hook=_hook)
 
 
 def encode_data(data: Any, content_type: str | None, what: str = "data") -> tuple[bytes, str]:
@@ -179,11 +176,19 @@ def decode_json(data: bytes, what: str, of: object = None) -> Any:
 
 
 def decode_exactly(data: bytes, what: str) -> Any:
-    """Like `decode_json`, but numbers that a float cannot hold are `ExactNumber`."""
+    """Like `decode_json`, for a value that is encoded again: it keeps the digits of its numbers.
+
+    Numbers that are not integers are `msgspec.Raw` instead of floats.
+    """
     try:
         return _exact_decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise InvalidEvent(f"{what} is not JSON: {error}; its bytes are in .data") from error
+
+
+def unless_equal(data: bytes, decoded: Any) -> bytes:
+    """JSON text if its decoded value would be encoded differently (1.10 as 1.1), else b""."""
+    return b"" if not data or _encoder.encode(decoded) == data else data
 
 
 def decode_hook(cls: Any, value: Any) -> Any:
@@ -204,7 +209,7 @@ def decode_as(data: bytes, type_: type[Any], what: str, of: object = None) -> An
         if is_model(type_):
             return reader(type_)(data)
         return msgspec.json.decode(data, type=type_, dec_hook=decode_hook)
-    except (msgspec.MsgspecError, TypeError, ValueError) as error:
+    except (msgspec.MsgspecError, TypeError, ValueError, NameError, NotImplementedError) as error:
         what = what if of is None else f"{what} of {of!r}"
         raise InvalidEvent(f"{what} is not a {type_.__name__}: {error}") from error
 

@@ -189,8 +189,9 @@ class NewEvent:
         """This event with `causation_id` and `correlation_id` set from the event that caused it."""
         if not isinstance(event, RecordedEvent):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise RequestError(f"caused_by takes a RecordedEvent, not {type(event).__name__}")
-        correlation = event.metadata.get("correlation_id") or str(event.id)
-        metadata = {**self.metadata, "causation_id": str(event.id), "correlation_id": correlation}
+        correlation = _exact_metadata(event).get("correlation_id") or str(event.id)
+        cause = {"causation_id": str(event.id), "correlation_id": correlation}
+        metadata = _exact_metadata(self) | cause
         return self._with_metadata(encoding.encode_metadata(metadata))
 
     @classmethod
@@ -229,6 +230,11 @@ class NewEvent:
 
 def _metadata(encoded: bytes) -> dict[str, Any]:
     return encoding.decode_json(encoded, "metadata") if encoded else {}
+
+
+def _exact_metadata(event: "RecordedEvent | NewEvent") -> dict[str, Any]:
+    encoded = raw_metadata(event)
+    return encoding.decode_exactly(encoded, "metadata") if encoded else {}
 
 
 class Bodies(Protocol):
@@ -346,7 +352,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
         return encoding.decode_as(self.data, type, "the data", self)
 
     def to_cloudevent(self) -> dict[str, Any]:
-        """This event as a CloudEvent 1.0 in JSON format."""
+        """This event as a CloudEvent 1.0 in JSON format. Its `data` has floats, like `json()`."""
         return cloudevents.render(
             id=self.id,
             source=self.store,
@@ -356,7 +362,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
             created=self.created,
             content_type=self.content_type,
             data=self.data,
-            metadata=dict(self.metadata),
+            metadata=_exact_metadata(self),
             tags=self.tags,
         )
 

@@ -26,6 +26,16 @@ def dumped(model: Any) -> Any:
     return model.model_dump(**_manner(model.__class__))
 
 
+def dumped_json(model: Any) -> str:
+    """The JSON text of a model. Unlike `dumped`, it has both of two keys with the same text."""
+    return model.model_dump_json() if hasattr(model, "model_dump_json") else "null"
+
+
+def field_values(model: Any) -> list[Any]:
+    """The values of a model's fields and its extra fields, without running its serializers."""
+    return [*getattr(model, "__dict__", {}).values(), getattr(model, "model_extra", None)]
+
+
 def dumped_whole(model: Any) -> Any:
     """The same with all fields of nested objects, also those that only subclasses have."""
     cls = model.__class__

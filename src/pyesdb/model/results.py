@@ -42,7 +42,7 @@ class AppendManyResult(msgspec.Struct, frozen=True):
     token: Token
 
 
-class StreamInfo(msgspec.Struct, frozen=True):
+class StreamInfo(msgspec.Struct, frozen=True, omit_defaults=True, repr_omit_defaults=True):
     """A stream: its last and first visible version, state, visible events, retention."""
 
     stream: str
@@ -55,9 +55,11 @@ class StreamInfo(msgspec.Struct, frozen=True):
     max_age: timedelta | None
     max_count: int | None
     custom: Mapping[str, Any]
+    _custom: bytes = b""
+    """The stored JSON, if `custom` would be encoded differently: floats lose digits."""
 
 
-class Snapshot(msgspec.Struct, frozen=True):
+class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True, repr_omit_defaults=True):
     """The state of a stream at a version, computed by `source` (for example an aggregate type)."""
 
     source: str
@@ -66,6 +68,8 @@ class Snapshot(msgspec.Struct, frozen=True):
     data: bytes
     metadata: Mapping[str, Any]
     created: datetime
+    _metadata: bytes = b""
+    """The stored JSON, if `metadata` would be encoded differently: floats lose digits."""
 
     def json(self) -> Any:
         """The data as JSON value; raises InvalidEvent."""
@@ -74,6 +78,22 @@ class Snapshot(msgspec.Struct, frozen=True):
     def decode(self, type: type[T]) -> T:  # noqa: A002  (binding name)
         """The data as an object of `type`; raises InvalidEvent."""
         return encoding.decode_as(self.data, type, f"the snapshot of {self.stream!r}")
+
+
+def snapshot_of(
+    source: str, stream: str, version: int, data: bytes, metadata: bytes, created: datetime
+) -> Snapshot:
+    """Create a snapshot from its stored fields."""
+    decoded: dict[str, Any] = encoding.decode_json(metadata, "metadata") if metadata else {}
+    stored = encoding.unless_equal(metadata, decoded)
+    return Snapshot(source, stream, version, data, decoded, created, stored)
+
+
+def stored_metadata(found: Snapshot | StreamInfo) -> bytes:
+    """The JSON of a snapshot's metadata or a stream's custom metadata, with all digits."""
+    if isinstance(found, Snapshot):
+        return found._metadata or encoding.encode(found.metadata, "metadata")  # pyright: ignore[reportPrivateUsage]
+    return found._custom or encoding.encode(found.custom, "custom")  # pyright: ignore[reportPrivateUsage]
 
 
 class ScavengeResult(msgspec.Struct, frozen=True):

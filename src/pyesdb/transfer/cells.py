@@ -7,21 +7,23 @@ import csv
 import re
 from base64 import b64decode
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
+from functools import lru_cache
 from typing import Any, NamedTuple, cast
 from uuid import UUID
 
 import msgspec
 
 import pyesdb
-from pyesdb.transfer.export_format import JSON
+from pyesdb.transfer.export_format import JSON, decode_metadata
+from pyesdb.transfer.times import moment
 
 _decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _any = msgspec.json.Decoder().decode
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_YEAR_2100 = 4_102_444_800
-_YEAR_1973 = 100_000_000
 _WORD = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
+_BETWEEN_WORDS = re.compile(r"[-_\s]*[-\s][-_\s]*")
+_INTEGER = re.compile(r"(-?\d+)(?:\.(?:0|00|0{4,}))?")
+"""pandas writes 1.0 in a column that has gaps. 1.000 is left out, because it may be a thousand."""
 
 
 NewId = Callable[[], UUID]
@@ -41,9 +43,18 @@ class Row(NamedTuple):
     place: tuple[str, int, str | None] | None = None
 
 
-def plain(name: str) -> str:
-    """Normalise the name of a field: eventId, EventId and event_id are the same."""
+def lowered(name: str) -> str:
+    """The key of a column in the JSON of a row.
+
+    Imported files are recognised by a digest of that JSON, so this must never change.
+    """
     return _WORD.sub("_", name.strip()).lower()
+
+
+@lru_cache(maxsize=1024)
+def plain(name: str) -> str:
+    """Normalise the name of a field: eventId, Event Id, event-id and event_id are the same."""
+    return _BETWEEN_WORDS.sub("_", lowered(name))
 
 
 class Cells:
@@ -80,13 +91,16 @@ class Cells:
         return value
 
     def number(self, *names: str) -> int | None:
-        """A field that is an integer, or text with an integer."""
+        """A field that is an integer, also as text or with a zero fraction: 7, "7", 7.0."""
         value = self.value(*names)
-        if isinstance(value, str) and value.strip().lstrip("-").isdecimal():
-            return int(value)
         if value is None or type(value) is int:
             return value
-        raise pyesdb.InvalidEvent(f"{names[0]} must be a number, not {value!r:.60}")
+        written = (
+            value if isinstance(value, str) else next(filter(None, map(self.raw, names))).decode()
+        )
+        if found := _INTEGER.fullmatch(written.strip()):
+            return int(found[1])
+        raise pyesdb.InvalidEvent(f"{names[0]} must be an integer, not {value!r:.60}")
 
     def uuid(self, *names: str) -> UUID | None:
         """A field that is a UUID."""
@@ -115,11 +129,10 @@ class Cells:
 
     def mapping(self, *names: str) -> dict[str, Any]:
         """A field that is a JSON object; {} if it is missing."""
-        raw = self.json(*names)
-        value: Any = {} if raw is None else _any(raw)
-        if not isinstance(value, dict):
-            raise pyesdb.InvalidEvent(f"{names[0]} must be a JSON object, not {value!r:.60}")
-        return cast("dict[str, Any]", value)
+        raw = self.json(*names) or b"{}"
+        if not raw.startswith(b"{"):
+            raise pyesdb.InvalidEvent(f"{names[0]} must be a JSON object, not {_any(raw)!r:.60}")
+        return decode_metadata(raw)
 
     def content(self, *names: str) -> tuple[bytes, str | None]:
         """A field with any content, and its content type: JSON, XML, or bytes.
@@ -176,41 +189,6 @@ def unpacked(value: str, name: str) -> bytes:
         raise pyesdb.InvalidEvent(
             f"{name} is neither JSON nor XML nor base64: {value!r:.60}"
         ) from None
-
-
-def moment(value: object, name: str, *, utc: bool = False) -> datetime:
-    """A time in the formats of databases: ISO 8601, or a number since 1970.
-
-    Between 1973 and 2100, the size of a number determines its unit.
-    """
-    if isinstance(value, str) and value.strip().replace(".", "", 1).isdecimal():
-        value = float(value) if "." in value else int(value)
-    if isinstance(value, int | float) and not isinstance(value, bool):
-        for per_second in (1, 1_000, 1_000_000, 1_000_000_000):
-            if _YEAR_1973 * per_second <= value < _YEAR_2100 * per_second:
-                return _since(value, per_second)
-        raise pyesdb.InvalidEvent(f"{name} is a number of unknown unit: {value}; use ISO 8601")
-    if not isinstance(value, str):
-        raise pyesdb.InvalidEvent(f"{name} must be a time, not {value!r:.60}")
-    text = value.strip()
-    try:
-        found = datetime.fromisoformat(re.sub(r" ?(UTC|GMT)$", "+00:00", text))
-    except ValueError:
-        raise pyesdb.InvalidEvent(
-            f"{name} is not a time: {text!r:.60}; use ISO 8601 with a zone: 2024-01-31T12:00:00Z"
-        ) from None
-    if found.tzinfo is not None:
-        return found
-    if not utc:
-        raise pyesdb.InvalidEvent(f"{name} has no zone: {text!r:.60}; append Z if it is UTC")
-    return found.replace(tzinfo=UTC)
-
-
-def _since(value: float, per_second: int) -> datetime:
-    if isinstance(value, float):
-        return _EPOCH + timedelta(seconds=value / per_second)
-    seconds, rest = divmod(value, per_second)
-    return _EPOCH + timedelta(seconds=seconds, microseconds=rest * 1_000_000 // per_second)
 
 
 def tags(value: object) -> list[str]:

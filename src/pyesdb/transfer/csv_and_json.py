@@ -17,7 +17,17 @@ import msgspec
 
 import pyesdb
 from pyesdb.transfer import export_format
-from pyesdb.transfer.cells import Cells, NewId, Row, is_json_text, json_text, plain, tags, unpacked
+from pyesdb.transfer.cells import (
+    Cells,
+    NewId,
+    Row,
+    is_json_text,
+    json_text,
+    lowered,
+    plain,
+    tags,
+    unpacked,
+)
 from pyesdb.transfer.errors import InvalidExport
 from pyesdb.transfer.other_stores import OTHERS, other
 from pyesdb.transfer.reading import COPIED, Lines
@@ -338,7 +348,7 @@ def _header(text: str) -> _Header | None:
             rows = list(csv.reader([text], delimiter=delimiter, skipinitialspace=True))
         except csv.Error:
             return None
-        names = [plain(name) for row in rows for name in row]
+        names = [lowered(name) for row in rows for name in row]
         store = other(names)
         if store is not None or set(names) >= _OWN:
             read = own_texts if store is None else store.row
@@ -350,7 +360,8 @@ def _table(lines: Lines, first: bytes) -> Documents:
     """Rows of CSV. Lines above the header are skipped: a title, or metadata of Excel."""
     for line in chain([first], lines):
         if (header := _header(_utf8(lines, line))) is not None:
-            twice = [name for name in header.names if name and header.names.count(name) > 1]
+            names = [plain(name) for name in header.names]
+            twice = [name for name in names if name and names.count(name) > 1]
             if twice:
                 raise lines.invalid(f"two columns are called {twice[0]!r}")
             return Documents(_csv(lines, header), header.read)

@@ -62,8 +62,15 @@ class Line(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     data_base64: bytes | None = None
 
 
+def _as_written(number: str) -> msgspec.Raw:
+    """A number of metadata, which is encoded again. A float would lose digits."""
+    _decode_json(number)  # refuses a number that readers cannot decode: 1e400
+    return msgspec.Raw(number)
+
+
 encode = msgspec.json.Encoder().encode
-decode_line = msgspec.json.Decoder(Line).decode
+decode_line = msgspec.json.Decoder(Line, float_hook=_as_written).decode
+decode_metadata = msgspec.json.Decoder(dict[str, Any], float_hook=_as_written).decode
 decode_header = msgspec.json.Decoder(Header).decode
 decode_trailer = msgspec.json.Decoder(Trailer).decode
 _decode_json = msgspec.json.Decoder().decode
@@ -103,7 +110,7 @@ def line_of(event: pyesdb.RecordedEvent) -> Line:
         event.time,
         event.content_type,
         list(event.tags),
-        dict(event.metadata),
+        _metadata_of(event),
     )
     if not stands_as_json(event.data, event.content_type):
         line.data_base64 = event.data
@@ -112,6 +119,11 @@ def line_of(event: pyesdb.RecordedEvent) -> Line:
     if event.content_type == JSON:
         line.content_type = None
     return line
+
+
+def _metadata_of(event: pyesdb.RecordedEvent) -> dict[str, Any]:
+    stored = event._metadata  # pyright: ignore[reportPrivateUsage]
+    return decode_metadata(stored) if stored else {}
 
 
 def stands_as_json(data: bytes, content_type: str) -> bool:
@@ -160,12 +172,12 @@ def is_json(content_type: str) -> bool:
     return content_type.startswith(JSON) or kind in (JSON, "text/json") or kind.endswith("+json")
 
 
-def copy_of(event: pyesdb.RecordedEvent | pyesdb.NewEvent, id_: UUID) -> pyesdb.NewEvent:
+def copy_of(event: pyesdb.RecordedEvent, id_: UUID) -> pyesdb.NewEvent:
     """An event to append with the id `id_`: data, metadata, tags and time are kept."""
     return pyesdb.NewEvent._as_stored(  # pyright: ignore[reportPrivateUsage]
         event.type,
         event.data,
-        metadata=event.metadata or None,
+        metadata=_metadata_of(event) or None,
         tags=event.tags,
         id=id_,
         time=event.time,

@@ -79,9 +79,11 @@ def _cloudevents(found: Iterable[pyesdb.RecordedEvent]) -> Iterator[tuple[int, b
             document = event.to_cloudevent()
         except pyesdb.InvalidEvent as error:
             raise pyesdb.InvalidEvent(f"{event!r} cannot be a CloudEvent: {error}") from error
-        exact = export_format.is_json(event.content_type) and export_format.stands_as_json(
-            event.data, export_format.JSON
+        is_text = isinstance(document.get("data"), str) and not export_format.is_json(
+            event.content_type
         )
-        if exact and "data" in document:
-            document["data"] = msgspec.Raw(event.data)
+        if "data" in document and not is_text:
+            fits = export_format.stands_as_json(event.data, export_format.JSON)
+            data = event.data if fits else msgspec.json.format(event.data, indent=-1)
+            document["data"] = msgspec.Raw(data)
         yield event.position, export_format.encode(document) + b"\n"

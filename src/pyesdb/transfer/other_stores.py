@@ -9,10 +9,9 @@ from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
-import msgspec
-
 import pyesdb
 from pyesdb.transfer.cells import Cells, NewId, Row, plain
+from pyesdb.transfer.export_format import decode_metadata
 
 
 def _row(
@@ -91,7 +90,7 @@ def _axon(cells: Cells) -> Row:
     data, content_type = cells.content("meta_data")
     metadata: dict[str, Any]
     if content_type == "application/json":
-        metadata = msgspec.json.decode(data, type=dict[str, Any])
+        metadata = decode_metadata(data)
     else:
         metadata = {"meta_data": data.decode()}
     for name, key in (("payload_revision", "payload_revision"), ("type", "aggregate_type")):
@@ -159,7 +158,7 @@ def _kurrent(cells: Cells) -> Row:
         stream,
         type_,
         (data, kind),
-        msgspec.json.decode(metadata or b"{}", type=dict[str, Any]),
+        decode_metadata(metadata or b"{}"),
         place,
         given=cells.uuid("event_id", "id"),
         time=cells.moment("created", "recorded_at", "updated", "timestamp"),

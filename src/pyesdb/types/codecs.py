@@ -16,6 +16,7 @@ from pyesdb.model.events import NewEvent, Origin, RecordedEvent, raw_metadata, r
 from pyesdb.model.fingerprints import digest, of_shape, of_value
 from pyesdb.model.pydantic_models import reader, reads_names
 from pyesdb.types.comparing import difference
+from pyesdb.types.numbers import Numbers
 
 Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 
@@ -138,12 +139,8 @@ class Codec:
 
     def _upcasted(self, data: bytes, stored: int) -> bytes:
         """Upcast the data and encode it again, so that decoding treats both alike."""
-        try:
-            return self._applied(encoding.decode_exactly(data, "data"), stored)
-        except Exception:  # noqa: BLE001  (for example, msgspec.convert refuses `ExactNumber`)
-            return self._applied(encoding.decode_json(data, "data"), stored)
-
-    def _applied(self, document: Any, stored: int) -> bytes:
+        numbers = Numbers()
+        document: Any = numbers.decode(data)
         if not isinstance(document, dict):
             raise TypeError(f"upcasters take a JSON object, not a {type(document).__name__}")
         for upcaster in self._chain[stored - 1 :]:
@@ -151,7 +148,7 @@ class Codec:
             if not isinstance(document, dict):
                 what = type(document).__name__
                 raise TypeError(f"upcaster {called(upcaster)} returned a {what}, not a dict")
-        return encoding.encode(document, "what the upcasters made of it")
+        return numbers.encode(document, "what the upcasters made of it")
 
     def _unreadable(
         self, event: RecordedEvent, stored: int | None, error: Exception
@@ -214,8 +211,13 @@ def _msgspec(cls: type) -> Callable[[bytes], Any]:
     try:
         msgspec.json.schema(cls, schema_hook=_schema_of_foreign)
         return msgspec.json.Decoder(cls, dec_hook=encoding.decode_hook).decode
-    except (TypeError, NameError, AttributeError) as error:
-        reason = str(error).partition("\n")[0]
+    except Exception as error:  # annotations and default factories may raise anything
+        reason = str(error).partition("\n")[0] or type(error).__name__
+        if isinstance(error, NotImplementedError) and "takes_self" in reason:
+            reason = (
+                "a default in it is computed from the object (`@field.default` or takes_self=True "
+                "of attrs). Give the field a plain default, and set it in __attrs_post_init__"
+            )
         raise NoCodec(
             f"objects of {name_of(cls)} cannot be made of stored data: {reason}"
         ) from error

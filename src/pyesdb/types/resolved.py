@@ -142,7 +142,7 @@ def _only_its_base(cls: type, base: type) -> InvalidEvent:
 def _stamped(metadata: bytes, codec: Codec) -> bytes:
     if not metadata:
         return codec.stamp
-    known = encoding.decode_json(metadata, "metadata")
+    known = encoding.decode_exactly(metadata, "metadata")
     return encoding.encode({**known, "schema_version": codec.version}, "metadata")
 
 

@@ -254,7 +254,7 @@ def _answer_to(
         if get_origin(base) in (q.Query, a.Request, a.Job):
             answer = get_args(base)[0]
             form, unpack = _UNPACK.get(answer, (answer, None))
-            return msgspec.msgpack.Decoder(form), unpack
+            return msgspec.msgpack.Decoder(form, ext_hook=_long_integer), unpack
     raise AssertionError(kind)
 
 
@@ -273,7 +273,28 @@ def encode_answer(answer: object) -> bytes:
                 for p in cast("list[ParkedEvent]", items)
             ]
             return _encoder.encode(parked)
-    return _encoder.encode(answer)
+    try:
+        return _encoder.encode(answer)
+    except OverflowError:
+        return _encoder.encode(_with_long_integers(answer))
+
+
+def _with_long_integers(value: Any) -> Any:
+    """Replace integers beyond 64 bits (in metadata) by an extension that has their digits."""
+    if isinstance(value, int) and not -(2**63) <= value < 2**64:
+        return msgspec.msgpack.Ext(1, b"%d" % value)
+    if isinstance(value, msgspec.Struct):
+        return replace(value, **_with_long_integers(msgspec.structs.asdict(value)))
+    if isinstance(value, dict):
+        pairs = cast("dict[Any, Any]", value).items()
+        return {key: _with_long_integers(part) for key, part in pairs}
+    if isinstance(value, (list, tuple)):
+        return [_with_long_integers(part) for part in cast("list[Any]", value)]
+    return value
+
+
+def _long_integer(_code: int, digits: memoryview) -> int:
+    return int(bytes(digits))
 
 
 def decode_answer(asked: Query | Request | Job, data: bytes, origin: Origin) -> Any:

@@ -78,7 +78,7 @@ def _is_json(content_type: str | None) -> bool:
 
 def _event_of_json(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.NewEvent:
     """Decode an event in the format that `pyesdb read --json` prints."""
-    from pyesdb.transfer.cells import moment
+    from pyesdb.transfer.times import moment
 
     fields = json_object(line, what)
     if unknown := fields.keys() - EVENT_FIELDS - STORED_FIELDS:

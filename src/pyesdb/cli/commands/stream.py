@@ -8,11 +8,12 @@ import pyesdb
 from pyesdb.cli.commands.append import EXPECTED, Expected
 from pyesdb.cli.options.completing import stream_names
 from pyesdb.cli.options.settings import common_options, current, database
-from pyesdb.cli.options.values import json_object, json_value
+from pyesdb.cli.options.values import json_fields, json_value
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as people
 from pyesdb.cli.output.documents import StreamInfo
 from pyesdb.config import text
+from pyesdb.model.results import stored_metadata
 
 _stream_argument = click.argument("name", metavar="STREAM", shell_complete=stream_names)
 
@@ -24,12 +25,12 @@ def stream() -> None:
 
 def _print(info: pyesdb.StreamInfo) -> None:
     age = None if info.max_age is None else info.max_age.total_seconds()
-    document = StreamInfo.of(info, max_age=age)
+    document = StreamInfo.of(info, max_age=age, custom=show.spaced(stored_metadata(info)))
     if current().json:
         show.line(document)
     else:
         rows = show.fields(document)
-        for name in ("max_age", "max_count", "custom"):
+        for name in ("max_age", "max_count"):
             rows[name] = people.setting(name, rows[name])
         show.table(("field", "value"), list(rows.items()))
 
@@ -95,7 +96,7 @@ def metadata(name: str, max_age: str | None, max_count: str | None, custom: str 
     if max_count is not None:
         changes["max_count"] = None if max_count == "none" else json_value(max_count, "--max-count")
     if custom is not None:
-        changes["custom"] = None if custom == "none" else json_object(custom, "--custom")
+        changes["custom"] = None if custom == "none" else json_fields(custom, "--custom")
     if not changes:
         raise click.UsageError("give --max-age, --max-count or --custom")
     with database() as db:

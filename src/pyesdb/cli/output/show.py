@@ -6,10 +6,11 @@ under --json, no command prints anything else to stdout.
 
 import base64
 import json
+import re
 import sys
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from datetime import datetime
+from itertools import groupby
 from typing import Any
 
 import click
@@ -21,10 +22,13 @@ from pyesdb.cli import exits
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import text
 from pyesdb.cli.output.documents import Document, Event, Snapshot
+from pyesdb.model.events import raw_metadata
+from pyesdb.model.results import stored_metadata
 
 _HEADERS = {"written": "last written"}
 SHORT = 20
 """Cells up to this length, like times, are not broken into two lines."""
+_NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
 
 
 def line(document: object) -> None:
@@ -33,10 +37,31 @@ def line(document: object) -> None:
 
 
 def encoded(document: object) -> str:
-    """Encode a document for any terminal and parser. Raises ValueError, RecursionError."""
-    wide = (sys.stdout.encoding or "").lower() in ("utf-8", "utf8")
-    found = json.dumps(document, ensure_ascii=not wide, allow_nan=False, default=_encode)
+    """Encode a document for any terminal and parser. Raises ValueError, RecursionError.
+
+    A field of a struct that is `msgspec.Raw` is stored JSON, and is printed unchanged.
+    """
+    if isinstance(document, msgspec.Struct):
+        parts: list[str] = []
+        for stored, pairs in groupby(fields(document).items(), _is_stored):
+            if stored:
+                parts += [f'"{name}": {text.one_line(bytes(value))}' for name, value in pairs]
+            else:
+                parts.append(_dumps(dict(pairs))[1:-1])
+        found = f"{{{', '.join(parts)}}}"
+    else:
+        found = _dumps(document)
+    if (sys.stdout.encoding or "").lower() not in ("utf-8", "utf8"):
+        found = _NOT_ASCII.sub(lambda wide: json.dumps(wide[0])[1:-1], found)
     return text.visible(found)  # \u009b means the same in JSON, and a terminal ignores it
+
+
+def _is_stored(field: tuple[str, Any]) -> bool:
+    return isinstance(field[1], msgspec.Raw)
+
+
+def _dumps(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False, allow_nan=False, default=_encode)
 
 
 def say(words: str, document: Document) -> None:
@@ -117,12 +142,19 @@ def _stack(console: Any, headers: Sequence[str], rows: list[list[str]]) -> None:
     for first, *others in rows:
         console.print(_styled(first), soft_wrap=True)
         for header, word in zip(headers[1:], others, strict=True):
-            console.print(f"  [bold]{header:<{wide}}[/]  {_styled(word)}", soft_wrap=True)
+            parts = "  ", (f"{header:<{wide}}", "bold"), "  ", (word, text.style(word))
+            console.print(_literal(*parts), soft_wrap=True)
 
 
-def _styled(word: str) -> str:
-    style = text.style(word)
-    return f"[{style}]{_escape(word)}[/]" if style else _escape(word)
+def _styled(word: str) -> Any:
+    return _literal((word, text.style(word)))
+
+
+def _literal(*parts: str | tuple[str, str]) -> Any:
+    """Join words, each maybe with a style, into a text that rich prints without interpreting it."""
+    from rich.text import Text
+
+    return Text.assemble(*parts)
 
 
 def terminal() -> Any:
@@ -131,7 +163,7 @@ def terminal() -> Any:
         from rich.console import Console
     except ImportError:
         return None
-    console = Console(highlight=False)
+    console = Console(highlight=False, markup=False, emoji=False)
     return console if console.is_terminal else None
 
 
@@ -146,24 +178,36 @@ def event(recorded: pyesdb.RecordedEvent) -> None:
         created=recorded.created,
         time=recorded.time,
         tags=recorded.tags,
-        metadata=recorded.metadata,
+        metadata=spaced(raw_metadata(recorded) or b"{}"),
         content_type=recorded.content_type,
     )
-    if is_json(recorded):
-        with suppress(ValueError, RecursionError):  # the content type says JSON, nothing checked it
-            document.data = recorded.json()
-            return line(document)
-    document.data, document.data_base64 = UNSET, base64_of(recorded.data)
-    return line(document)
+    if is_json(recorded) and _decodes(recorded):
+        document.data = msgspec.Raw(recorded.data)
+    else:
+        document.data_base64 = base64_of(recorded.data)
+    line(document)
 
 
 def snapshot(found: pyesdb.Snapshot) -> Snapshot:
     """Return the document of a snapshot: `data` when it is JSON, else `data_base64`."""
-    with suppress(ValueError, RecursionError):
-        value = found.json()
-        encoded(value)
-        return Snapshot.of(found, data=value)
-    return Snapshot.of(found, data=UNSET, data_base64=base64_of(found.data))
+    metadata = spaced(stored_metadata(found))
+    if _decodes(found):
+        return Snapshot.of(found, metadata=metadata, data=msgspec.Raw(found.data))
+    return Snapshot.of(found, metadata=metadata, data=UNSET, data_base64=base64_of(found.data))
+
+
+def spaced(metadata: bytes) -> Any:
+    """Stored metadata as the field of a document: with its digits, and spaced like the others."""
+    return msgspec.Raw(msgspec.json.format(metadata, indent=0))
+
+
+def _decodes(found: pyesdb.RecordedEvent | pyesdb.Snapshot) -> bool:
+    """Whether data is valid JSON. Earlier versions did not check data that was declared as JSON."""
+    try:
+        found.json()
+    except pyesdb.InvalidEvent:
+        return False
+    return True
 
 
 def event_line(recorded: pyesdb.RecordedEvent, console: Any) -> None:
@@ -172,19 +216,15 @@ def event_line(recorded: pyesdb.RecordedEvent, console: Any) -> None:
     stream = text.visible(recorded.stream)
     place = f"{recorded.position:>8}  {moment}  {stream}@{recorded.version}"
     data = f"<{len(recorded.data):,} bytes of {recorded.content_type}>"
-    if is_json(recorded):
-        with suppress(ValueError, RecursionError):  # as in `event`
-            data = text.visible(json.dumps(recorded.json(), ensure_ascii=False))
+    if is_json(recorded) and _decodes(recorded):
+        data = text.readable(recorded.data)
     tags = text.visible("".join(f" #{tag}" for tag in recorded.tags))
     kind = text.visible(recorded.type)
     if console is None:
         click.echo(f"{place}  {kind}  {data}{tags}")
         return
-    console.print(
-        f"[dim]{_escape(place)}[/]  [bold cyan]{_escape(kind)}[/]  {_escape(data)}"
-        f"[magenta]{_escape(tags)}[/]",
-        soft_wrap=True,
-    )
+    parts = (place, "dim"), "  ", (kind, "bold cyan"), "  ", data, (tags, "magenta")
+    console.print(_literal(*parts), soft_wrap=True)
 
 
 def is_json(recorded: pyesdb.RecordedEvent) -> bool:
@@ -201,12 +241,6 @@ def _columns(headers: Sequence[str], rows: list[list[str]], right: Sequence[bool
             for cell, width, is_right in zip(row, widths, right, strict=True)
         )
         click.echo("  ".join(cells).rstrip())
-
-
-def _escape(words: str) -> str:
-    from rich.markup import escape
-
-    return escape(words)
 
 
 def _encode(value: object) -> object:

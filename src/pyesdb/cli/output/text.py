@@ -10,9 +10,11 @@ from datetime import datetime
 from typing import Any
 
 import click
+import msgspec
 
 from pyesdb.config import text
 from pyesdb.config.sample import spelled
+from pyesdb.model.encoding import decode_exactly
 
 _HARMFUL = re.compile(
     "[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
@@ -31,6 +33,20 @@ _STYLES = {
 def visible(words: str) -> str:
     """Escape every character that could control a terminal."""
     return _HARMFUL.sub(lambda found: f"\\u{ord(found[0]):04x}", words)
+
+
+def one_line(stored: bytes) -> str:
+    """Stored JSON on one line. It is unchanged unless it has line breaks or tabs."""
+    if b"\n" in stored or b"\r" in stored or b"\t" in stored:
+        stored = msgspec.json.format(stored, indent=0)
+    return stored.decode()
+
+
+def readable(stored: bytes) -> str:
+    """Stored JSON for people: numbers with their digits, and letters in place of their escapes."""
+    if b"\\u" in stored:
+        stored = msgspec.json.encode(decode_exactly(stored, "data"))
+    return visible(msgspec.json.format(stored, indent=0).decode())
 
 
 def counted(number: int, thing: str) -> str:
@@ -61,6 +77,8 @@ def cell(value: object) -> str:
             return when(value)
         case int() if not isinstance(value, bool):
             return f"{value:,}"
+        case msgspec.Raw():
+            return readable(bytes(value))
         case dict() | list():
             return visible(json.dumps(value, ensure_ascii=False))
         case _:

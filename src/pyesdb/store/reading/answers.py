@@ -11,7 +11,7 @@ from pyesdb.machine.state import ACTIVE
 from pyesdb.machine.subscriptions import decode_clauses, decode_rules
 from pyesdb.model import queries as q
 from pyesdb.model.durations import to_datetime, to_us
-from pyesdb.model.encoding import decode_json
+from pyesdb.model.encoding import decode_json, unless_equal
 from pyesdb.model.errors import (
     NewerFormat,
     SnapshotNotFound,
@@ -20,7 +20,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.outcomes import Appended, Refused, decode_outcome
-from pyesdb.model.results import Snapshot, StoreStats, StreamInfo
+from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, snapshot_of
 from pyesdb.model.selectors import Selector
 from pyesdb.model.states import StreamVersion
 from pyesdb.model.subscriptions import (
@@ -100,6 +100,7 @@ def stream_info(reader: Reader, stream: str) -> StreamInfo:
         raise StreamNotFound(f"there is no stream {stream!r}: check the name")
     _, state, first, swept, created, touched, age, count, custom, last, updated = found[0]
     last = swept - 1 if last is None else last
+    decoded: dict[str, Any] = decode_json(custom, "custom") if custom else {}
     return StreamInfo(
         stream=stream,
         version=last,
@@ -110,7 +111,8 @@ def stream_info(reader: Reader, stream: str) -> StreamInfo:
         updated=to_datetime(max(touched, updated or 0)),
         max_age=None if age is None else timedelta(microseconds=age),
         max_count=count,
-        custom=decode_json(custom, "custom") if custom else {},
+        custom=decoded,
+        _custom=unless_equal(custom, decoded),
     )
 
 
@@ -145,8 +147,7 @@ def tracked(reader: Reader, source: str) -> int | None:
 
 def _snapshot(row: tuple[Any, ...]) -> Snapshot:
     source, stream, version_, data, metadata, created = row
-    meta: dict[str, Any] = decode_json(metadata, "metadata") if metadata else {}
-    return Snapshot(source, stream, version_, data, meta, to_datetime(created))
+    return snapshot_of(source, stream, version_, data, metadata, to_datetime(created))
 
 
 def snapshots(reader: Reader, source: str | None, stream: str | None) -> list[Snapshot]:

@@ -1,0 +1,47 @@
+"""Finds keys of a mapping that have the same text in JSON, like 1 and "1".
+
+A reader keeps only one of their values. Every event passes here, and nearly all have only strings
+as keys, so that case is recognised without a loop in Python.
+"""
+
+import json
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any, cast
+
+import msgspec
+
+from pyesdb.model.pydantic_models import dumped_json, field_values, is_model
+
+
+def check_keys(value: Any) -> None:
+    """Raise ValueError if two keys of one mapping in a value become the same text."""
+    try:
+        _encode_with_string_keys(value)
+    except (TypeError, ValueError, OverflowError, RecursionError):
+        json.loads(_encode_unmerged(value), object_pairs_hook=_refuse_repeated, parse_int=str)
+
+
+def _refuse_repeated(pairs: list[tuple[str, Any]]) -> None:
+    if len(dict(pairs)) < len(pairs):
+        ((name, _),) = Counter(name for name, _ in pairs).most_common(1)
+        raise ValueError(
+            f"two keys of one mapping become the text {name!r:.60} in JSON, so one value would be "
+            "lost. Use keys of one type"
+        )
+
+
+def _members(value: object) -> object:
+    if isinstance(value, Mapping):
+        return dict(cast("Mapping[Any, Any]", value))
+    return field_values(value) if is_model(value.__class__) else None
+
+
+def _unmerged(value: object) -> object:
+    return msgspec.Raw(dumped_json(value)) if is_model(value.__class__) else _members(value)
+
+
+_encode_with_string_keys = msgspec.msgpack.Encoder(enc_hook=_members, order="deterministic").encode
+"""Raises TypeError for a key that is not a string, because it sorts them. Faster than JSON."""
+_encode_unmerged = msgspec.json.Encoder(enc_hook=_unmerged).encode
+"""Writes every pair of a mapping, also where pydantic's `model_dump` keeps only the last."""

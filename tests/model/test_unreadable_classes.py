@@ -1,0 +1,76 @@
+"""A class whose objects cannot be created from stored data gives a typed error with a remedy."""
+
+import sys
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, TypedDict
+
+import attrs
+import pytest
+
+import pyesdb
+from pyesdb import EventTypes
+from pyesdb.model.encoding import decode_as
+from pyesdb.model.fingerprints import of_shape
+from pyesdb.projections import Projection
+from pyesdb.types.registry import resolve
+
+if TYPE_CHECKING:
+    from decimal import Decimal
+
+lazy_annotations = pytest.mark.skipif(
+    sys.version_info < (3, 14), reason="annotations are evaluated at once"
+)
+
+
+@attrs.define
+class Taxed:
+    net: int
+    gross: int = attrs.Factory(lambda self: self.net * 2, takes_self=True)
+
+
+@dataclass
+class Invoice:
+    lines: list[Taxed]
+
+
+def problems(cls: type) -> str:
+    types = EventTypes()
+    types.add(cls, name="Paid")
+    types.upcast("Piad", from_version=1)(dict)
+    with pytest.raises(pyesdb.RequestError, match="2 problems") as caught:
+        resolve(types)
+    return str(caught.value)
+
+
+@pytest.mark.parametrize("cls", [Taxed, Invoice])
+def test_a_default_that_takes_the_object_is_named_with_the_other_problems(cls: type) -> None:
+    assert "set it in __attrs_post_init__" in problems(cls)
+    with pytest.raises(pyesdb.InvalidEvent, match="takes_self"):
+        decode_as(b"{}", cls, "the data")
+
+
+@lazy_annotations
+def test_an_annotation_that_only_type_checkers_know() -> None:
+    @dataclass
+    class Paid:
+        amount: Decimal
+
+    class Line(TypedDict):
+        amount: Decimal
+
+    assert "'Decimal' is not defined" in problems(Paid)
+    with pytest.raises(pyesdb.InvalidEvent, match="'Decimal' is not defined"):
+        decode_as(b"{}", Paid, "the data")
+    assert pyesdb.NewEvent("Paid", Paid(1)).data == b'{"amount":1}'  # pyright: ignore[reportArgumentType]
+    assert of_shape(Paid).endswith("Paid{amount: Decimal}")
+    assert of_shape(Line).endswith("Line{amount: Decimal}")
+
+
+@lazy_annotations
+def test_a_reset_hook_may_have_such_an_annotation() -> None:
+    projection: Any = Projection("totals")
+
+    @projection.reset
+    def empty(connection: Decimal, store_id: str) -> None: ...
+
+    assert projection.reset_hook() == (empty, True)
