@@ -94,6 +94,15 @@ def test_wrong_calls_write_nothing(
     assert not (tmp_path / "backups").exists()
 
 
+def test_an_address_does_not_become_a_directory(
+    two: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(pyesdb.RequestError, match="address"):
+        back_up(two, "s3://bucket")
+    assert not Path("s3:").exists()
+
+
 def test_a_schedule_ends_when_it_is_told_to() -> None:
     stop, done = threading.Event(), []
 

@@ -13,10 +13,11 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
-from os import PathLike
+from os import PathLike, fspath
 from pathlib import Path
 
 import pyesdb
+from pyesdb.config.mistyped_addresses import looks_like_an_address
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.operations import catalog_record, erased_backups
 from pyesdb.operations.backup_files import backups_in, ids_in, manifest_of, new_name
@@ -68,6 +69,10 @@ def back_up(
         raise pyesdb.InvalidConfig(f"keep must be an int of at least 1, not {keep!r:.60}")
     if isinstance(stores, (str, bytes)):
         raise pyesdb.RequestError("stores must be a list of ids, not one str")
+    if looks_like_an_address(str(fspath(directory))):
+        raise pyesdb.RequestError(
+            "The directory for backups is an address. Nothing was written. Give a local path."
+        )
     ids = list(db.list_stores()) if stores is None else list(stores)
     for store_id in ids if stores is not None else ():
         db.get_store_status(store_id)
