@@ -218,7 +218,10 @@ def test_a_tenant_records_nothing_of_others(database: Any, new: Any, folder: Pat
         summary = catalog_record.summarize(db)
         assert summary is not None
         assert (summary.tokens, summary.templates, summary.erased) == (None, {}, {})
-        back_up(db, folder)
+        made = run_here(
+            "store", "backup", "--all", "--dir", str(folder), "--url", server.url(token)
+        )
+    assert (made.code, "tokens are not recorded" in made.err) == (0, True)
     assert "without the token of an administrator" in restore(folder).err
     assert not is_open(new)
 

@@ -99,8 +99,11 @@ def _all(directory: str, keep: int, every: float | None) -> int:
     while True:
         with _source() as db, progress("backing up") as bar:
             rows = back_up(db, directory, keep=keep, on_progress=bar.at)
+            lacking = _lacking(db)
         for row in rows:
             _print_row(row)
+        if lacking:
+            report_warning(lacking, RuntimeWarning, as_json=current().json)
         if missing := [row.store_id for row in rows if row.info is None]:
             names = ", ".join(missing[:5]) + (", ..." if len(missing) > 5 else "")
             words = f"{len(missing):,} of {people.counted(len(rows), 'store')} without a backup"
@@ -108,6 +111,21 @@ def _all(directory: str, keep: int, every: float | None) -> int:
         if every is None:
             return exits.FAILED if any(row.error for row in rows) else exits.OK
         time.sleep(every)
+
+
+def _lacking(db: pyesdb.Database) -> str:
+    """What a round through a server cannot record, as a warning; "" if it is complete."""
+    from pyesdb.operations.catalog_record import summarize
+
+    try:
+        summary = summarize(db)
+    except pyesdb.PyesdbError:  # the round has reported it
+        return ""
+    if summary is None:
+        return "Templates, access tokens and erasures are not recorded. Upgrade the server."
+    if summary.tokens is None:
+        return "Access tokens are not recorded. That needs the token of an administrator."
+    return ""
 
 
 def _print_row(row: "BackedUp") -> None:
