@@ -60,7 +60,8 @@ def test_a_removed_store_is_gone(shell: Shell, flags: tuple[str, ...]) -> None:
     shell("store", "create", "acme")
     shell("append", "order-1", "OrderPlaced", "--store", "acme")
     (document,) = shell("store", "remove", "acme", *flags, "--json").documents
-    assert document == {"store": "acme", "removed": True, "purged": bool(flags)}
+    purged = bool(flags)
+    assert document == {"store": "acme", "removed": True, "purged": purged, "erased": purged}
     for words in (
         ("store", "status", "acme"),
         ("store", "config", "acme"),

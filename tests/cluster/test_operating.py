@@ -18,7 +18,7 @@ from pyesdb import NewEvent
 from pyesdb.cluster.log_process import process_of
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.ports import LOOPBACK
-from pyesdb.operations import backups_in
+from pyesdb.operations import add_token, backups_in
 from tests.cluster.ports import free_ports
 from tests.cluster.serving import Cluster
 
@@ -71,6 +71,9 @@ def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path:
     nodes = cluster.start()
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
         db.store().append("s", NewEvent("InDefault"), timeout=60)
+        db.save_template("tenant", timeout=7.0, replicas=3)
+        db.create_store("acme", template="tenant")
+        token = add_token(db, "shop", stores=["*"], may=["read"])
     append(cluster.url("a"), "First")
     nodes["a"].stop()
     cluster.begin("a", "--config", str(settings)).wait_until_ready()
@@ -83,11 +86,52 @@ def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path:
     cluster.start()
     assert run("store", "restore", "--from", backups, "--url", cluster.url("a")) == 0
     assert types(cluster.url("c")) == ["First"]
+    with pyesdb.open(cluster.url("a").replace("//", f"//{token}@")) as db:
+        assert db.templates() == {"tenant": {"timeout": 7.0, "replicas": 3}}
+        assert db.store("acme").info().template == "tenant"
     with pyesdb.open(cluster.url("b")) as db:
         default = db.store().read("s", consistency="linearizable", timeout=60)
         assert [event.type for event in default] == ["InDefault"]
     wait_until_well(cluster.url("b"))  # a restore waits only until a majority has a copy
     assert run("cluster", "verify", "--url", cluster.url("b")) == 0
+
+
+def test_erased_bytes_leave_the_logs_as_the_page_about_personal_data_says(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    def is_gone(text: str) -> bool:
+        try:
+            files = [path for name in "abc" for path in (tmp_path / name / "log").rglob("*.blk")]
+            return not any(text.encode() in path.read_bytes() for path in files)
+        except FileNotFoundError:  # a log is being deleted
+            return False
+
+    nodes, url, backup = cluster.start(), cluster.url("a"), tmp_path / "shop.backup"
+    append(url, "First")
+    with pyesdb.open(url, timeout=60) as db:
+        db.update_store("shop", description="Lovelace and Daughters")
+        shop = db.store("shop")
+        shop.append("customer", NewEvent("Moved", "Ada of Elm Street"), timeout=60)
+        shop.delete_stream("customer")
+        assert not shop.scavenge(rewrite=True).erased
+        assert not is_gone("Ada of Elm Street")
+        db.update_store("shop", description=None)
+        db.backup_store("shop", backup)
+        db.remove_store("shop", purge=True)
+        db.restore_backup(backup)
+    while not is_gone("Ada of Elm Street"):
+        time.sleep(0.1)
+    wait_until_well(url)
+    assert not is_gone("Lovelace and Daughters")
+    for node in nodes.values():
+        node.stop()
+    for name in nodes:
+        shutil.rmtree(tmp_path / name / "log")
+    cluster.start()
+    assert run("cluster", "recover", "--yes", "--url", url) == 0
+    wait_until_well(url)
+    assert is_gone("Lovelace and Daughters")
+    assert types(url) == ["First"]
 
 
 def test_clients_leave_a_node_whose_log_server_hangs(cluster: Cluster, tmp_path: Path) -> None:

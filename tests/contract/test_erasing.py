@@ -15,6 +15,7 @@ from pyesdb import NewEvent, operations, select
 from pyesdb.node import scavenging
 from pyesdb.node.recovery import redacting
 from pyesdb.store import leftovers
+from tests.targets import REPLICATED
 
 MARKER = "Marker-Ada"
 
@@ -24,6 +25,12 @@ def found(*places: Path, marker: str = MARKER) -> dict[str, int]:
     files = [p for place in places for p in ([place] if place.is_file() else place.rglob("*"))]
     counts = {str(p): p.read_bytes().count(marker.encode()) for p in files if p.is_file()}
     return {name: count for name, count in counts.items() if count}
+
+
+def is_clean(result: pyesdb.ScavengeResult) -> bool:
+    """True if the store's files have no trace. A shared log still has, so it is not `erased`."""
+    assert not (result.erased if REPLICATED else result.kept_by_cluster)
+    return result.kept_by_cluster if REPLICATED else result.erased
 
 
 def others(store: Any, number: int) -> None:
@@ -66,7 +73,7 @@ def test_a_customer_is_in_no_byte_afterwards(
     with suppress(pyesdb.StreamTombstoned, pyesdb.StreamDeleted):
         shop.truncate_stream(stream, before_version=1)
     result = shop.scavenge()
-    assert (result.events, result.erased, result.held_by) == (31, True, ())
+    assert (result.events, is_clean(result), result.held_by) == (31, True, ())
     assert found(data_dir) == {}
     db.backup_store("shop", tmp_path / "after.backup")
     db.copy_store("shop", "copy")
@@ -112,7 +119,7 @@ def test_many_names_are_erased_in_several_steps(
         shop.append(f"{MARKER}-{n}", NewEvent(f"{MARKER}-{n % 5}", tags=tags))
         shop.append("stays", NewEvent(f"Kept-{n}", tags=[f"kept-{n}"]))
         shop.delete_stream(f"{MARKER}-{n}")
-    assert shop.scavenge().erased
+    assert is_clean(shop.scavenge())
     assert found(data_dir) == {}
     assert [e.type for e in shop.read("stays")] == [f"Kept-{n}" for n in range(11)]
     assert len(shop.read_all(select=select.tags("kept-10")).to_list()) == 1
@@ -142,14 +149,14 @@ def test_a_large_file_is_written_anew_on_request(
     monkeypatch.setattr(scavenging, "REWRITE_BYTES", 1000)
     fill(shop)
     shop.delete_stream(f"customer-{MARKER}")
-    assert not shop.scavenge().erased
+    assert not is_clean(shop.scavenge())
     db.backup_store("shop", tmp_path / "after.backup")
     db.copy_store("shop", "copy")
     assert found(tmp_path / "after.backup", data_dir / "stores" / "copy") == {}
     assert db.restore_backup(tmp_path / "after.backup", as_="again").verify().ok
-    assert shop.scavenge(rewrite=True).erased
+    assert is_clean(shop.scavenge(rewrite=True))
     assert found(data_dir) == {}
-    assert shop.scavenge().erased  # it knows that nothing was removed since
+    assert is_clean(shop.scavenge())  # it knows that nothing was removed since
 
 
 def test_files_shrink_and_the_figure_is_true(shop: Any, data_dir: Path) -> None:
@@ -190,10 +197,10 @@ def test_what_holds_events_back_is_named(shop: Any) -> None:
     shop.append("s", [NewEvent("U")] * 50)
     shop.delete_stream("s")
     result = shop.scavenge()
-    assert (result.events, result.held_by, result.erased) == (0, ("tried-once",), False)
+    assert (result.events, result.held_by, is_clean(result)) == (0, ("tried-once",), False)
     shop.remove_subscription("tried-once")
     result = shop.scavenge()
-    assert (result.events, result.held_by, result.erased) == (100, (), True)
+    assert (result.events, result.held_by, is_clean(result)) == (100, (), True)
 
 
 def test_a_subscription_that_has_handled_all_it_selects_owes_nothing(shop: Any) -> None:
@@ -267,11 +274,11 @@ def test_a_late_call_brings_a_name_back_only_until_the_next_scavenge(
     """Its refusal is recorded, and quotes the name."""
     shop.append(MARKER, NewEvent("E"))
     shop.tombstone_stream(MARKER)
-    assert shop.scavenge().erased
+    assert is_clean(shop.scavenge())
     with pytest.raises(pyesdb.StreamTombstoned):
         shop.append(MARKER, NewEvent("E"))
     assert found(data_dir)
-    assert shop.scavenge().erased
+    assert is_clean(shop.scavenge())
     assert found(data_dir) == {}
 
 
@@ -300,7 +307,7 @@ def test_a_refusal_without_its_reason_says_how_to_go_on(shop: Any) -> None:
 
     refused(MARKER)
     shop.delete_stream(MARKER)
-    assert shop.scavenge().erased
+    assert is_clean(shop.scavenge())
     assert shop.outcome(first).stream == ""
     refused("a new command_id")
     assert shop.append(MARKER, event, command_id=uuid.uuid4()).version == 1

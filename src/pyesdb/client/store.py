@@ -5,6 +5,8 @@ from __future__ import annotations
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
+from msgspec.structs import replace
+
 from pyesdb.client.calls import Value, call, call_async
 from pyesdb.client.read_ahead import AFTER_PAGES, ReadAhead
 from pyesdb.client.reconnecting import Call
@@ -14,6 +16,7 @@ from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import ConnectionLost, PyesdbError
 from pyesdb.model.events import Origin, RecordedEvent
 from pyesdb.model.outcomes import Appended, Done, Outcome, Refused, error_of
+from pyesdb.model.results import ScavengeResult
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.model.versions import Token
 from pyesdb.wire import codec
@@ -136,6 +139,13 @@ class RemoteStore:
         self._saw(value.applied)
         return cast(T, codec.decode_answer(asked, value.body, self._origin))
 
+    def _result(self, job: Job[T], value: Value) -> T:
+        """The answer to a job. Nodes of earlier releases wrongly report a scavenge as `erased`."""
+        found, welcome = self._answer(job, value), self.connection.link.welcome
+        if isinstance(found, ScavengeResult) and found.erased and welcome and welcome.shared:
+            return replace(found, erased=False, kept_by_cluster=True)
+        return found
+
 
 class SyncRemoteStore(RemoteStore):
     """A store for callers that wait on their own thread; see `api.backend.StoreBackend`."""
@@ -163,7 +173,7 @@ class SyncRemoteStore(RemoteStore):
     def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Do long work on the server. An error of `on_progress` ends it."""
         check_progress(on_progress)
-        return self._answer(job, call(self.connection, self._job(job), on_progress))
+        return self._result(job, call(self.connection, self._job(job), on_progress))
 
 
 R = TypeVar("R", SyncRemoteStore, "AsyncRemoteStore")
@@ -258,4 +268,4 @@ class AsyncRemoteStore(RemoteStore):
 
     async def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Do long work on the server. Cancelling ends it."""
-        return self._answer(job, await call_async(self.connection, self._job(job), on_progress))
+        return self._result(job, await call_async(self.connection, self._job(job), on_progress))

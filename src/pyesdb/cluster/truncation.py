@@ -1,8 +1,9 @@
 """Removes entries from the logs that every node has applied.
 
 A log is only the way of entries to the copies. So it is shortened when it has grown, and once a
-day, because it may have events that were erased from the copies since. The log of the catalog stays
-whole while it is small, so that a new node can read it from the beginning.
+day, because it may have events that were erased from the copies since. That makes them unreadable,
+but nats-server may keep their bytes. The log of the catalog stays whole while it is small, so that
+a new node can read it from the beginning.
 
 Invariant: what is removed has been applied and synced by a majority of the nodes that keep the
 store, and below STUCK_BYTES by all of them that run.

@@ -102,13 +102,16 @@ class ScavengeResult(msgspec.Struct, frozen=True):
     `held_by`: persistent subscriptions that still need hidden events, which are kept for them.
     `erased`: whether the store's files have no trace of hidden events. It is False while `held_by`
     names a subscription, while a backup or a long read needs the store's log, and for a large file
-    that was not rewritten: use `scavenge(rewrite=True)`.
+    that was not rewritten: use `scavenge(rewrite=True)`. In a cluster it is always False, because
+    the logs keep the bytes. There `kept_by_cluster` is True once another scavenge would change
+    nothing.
     """
 
     events: int
     bytes: int
     held_by: tuple[str, ...] = ()
     erased: bool = True
+    kept_by_cluster: bool = False
 
 
 class BackupInfo(msgspec.Struct, frozen=True):

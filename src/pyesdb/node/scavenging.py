@@ -4,7 +4,8 @@ Commands remove the events in small steps. SQLite leaves their bytes in the file
 the file is rewritten, for which writers must wait. So a large file is rewritten only on request;
 otherwise its free pages are returned in small steps.
 
-Invariant: a result never reports data as erased that is still there.
+Invariant: a result never reports data as erased that is still there. The shared log of a
+replicated store keeps the bytes of its entries until it is deleted, so there `erased` is False.
 """
 
 import time
@@ -67,7 +68,10 @@ def scavenge(
         erased = _Emptying(node, runtime, going, rewrite=rewrite).run()
     given_back = max(0, before - _bytes(runtime.path))
     held_by = runtime.ask(leftovers.holders)
-    return ScavengeResult(events, given_back, held_by, erased and not held_by)
+    is_done, is_shared = erased and not held_by, node.replication is not None
+    return ScavengeResult(
+        events, given_back, held_by, is_done and not is_shared, is_done and is_shared
+    )
 
 
 def _bytes(path: Path) -> int:

@@ -2,9 +2,11 @@
 
 from collections.abc import Callable
 from os import PathLike
+from typing import TYPE_CHECKING, cast
 
 import pyesdb
 from pyesdb.config.load import Config
+from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.administration import (
     DescribeCluster,
     DrainNode,
@@ -15,6 +17,18 @@ from pyesdb.model.administration import (
     VerifyCopy,
 )
 from pyesdb.model.results import ClusterState, ClusterUpgrade, CopyState, LogRecovery
+
+if TYPE_CHECKING:
+    from pyesdb.client.database import RemoteDatabase
+
+
+def is_cluster(db: pyesdb.Database) -> bool:
+    """True if the database is that of a cluster, or may be. No call is made."""
+    backend = db._backend  # pyright: ignore[reportPrivateUsage]
+    if isinstance(backend, EmbeddedDatabase):
+        return backend.node.replication is not None
+    welcome = cast("RemoteDatabase", backend).connection.link.welcome
+    return welcome is None or welcome.shared
 
 
 def describe(db: pyesdb.Database, stores: str = "*") -> ClusterState:
@@ -79,7 +93,6 @@ def open_stopped_node(
     They may be older than those of other nodes, so `pyesdb.open` refuses the directory. Raises
     AccessDenied while the node runs. The node cannot start until the database is closed.
     """
-    from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.embedded.target import Opened, closed_target, default_store
     from pyesdb.node.registry import open_node
 

@@ -61,7 +61,8 @@ class Database:
     def remove_store(self, store_id: str, *, missing_ok: bool = False, purge: bool = False) -> None:
         """Remove a store: its data goes to the trash for its setting `trash_keep`.
 
-        `purge`: it is erased now, for ever, with all that the trash has under this id.
+        `purge`: it is erased now, for ever, with all that the trash has under this id. The nodes
+        of a cluster erase it later, and not completely: see "Personal data".
         Raises StoreNotFound (unless `missing_ok`), RequestError for the default store.
         """
         check_bool(missing_ok, "missing_ok")

@@ -451,7 +451,7 @@ class Store(Subscribing):
         Progress is (done, total) events. `rewrite`: whether the file is rewritten at the end, so
         that no trace of removed events is left in it; writers wait for about a second per 100 MB.
         By default this happens if at most 64 MiB are left. A larger file keeps traces until a call
-        with `rewrite=True`, and the result says `erased=False`.
+        with `rewrite=True`, and the result says `erased=False`. In a cluster it always says so.
         """
         self._database.check_writable()
         check_progress(on_progress)

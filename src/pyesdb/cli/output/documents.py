@@ -258,11 +258,15 @@ class StoreState(Document):
 
 
 class Removed(Document):
-    """A store that was removed."""
+    """A store that was removed. `purged`: it cannot be recovered.
+
+    `erased`: no file of the database has its data. That is never true in a cluster.
+    """
 
     store: str
     removed: Literal[True]
     purged: bool
+    erased: bool
 
 
 class Recovered(Document):
@@ -461,13 +465,18 @@ class Unparked(Document):
 
 
 class Scavenged(Document):
-    """What was removed, which subscriptions need hidden events, and whether traces are left."""
+    """What was removed, which subscriptions need hidden events, and whether traces are left.
+
+    `kept_by_cluster`: the scavenge is complete, but `erased` is false because a cluster's logs
+    keep the bytes.
+    """
 
     store: str
     events: int
     bytes: int
     held_by: tuple[str, ...]
     erased: bool
+    kept_by_cluster: bool
 
 
 class Token(Document):

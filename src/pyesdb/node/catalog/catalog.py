@@ -96,6 +96,8 @@ class Record(msgspec.Struct, frozen=True):
     """The position of its newest StoreRecovered."""
     trashed_as: str = ""
     """The id it had in the trash, if it was recovered under another one."""
+    kept_by_cluster: bool = False
+    """True if it was erased in a cluster, whose nodes may still have some of its bytes."""
 
     @property
     def exists(self) -> bool:
@@ -124,6 +126,11 @@ class Record(msgspec.Struct, frozen=True):
             return f"store {self.store_id!r} could not be created: {self.reason}"
         if self.last == LEFT:
             return f"store {self.store_id!r} was removed, and recovered as {self.reason!r}"
+        if self.kept_by_cluster:
+            return (
+                f"store {self.store_id!r} was removed permanently, but may not be erased from all "
+                "nodes: create_store() makes a new one"
+            )
         return f"store {self.store_id!r} was removed and erased: create_store() makes a new one"
 
 
@@ -238,6 +245,7 @@ class Fold:
         incarnation = data["incarnation"]
         change: dict[str, Any] = {"last": event.type}
         if event.type == ERASED:
+            change["kept_by_cluster"] = data.get("kept_by_cluster", False)
             self.erased.add(incarnation)
             self.departed.add((record.store_id, incarnation))
         elif "as" in data:

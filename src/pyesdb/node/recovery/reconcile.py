@@ -79,16 +79,18 @@ def reconcile(node: Context, store_id: str, deadline: float) -> None:
         if done is not None:
             try:
                 with first_event.apart():
-                    append_event(node, done[0], done[1], _data(*done))
+                    append_event(node, done[0], done[1], _data(node, *done))
                 hook(f"noted {done[1]}")
             except WrongExpectedVersion:
                 continue  # another process was faster: read the catalog again
 
 
-def _data(record: c.Record, kind: str) -> dict[str, object]:
+def _data(node: Context, record: c.Record, kind: str) -> dict[str, object]:
     data: dict[str, object] = {"incarnation": record.incarnation}
     if kind == c.CREATE_FAILED:
         data["reason"] = f"its content (draft {record.draft}) was lost before it was in place"
+    elif kind == c.ERASED and node.replication:  # stopped nodes and the catalog's log keep bytes
+        data["kept_by_cluster"] = True
     return data
 
 
@@ -356,7 +358,7 @@ def _from_trash(node: Context, record: c.Record) -> None:
 
 def erase(node: Context, record: c.Record, deadline: float) -> None:
     """Erase a store in the trash: first record it in the catalog, then delete the files."""
-    append_event(node, record, c.ERASED, {"incarnation": record.incarnation})
+    append_event(node, record, c.ERASED, _data(node, record, c.ERASED))
     hook("noted StoreErased")
     locked(node, record.store_id, deadline, lambda: _wipe(node, record))
 

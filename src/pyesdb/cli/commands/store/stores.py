@@ -32,6 +32,7 @@ from pyesdb.cli.output.progress import progress
 from pyesdb.model.names import check_store_id
 
 STATUS = click.Choice([str(status) for status in pyesdb.StoreStatus])
+_SEE_MANUAL = 'see "Personal data" in the manual'
 
 
 @click.group()
@@ -74,14 +75,20 @@ def create(store_id: str, exist_ok: bool, template: str | None) -> None:
 @database_options
 def remove(store_id: str, missing_ok: bool, purge: bool, yes: bool) -> None:
     """Remove an event store. Its data goes to the trash, or is erased."""
+    from pyesdb.operations.cluster import is_cluster
+
     if purge:
         show.confirm(f"Erase store {store_id} for ever?", yes=yes)
     with database() as db:
         db.remove_store(store_id, missing_ok=missing_ok, purge=purge)
-    show.say(
-        f"{store_id} is {'erased' if purge else 'in the trash'}",
-        Removed(store=store_id, removed=True, purged=purge),
-    )
+        erased = purge and not is_cluster(db)
+    summary = f"{store_id} is {'erased' if erased else 'in the trash'}"
+    if purge and not erased:
+        summary = (
+            f"{store_id} is removed permanently. Each node deletes its data when it learns of "
+            f"that. The log of the catalog keeps its description and tags: {_SEE_MANUAL}"
+        )
+    show.say(summary, Removed(store=store_id, removed=True, purged=purge, erased=erased))
 
 
 @store.command("list")
@@ -171,6 +178,8 @@ def scavenge(store_id: str, rewrite: bool | None) -> None:
             f"; subscriptions still need hidden events: {names} (let them handle these, or see "
             "`pyesdb sub status`, `sub discard`, `sub remove`)"
         )
+    elif done.kept_by_cluster:
+        summary += f"; the logs of the cluster still have the removed data: {_SEE_MANUAL}"
     elif not done.erased:
         summary += (
             "; traces of removed events are left in the store's files: run it again with "
