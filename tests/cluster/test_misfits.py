@@ -113,6 +113,8 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
         numbers = count()
         while "a" not in {log.leader for log in logs.sizes()}:
             joined.database.create_store(f"shop-{next(numbers)}")
+        store = joined.database.store()
+        store.append("s", pyesdb.NewEvent("Before"), timeout=60)
         before = clock.set_source(None)
         clock.set_source(lambda: before() - 300 * 10**9)
         try:
@@ -121,6 +123,8 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
         finally:
             clock.set_source(before)
         wait_until(lambda: told[-1] == 0)
+        store.append("s", pyesdb.NewEvent("After"), timeout=60)
+        assert [event.type for event in store.read("s")] == ["Before", "After"]
 
 
 @pytest.mark.slow

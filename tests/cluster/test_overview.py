@@ -18,6 +18,7 @@ from pyesdb.cli.output.answers import ANSWERS
 from pyesdb.cluster import overview
 from pyesdb.cluster.comparison import compared
 from pyesdb.cluster.members import Member, cluster_of
+from pyesdb.cluster.remedies import replacing
 from pyesdb.cluster.replication import LogSize
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
@@ -297,7 +298,7 @@ def test_the_commands_say_whether_all_is_well(
         assert (answer.code, status.ok, status.stores[0].store) == (1, False, "shop")
         answer = run_here("cluster", "status", "--url", url, "--store", "shop*")
         assert answer.lines[-1] == "NOT WELL: 1 store with a problem"
-        assert "stop node c, remove stores/shop from its directory and start it" in answer.out
+        assert f"what to do: {replacing('shop', 'c')}" in answer.out
         answer = run_here("cluster", "verify", "--store", "shop", "--url", url)
         assert answer.code == 1
         assert "its history differs from that of the other copies" in answer.out

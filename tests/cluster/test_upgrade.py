@@ -178,3 +178,4 @@ def test_the_last_node_gets_the_later_release(cluster: Cluster) -> None:
         shop.append("s", NewEvent("E"), timeout=60)
         wait_until(lambda: said("status").ok)
         assert said("status").machine == LATER
+        assert len(list(shop.read("s"))) == 2

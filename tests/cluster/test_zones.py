@@ -113,11 +113,12 @@ def test_a_layout_that_a_lost_zone_would_stop_is_named(placement: Placement, sai
 def log(nodes: str, count: int = 3, without: str = "", **group: Any) -> dict[str, Any]:
     """A log on these nodes, whose tags exclude those in `without`."""
     leader, *others = [f"{name}-1" for name in nodes]
+    replicas = [{"name": name, "active": 1} for name in others]
     config = {"name": "pyesdb-3", "num_replicas": count, "metadata": {"store": "shop"}}
     return {
         "config": config | (excluding(without) if without else {}),
         "state": {"messages": 0, "first_seq": 0, "last_seq": 0, "bytes": 0},
-        "cluster": {"leader": leader, "replicas": [{"name": name} for name in others], **group},
+        "cluster": {"leader": leader, "replicas": replicas, **group},
     }
 
 

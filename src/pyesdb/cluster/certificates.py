@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyesdb.cluster.private_files import write_private
+from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.results import CertificateState
 from pyesdb.telemetry.log import logger
@@ -44,7 +45,7 @@ def certificate_warnings(states: Mapping[str, CertificateState]) -> Iterator[str
         if state.refused:
             yield (
                 f"node {node} still uses its former certificate, and would not start with the new "
-                f"files. Correct them, then send SIGHUP again. The reason: {state.refused}"
+                f"files. {Remedy.CORRECT_CERTIFICATE}. The reason: {state.refused}"
             )
 
 

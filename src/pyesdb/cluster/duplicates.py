@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from pyesdb.cluster.log_configuration import node_of
 from pyesdb.cluster.peers import ask_each
+from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.administration import ListLogServers
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.telemetry.log import logger
@@ -62,8 +63,7 @@ def find_duplicates(cluster: Cluster, running: Sequence[Member], peers: Peers) -
     That happens if the first one was paused or cut off while the second one started.
     """
     return {
-        member.name: f"it runs twice{_at(hosts)}, which can lose events. Stop the one that is not "
-        "in --nodes, and its nats-server"
+        member.name: f"it runs twice{_at(hosts)}, which can lose events. {Remedy.STOP_CLONE}"
         for servers in _ask(running, peers)
         for member in cluster.members
         if len(hosts := _hosts(member.name, servers)) > 1

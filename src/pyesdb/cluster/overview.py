@@ -17,6 +17,7 @@ from pyesdb.cluster.comparison import compared
 from pyesdb.cluster.duplicates import find_duplicates
 from pyesdb.cluster.members import in_url
 from pyesdb.cluster.peers import SILENT, ask_each
+from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upgrade import upgrade
 from pyesdb.concurrency.background import in_background
 from pyesdb.embedded.database import node_of
@@ -60,7 +61,6 @@ COPIES_S = 15.0
 """The same for a list of its copies, for which it may have to open a thousand files."""
 WATCH_S = 5.0
 """How often the other nodes are asked whether they run."""
-RECOVER = "`pyesdb cluster recover` makes new ones"
 AGAIN_S = 1.0
 """After this time a copy must have what the log had."""
 
@@ -216,15 +216,15 @@ class Overview:
         seen = ask_each(self._cluster.others, self._see, ASK_S)
         running = [one for one in self._cluster.others if isinstance(seen[one.name], _Seen)]
         logs: dict[int, LogSize] = {}
-        problem, missing = "", f"it has no log. If that lasts, {RECOVER}"
+        problem, missing = "", f"it has no log. If that lasts, {Remedy.RECOVER}"
         before = self._ready()
         try:  # before the copies, which then have at least this
             logs = {log.incarnation: log for log in self._replication.sizes()}
         except Unavailable:
             missing = ""
             problem = (
-                "the logs do not answer, so nothing can be stored: more than half of the nodes "
-                f"must run. If they do, and this lasts for a minute, the logs are lost: {RECOVER}"
+                f"the logs do not answer, so nothing can be stored: {Remedy.START_MAJORITY}. If "
+                f"they do, and this lasts for a minute, the logs are lost: {Remedy.RECOVER}"
             )
         copies = self._copies(running)
         stores = self._stores(pattern, copies, logs, missing)
@@ -274,7 +274,7 @@ class Overview:
         placement = self._replication.placement
         return [
             f"store {record.store_id} has {found} of its {wanted} copies, because there are too "
-            "few nodes: add some, or lower its setting replicas"
+            f"few nodes: {Remedy.ADD_NODES}, or {Remedy.LOWER_REPLICAS}"
             for record in node_of(self._database).catalog.records().values()
             if record.exists
             and (wanted := placement.rules.replicas.get(record.incarnation, 0))
@@ -307,11 +307,13 @@ class Overview:
             for copy in all_:
                 copies.setdefault((copy.store_id, copy.incarnation), {})[node] = copy
         stores: list[ReplicatedStore] = []
+        silent = {member.name for member in self._cluster.members} - found.keys()
         for key in sorted(copies):
             if fnmatchcase(key[0], pattern):
                 hosts, having = self._replication.placement.hosts(key[1]), copies[key]
                 nodes = [node for node in sorted(found) if node in hosts or node in having]
-                log = logs.get(key[1])
+                if log := logs.get(key[1]):  # a silent node is reported once, not for each store
+                    log = log._replace(late=log.late.difference(silent))
                 stores.append(compared(key, having, nodes, log, missing, tuple(sorted(hosts))))
         return tuple(stores)
 
@@ -346,7 +348,7 @@ class Overview:
             way = "ahead" if off > 0 else "behind"
             problem = (
                 f"its clock is {abs(off):.0f} s {way} that of node {self._cluster.node}: "
-                "synchronize the clocks of all nodes (NTP)"
+                f"{Remedy.SYNCHRONIZE_CLOCKS}"
             )
         return NodeState(
             member.name, address, None, answer.version, off, problem, machine=answer.machine

@@ -17,6 +17,7 @@ from pyesdb.client.database import SyncRemoteDatabase, open_server
 from pyesdb.cluster.comparison import has_all
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.placement import Placement
+from pyesdb.cluster.remedies import Remedy
 from pyesdb.concurrency.threads import start_thread
 from pyesdb.model.access import Secret
 from pyesdb.model.administration import ListCopies, Request
@@ -29,7 +30,7 @@ _TIMEOUT_S = 15.0
 _POLL_S = 0.05
 _LEFT_ALONE = 3
 """A node that did not answer is not asked again for so many times as long as that took."""
-SILENT = "it does not answer: see its log, and start it if it does not run"
+SILENT = f"it does not answer: {Remedy.START_NODE}"
 
 
 def peer_token(cluster: Cluster) -> Secret:

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from hashlib import blake2b
 
+from pyesdb.cluster.remedies import Remedy
 from pyesdb.node.replication import PlacementRules
 
 _KNOWN_MAX = 100_000
@@ -144,13 +145,13 @@ class Placement:
         if without := [node for node in self.nodes if node not in self.rules.zones]:
             found.append(
                 f"no zone is known for {', '.join(without)}, so each counts as a zone of its own: "
-                "start every node with --zone"
+                f"{Remedy.GIVE_ZONES}"
             )
         zone, most = self._fullest(self.nodes)
         if 2 * most > len(self.nodes):
             found.append(
                 f"the cluster does not survive the loss of {zone}, which has {most} of its "
-                f"{len(self.nodes)} nodes: use three zones, each with less than half of the nodes"
+                f"{len(self.nodes)} nodes: {Remedy.USE_THREE_ZONES}"
             )
         else:
             found += filter(None, map(self._weakness, sorted(self.counts())))
@@ -166,7 +167,7 @@ class Placement:
             return ""
         return (
             f"stores with {count} copies do not survive the loss of a zone, because {most} of them "
-            "are in the same one: the other zones need more nodes that are not drained"
+            f"are in the same one: {Remedy.FILL_ZONES}"
         )
 
 

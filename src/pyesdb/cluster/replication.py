@@ -49,6 +49,8 @@ STALE_S = 10.0
 """How long a log may be without a majority before its copy is called stale: an election is over."""
 _ANSWERED_NS = 3 * 10**9
 """A replica answers its leader each second."""
+_LAG_MAX = 100
+"""A replica that lacks more entries is catching up. In a busy log it always lacks a few."""
 _ELECTED = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*"
 
 
@@ -74,6 +76,8 @@ class LogSize(NamedTuple):
     """Whether JetStream is adding or removing replicas."""
     full: frozenset[str] = frozenset()
     """The nodes among `nodes` whose servers have reached their size limit."""
+    late: frozenset[str] = frozenset()
+    """The nodes whose replica could not stand in for another one now."""
 
 
 class _Outage(NamedTuple):
@@ -344,6 +348,7 @@ class Replication:
                 self.placement.is_crowded(nodes, config["num_replicas"]),
                 is_moving(stream),
                 self.full_servers.nodes() & (nodes or {self.placement.own}),
+                late_nodes(stream),
             )
             found.append(size)
         return found
@@ -478,6 +483,20 @@ def nodes_of(stream: Mapping[str, Any]) -> frozenset[str]:
     return frozenset([node_of(name) for name in names if name])
 
 
+def late_nodes(stream: Mapping[str, Any]) -> frozenset[str]:
+    """The nodes whose replica of a log does not answer its leader, or is far behind."""
+    replicas: list[dict[str, Any]] = stream.get("cluster", {}).get("replicas") or []
+    return frozenset(
+        node_of(each["name"])
+        for each in replicas
+        if each.get("offline") or not _is_heard(each) or each.get("lag", 0) > _LAG_MAX
+    )
+
+
+def _is_heard(replica: Mapping[str, Any]) -> bool:
+    return 0 < replica.get("active", 0) < _ANSWERED_NS
+
+
 def has_majority(stream: Mapping[str, Any]) -> bool:
     """Whether a log has a leader that hears most of its replicas.
 
@@ -487,5 +506,5 @@ def has_majority(stream: Mapping[str, Any]) -> bool:
     if group is None:  # one node alone
         return True
     replicas: list[dict[str, Any]] = group.get("replicas") or []
-    heard = sum(0 < each.get("active", 0) < _ANSWERED_NS for each in replicas)
+    heard = sum(map(_is_heard, replicas))
     return bool(group.get("leader")) and 2 * (1 + heard) > 1 + len(replicas)

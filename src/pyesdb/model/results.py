@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, Literal, TypeVar
+from typing import Any, ClassVar, Literal, TypeVar
 
 import msgspec
 
@@ -206,6 +206,11 @@ class CopyState(msgspec.Struct, frozen=True):
     """If asked for: the chain after some of the last entries, by their numbers."""
     kept: bool = True
     """Whether the node is to have it. Else it is deleted when all others have it that are."""
+    cause: str = ""
+    """The kind of the problem: the code of its error, or MISFIT."""
+
+    MISFIT: ClassVar[str] = "misfit"
+    """The copy has entries that its log does not have."""
 
 
 class NewLog(msgspec.Struct, frozen=True):
@@ -295,6 +300,8 @@ class NodeCopy(msgspec.Struct, frozen=True):
     """Whether its history is that of the other copies; None: nothing to compare it with."""
     problem: str
     """What is wrong with it; "" for nothing."""
+    remedy: str = ""
+    """What an operator can do about that; "" if it passes by itself."""
 
 
 class ReplicatedStore(msgspec.Struct, frozen=True):

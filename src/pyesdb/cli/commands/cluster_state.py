@@ -19,6 +19,7 @@ from pyesdb.cli.output.documents import (
     VerifiedCopy,
 )
 from pyesdb.cli.output.progress import progress
+from pyesdb.cluster.remedies import Remedy, replacing
 from pyesdb.model.names import SYSTEM
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ def status(pattern: str | None) -> int:
     """Show whether all nodes run, and how far each has the stores.
 
     Ask any node, with --url. Stores with a problem come first. The last line and the exit code say
-    whether all is well: 0, else 1.
+    whether all is well: 0, else 1. All is well when any one node may be stopped now.
     """
     from pyesdb.operations.cluster import describe
 
@@ -124,7 +125,7 @@ def _print(found: ClusterStatus, most: int) -> None:
             f"{f'{broken:,} of them' if broken else 'none'} with a problem: --store PATTERN"
         )
     click.echo()
-    for line in (*_releases(found), *_problems(found, most)):
+    for line in (*_releases(found), *_notes(found), *_problems(found, most)):
         click.echo(text.visible(line))
     click.echo(_verdict(found))
 
@@ -163,7 +164,7 @@ def _releases(found: ClusterStatus) -> Iterable[str]:
     elif all((node.machine or 0) > found.machine for node in found.nodes):
         yield (
             f"all nodes know machine version {known[0].machine}, and {found.machine} is in use: "
-            "`pyesdb cluster upgrade` raises it"
+            f"{Remedy.UPGRADE_CLUSTER}"
         )
 
 
@@ -181,18 +182,20 @@ def _problems(found: ClusterStatus, most: int) -> Iterable[str]:
         for copy in store.copies:
             if copy.problem:
                 yield f"store {store.store} on node {copy.node}: {copy.problem}"
-                if copy.equal is False:
-                    yield f"  what to do: {_remedy(store.store, copy.node)}"
+                if remedy := _remedy(store.store, copy):
+                    yield f"  what to do: {remedy}"
 
 
-def _remedy(store_id: str, node: str) -> str:
-    """How a node gets another copy of a store."""
-    if store_id == SYSTEM:
-        return f"stop node {node}, remove its directory and start it: it copies all stores again"
-    return (
-        f"stop node {node}, remove stores/{store_id} from its directory and start it: it copies "
-        "the store again"
-    )
+def _remedy(store_id: str, copy: ClusterCopy) -> str:
+    """What to do about a copy. Nodes of former releases do not say it."""
+    return copy.remedy or (replacing(store_id, copy.node) if copy.equal is False else "")
+
+
+def _notes(found: ClusterStatus) -> Iterable[str]:
+    """The exception to "any one node may be stopped"."""
+    if single := sum(len(store.hosts) == 1 for store in found.stores):
+        stores = text.counted(single, "store")
+        yield f"note: {stores} with one copy. Such a store is unavailable while its node is down"
 
 
 def _verdict(found: ClusterStatus) -> str:
@@ -231,7 +234,7 @@ def verify(pattern: str | None) -> int:
                     continue
                 ok = result.ok and copy.equal is not False
                 _show(VerifiedCopy.of(result, store=store.store, node=copy.node, ok=ok,
-                                      equal=copy.equal))  # fmt: skip
+                                      equal=copy.equal), copy.remedy)  # fmt: skip
                 whole = whole and ok
     listed = {copy.node for store in found.stores for copy in store.copies}
     missing = [node for node in found.nodes if found.stores and node.node not in listed]
@@ -245,7 +248,7 @@ def verify(pattern: str | None) -> int:
     return failed.code or (exits.OK if whole and not missing else exits.FAILED)
 
 
-def _show(found: VerifiedCopy) -> None:
+def _show(found: VerifiedCopy, remedy: str) -> None:
     if current().json:
         show.line(found)
         return
@@ -261,4 +264,4 @@ def _show(found: VerifiedCopy) -> None:
     if found.problems and found.store != SYSTEM:
         click.echo(f"  node {found.node} replaces it now by the copy of another node")
     elif found.problems or found.equal is False:
-        click.echo(f"  what to do: {_remedy(found.store, found.node)}")
+        click.echo(f"  what to do: {remedy or replacing(found.store, found.node)}")

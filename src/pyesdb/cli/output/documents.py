@@ -162,6 +162,7 @@ class ClusterCopy(Document):
     lag: int
     equal: bool | None
     problem: str
+    remedy: str
 
 
 class ClusterStore(Document):

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from pyesdb.concurrency.signals import SyncWaiter
+from pyesdb.log.contract import State
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.commands import Seal, required
 from pyesdb.model.errors import (
@@ -276,7 +277,7 @@ def copies(node: Context, wanted: ListCopies) -> list[CopyState]:
             try:
                 found.append(_state(node, node.runtime(id_, 0), wanted))
             except PyesdbError as error:
-                found.append(CopyState(id_, record.incarnation, 0, "", str(error)))
+                found.append(_unreadable(id_, record.incarnation, error))
     return found + (_removed_copies(node) if wanted.removed else [])
 
 
@@ -327,11 +328,26 @@ def _state(node: Context, runtime: StoreRuntime, wanted: ListCopies) -> CopyStat
         if wanted.durable:
             runtime.sync()
     except PyesdbError as error:
-        return CopyState(runtime.store_id, runtime.incarnation, 0, "", str(error))
+        return _unreadable(runtime.store_id, runtime.incarnation, error)
     names = runtime.store_id, runtime.incarnation
     kept = node.replication is None or node.replication.keeps(runtime.incarnation)
     kept = kept and runtime.incarnation not in node.leaving
-    return CopyState(*names, state.seq, state.chain.hex(), runtime.current_failure, marks, kept)
+    problem = runtime.current_failure
+    cause = _cause(runtime) if problem else ""
+    return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause)
+
+
+def _unreadable(store_id: str, incarnation: int, error: PyesdbError) -> CopyState:
+    return CopyState(store_id, incarnation, 0, "", str(error), cause=error.code)
+
+
+def _cause(runtime: StoreRuntime) -> str:
+    """The kind of a copy's current failure."""
+    if runtime.damaged:
+        return Corrupt.code
+    if runtime.log_state in (State.SHORT, State.DIVERGED):
+        return CopyState.MISFIT
+    return problem.code if (problem := runtime.problem) else ""
 
 
 class Follower:

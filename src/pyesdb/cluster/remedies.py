@@ -1,0 +1,78 @@
+"""Everything that `pyesdb cluster status` tells an operator to do.
+
+Invariant: no remedy loses an event that any node has. Each one is followed in a test. The advice
+to renew a certificate is in `wire.certificates`, because a single server gives it, too.
+"""
+
+from __future__ import annotations
+
+import re
+from enum import StrEnum
+
+from pyesdb.model.names import SYSTEM
+
+
+class Remedy(StrEnum):
+    """A piece of advice. Some have the placeholders {node} and {store}."""
+
+    # -- nodes
+    START_NODE = "see its log, and start it if it does not run"
+    START_OTHERS = "start the nodes that are down"
+    START_MAJORITY = "more than half of the nodes must run"
+    RESTART_NODE = "if that lasts, restart node {node}"
+    SYNCHRONIZE_CLOCKS = "synchronize the clocks of all nodes (NTP)"
+    STOP_CLONE = "Stop the one that is not in --nodes, and its nats-server"
+    CORRECT_CERTIFICATE = "Correct them, then send SIGHUP again"
+    UPGRADE_NODE = "install the release of the other nodes on node {node}, and restart it"
+    UPGRADE_CLUSTER = "`pyesdb cluster upgrade` raises it"
+
+    # -- logs
+    RECOVER = "`pyesdb cluster recover` makes new ones"
+    SAME_REPLICAS = "give them the same release and the same --replicas"
+    MAKE_ROOM = (
+        "make room on the disk of each such node and restart it, which raises the limit for its "
+        "logs"
+    )
+    NEW_LOGS = (
+        "keep all copies, because they are newer than the log. Stop all nodes, move `log` out of "
+        "the directory of each, start them, and run `pyesdb cluster recover`"
+    )
+
+    # -- copies
+    SAVE_AND_REPLACE_COPY = (
+        "stop node {node}, and save its copy on its machine: `pyesdb store backup {store} FILE "
+        "--data DIRECTORY`. Only then remove stores/{store} from its directory, and start it: it "
+        "copies the store again"
+    )
+    SAVE_AND_REPLACE_ALL = (
+        "stop node {node}, and save its copies on its machine: `pyesdb store backup --all --dir "
+        "BACKUPS --data DIRECTORY`. Then start it with an empty directory: it copies all stores "
+        "again"
+    )
+    KEEP_COPY = "keep this copy, start the other nodes of the store, and check again"
+    AWAIT_COPY = "nothing: node {node} replaces it with the copy of another node"
+    RESTORE_BACKUP = (
+        "no copy is whole, so keep them, and restore the newest backup beside them: `pyesdb store "
+        "restore FILE --as NEW_ID`"
+    )
+
+    # -- placement
+    ADD_NODES = "add some"
+    LOWER_REPLICAS = "lower its setting replicas"
+    GIVE_ZONES = "start every node with --zone"
+    USE_THREE_ZONES = "use three zones, each with less than half of the nodes"
+    FILL_ZONES = "the other zones need more nodes that are not drained"
+
+
+def replacing(store_id: str, node: str) -> str:
+    """How a node gets another copy of a store, without the loss of its own."""
+    remedy = Remedy.SAVE_AND_REPLACE_ALL if store_id == SYSTEM else Remedy.SAVE_AND_REPLACE_COPY
+    return remedy.format(node=node, store=store_id)
+
+
+def without_advice(error: str) -> str:
+    """The error of a copy without its advice, which is meant for a database with a single copy.
+
+    A backup that is restored over a store of a cluster would discard the newer events of all nodes.
+    """
+    return re.sub(r": (restore|put its own file back|upgrade pyesdb)\b.*", "", error)

@@ -1,0 +1,496 @@
+"""Every remedy that `pyesdb cluster status` prints is followed in a test, and loses nothing."""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import shlex
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from pathlib import Path
+from signal import SIGCONT, SIGSTOP
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+import pyesdb
+from pyesdb import NewEvent, OutcomeUnknown
+from pyesdb.cluster import overview as overview_module
+from pyesdb.cluster import stream_log
+from pyesdb.cluster.comparison import compared
+from pyesdb.cluster.log_process import process_of
+from pyesdb.cluster.remedies import Remedy
+from pyesdb.cluster.replication import Replication
+from pyesdb.embedded.database import node_of
+from pyesdb.model.commands import RaiseMachine, append_events, required, stream_append
+from pyesdb.model.events import new_events
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.results import CopyState
+from pyesdb.node.lifecycle.nodes import set_drained, set_zone
+from pyesdb.node.recovery import replicas
+from pyesdb.operations import backups_in
+from pyesdb.store.offline.commit import commit_into
+from tests.cli.conftest import run_here
+from tests.cluster.later_node import LATER, know_later
+from tests.cluster.nodes import Nodes
+from tests.cluster.served import overview
+from tests.cluster.serving import Cluster
+from tests.cluster.test_copies import damage, fill, last_entry, wait_until
+from tests.cluster.test_cut_logs import cut
+from tests.cluster.test_overview import served
+from tests.cluster.test_placement import FIVE, having, hosts
+from tests.cluster.test_recovery import Shop, recover
+from tests.cluster.test_zones import log, placed
+from tests.machine.plugin import Recorder
+
+RENEW = "Replace the files with renewed ones, then send SIGHUP to the server (systemctl reload)"
+FOLLOWED = {
+    RENEW: "test_tls::test_the_advice_of_the_status_renews_a_certificate",
+    Remedy.CORRECT_CERTIFICATE: "test_tls::test_the_advice_of_the_status_renews_a_certificate",
+    Remedy.STOP_CLONE: "test_duplicates::test_the_status_names_a_node_that_runs_twice",
+    Remedy.START_OTHERS: (
+        "test_missing_node::test_logs_that_a_node_has_never_had_wait_for_the_node_that_is_down"
+    ),
+    Remedy.START_NODE: "test_remedies::test_a_node_is_started_and_one_is_restarted",
+    Remedy.START_MAJORITY: "test_without_majority::test_two_of_three_nodes_are_down",
+    Remedy.RESTART_NODE: "test_remedies::test_a_node_is_started_and_one_is_restarted",
+    Remedy.SYNCHRONIZE_CLOCKS: (
+        "test_misfits::test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others"
+    ),
+    Remedy.UPGRADE_NODE: "test_remedies::test_a_copy_goes_on_with_the_later_release",
+    Remedy.UPGRADE_CLUSTER: "test_upgrade::test_the_last_node_gets_the_later_release",
+    Remedy.RECOVER: "test_recovery::test_two_of_three_nodes_have_lost_their_logs",
+    Remedy.SAME_REPLICAS: (
+        "test_five_copies::test_three_copies_become_five_and_survive_the_loss_of_two_nodes"
+    ),
+    Remedy.MAKE_ROOM: (
+        "test_refused_batches::test_full_logs_are_reported_and_take_events_after_a_restart"
+    ),
+    Remedy.NEW_LOGS: "test_remedies::test_copies_that_are_all_newer_than_their_log_get_new_logs",
+    Remedy.SAVE_AND_REPLACE_COPY: "test_remedies::test_a_copy_is_saved_before_it_is_replaced",
+    Remedy.SAVE_AND_REPLACE_ALL: "test_remedies::test_a_node_with_another_catalog_is_saved",
+    Remedy.KEEP_COPY: "test_remedies::test_a_copy_is_saved_before_it_is_replaced",
+    Remedy.AWAIT_COPY: "test_remedies::test_a_damaged_copy_needs_no_backup_if_another_is_whole",
+    Remedy.RESTORE_BACKUP: "test_remedies::test_a_backup_is_restored_beside_damaged_copies",
+    Remedy.ADD_NODES: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
+    Remedy.LOWER_REPLICAS: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
+    Remedy.GIVE_ZONES: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
+    Remedy.USE_THREE_ZONES: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
+    Remedy.FILL_ZONES: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
+}
+"""The test that does what each remedy says, and then reads the events."""
+
+WRITERS = {
+    "cli/commands/cluster_state.py": "_print _status _releases _problems _notes _verdict",
+    "cluster/overview.py": "describe _short_of_nodes _stores _node",
+    "cluster/comparison.py": "compared _problem_of _compared _remedy_for",
+    "cluster/placement.py": "warnings _weakness",
+    "cluster/stream_log.py": "_lost _other",
+    "cluster/duplicates.py": "find_duplicates",
+    "cluster/certificates.py": "certificate_problem certificate_warnings",
+    "wire/certificates.py": "expiry_warning",
+}
+"""The functions whose text the status prints."""
+ADVICE = re.compile(
+    r"`pyesdb |(^|[:.,] |then |or |and )(add|change|check|correct|delete|give|install|keep|lower"
+    r"|make|move|remove|renew|replace|restart|restore|run|see its|send|start|stop|use|wait) ",
+    re.IGNORECASE,
+)
+
+
+def functions(path: Path) -> dict[str, ast.FunctionDef]:
+    found = ast.walk(ast.parse(path.read_text("utf-8")))
+    return {node.name: node for node in found if isinstance(node, ast.FunctionDef)}
+
+
+def test_every_remedy_has_a_test() -> None:
+    assert set(FOLLOWED) == {*Remedy, RENEW}
+    for module, name in {tuple(test.split("::")) for test in FOLLOWED.values()}:
+        assert name in functions(Path(__file__).with_name(f"{module}.py"))
+
+
+@pytest.mark.parametrize("file", WRITERS)
+def test_the_status_gives_no_advice_besides_the_remedies(file: str) -> None:
+    found = functions(Path(pyesdb.__file__).parent / file)
+    for name in WRITERS[file].split():
+        body = found[name].body[1:] if ast.get_docstring(found[name]) else found[name].body
+        texts = [n.value for part in body for n in ast.walk(part) if isinstance(n, ast.Constant)]
+        texts = [text.replace(RENEW, "") for text in texts if isinstance(text, str)]
+        assert [text for text in texts if ADVICE.search(text)] == []
+
+
+@pytest.mark.parametrize(
+    ("replica", "is_late"),
+    [
+        ({"active": 10**8, "current": True}, False),
+        ({"active": 10**8, "lag": 3}, False),
+        ({"active": 10**8, "lag": 5000}, True),
+        ({"active": 10**10, "current": True}, True),
+        ({"active": 10**8, "offline": True}, True),
+        ({}, True),
+    ],
+)
+def test_all_is_not_well_while_a_replica_cannot_stand_in(
+    replica: dict[str, Any], *, is_late: bool
+) -> None:
+    stream, rest = log("abc"), Mock()
+    stream["cluster"]["replicas"] = [{"name": "b-1", "active": 1}, {"name": "c-1", **replica}]
+    with closing(Replication(rest, placed("   "), rest)) as logs:
+        (found,) = logs.sizes([stream])
+    problem = compared(("shop", 3), {}, [], found, "").problem
+    assert problem.endswith("restart node c") if is_late else not problem
+
+
+WHOLE = CopyState("shop", 3, 4, "", marks={4: b"whole"})
+MISFIT = replace(WHOLE, problem="other entries", marks={4: b"other"}, cause=CopyState.MISFIT)
+DAMAGED = CopyState("shop", 3, 0, "", "store.db is damaged: restore a backup", cause="corrupt")
+
+
+@pytest.mark.parametrize(
+    ("copies", "remedies"),
+    [
+        ((WHOLE, MISFIT), ("", Remedy.SAVE_AND_REPLACE_COPY)),
+        ((WHOLE, MISFIT, MISFIT), ("", *[Remedy.SAVE_AND_REPLACE_COPY] * 2)),
+        ((MISFIT, MISFIT), [Remedy.KEEP_COPY] * 2),
+        ((MISFIT, MISFIT, MISFIT), [Remedy.NEW_LOGS] * 3),
+        ((MISFIT, MISFIT, DAMAGED), (Remedy.NEW_LOGS, Remedy.NEW_LOGS, Remedy.AWAIT_COPY)),
+        ((WHOLE, replace(WHOLE, marks={4: b"other"})), [Remedy.KEEP_COPY] * 2),
+        ((DAMAGED, DAMAGED), [Remedy.KEEP_COPY] * 2),
+        ((DAMAGED, DAMAGED, DAMAGED), [Remedy.RESTORE_BACKUP] * 3),
+    ],
+)
+def test_a_copy_is_given_up_only_for_a_better_one(
+    copies: tuple[CopyState, ...], remedies: Sequence[str]
+) -> None:
+    """The store has three nodes, of which the last may be down."""
+    given = dict(zip("abc", copies, strict=False))
+    found = compared(("shop", 3), given, given, None, "", tuple("abc")).copies
+    assert [copy.remedy for copy in found] == [
+        remedy.format(node=node, store="shop") for node, remedy in zip(given, remedies, strict=True)
+    ]
+    assert not any("backup" in copy.problem for copy in found)
+
+
+# -- nodes in this process
+
+
+@pytest.fixture
+def quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overview_module, "AGAIN_S", 0.05)
+    monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", 0.0)
+    monkeypatch.setattr(replicas, "_AGAIN_S", 0.1)
+
+
+def status_when(url: str, wanted: str) -> str:
+    """The output of the status, as soon as it has this text."""
+    said = ""
+
+    def has_it() -> bool:
+        nonlocal said
+        said = run_here("cluster", "status", "--url", url).out
+        return wanted in said
+
+    try:
+        wait_until(has_it)
+    except AssertionError:
+        pytest.fail(f"the status does not say {wanted!r}:\n{said}")
+    return said
+
+
+def advised(nodes: Nodes, remedy: Remedy, node: str = "c") -> str:
+    with served(nodes) as url:
+        return status_when(url, remedy.format(node=node, store="shop"))
+
+
+def check_well(nodes: Nodes, count: int) -> None:
+    """All is well, and every node has so many events."""
+    with served(nodes) as url:
+        status_when(url, "all is well")
+    for database in nodes.databases:
+        store = database.store("shop")
+        assert len(list(store.read("s", consistency="linearizable", timeout=60))) == count
+
+
+def run_printed(said: str, command: str, **words: Path | str) -> None:
+    """Run a command as it was printed, with these words for its placeholders."""
+    line = re.findall(f"`pyesdb ({command} [^`]*)`", said)[0]
+    answer = run_here(*[str(words.get(word, word)) for word in shlex.split(line)])
+    assert answer.code == 0, answer.err
+
+
+def data_in(backup: Path | str, folder: Path) -> list[Any]:
+    with pyesdb.open(folder) as db:
+        return [event.json() for event in db.restore_backup(backup).read("s")]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick")
+@pytest.mark.parametrize("later", [0, 1, 20])
+def test_a_copy_is_saved_before_it_is_replaced(
+    nodes: Nodes, data_dir: Path, tmp_path: Path, later: int
+) -> None:
+    """Only node c has the fourth event. The others have stored `later` events since."""
+    cut(nodes, data_dir)
+    nodes.open()
+    fill(nodes, later, size=1)
+    advised(nodes, Remedy.SAVE_AND_REPLACE_COPY)
+
+    def silent(*_: object) -> None:
+        raise pyesdb.Unavailable("no route")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(nodes, "ask", silent)
+        ((alone,),) = [store.copies for store in overview(nodes, 2).describe("shop").stores]
+    assert alone.remedy == Remedy.KEEP_COPY
+
+    said = advised(nodes, Remedy.SAVE_AND_REPLACE_COPY)
+    assert said.count("what to do") == 1
+    nodes.close()
+    run_printed(said, "store backup", FILE=tmp_path / "saved", DIRECTORY=data_dir / "c")
+    shutil.rmtree(data_dir / "c" / "stores" / "shop")
+    nodes.open()
+    check_well(nodes, 3 + later)
+    assert data_in(tmp_path / "saved", tmp_path / "restored") == ["x" * 10] * 4
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick")
+def test_a_problem_that_has_passed_goes_away(nodes: Nodes) -> None:
+    fill(nodes, 2)
+    last_entry(nodes, "shop")
+    runtime: Any = node_of(nodes.databases[2]).runtime("shop")
+    shared = runtime.queue._log
+    shared._connection.soon(shared._fail, pyesdb.StoreFailed("the log has lost entries"))
+    wait_until(lambda: runtime.failure != "")
+    assert "the log has lost entries" in advised(nodes, Remedy.RESTART_NODE)
+    runtime.queue._follows = False
+    runtime.queue._alone(runtime.queue._follow, wait=True)  # compares the log again
+    check_well(nodes, 2)
+    assert nodes.databases[2].get_store_status("shop") == pyesdb.StoreStatus.RUNNING
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick")
+def test_a_copy_whose_file_is_gone_needs_no_backup(nodes: Nodes, data_dir: Path) -> None:
+    fill(nodes, 2)
+    last_entry(nodes, "shop")
+    shutil.rmtree(data_dir / "c" / "stores" / "shop")
+    fill(nodes, 1)
+    assert "backup" not in advised(nodes, Remedy.RESTART_NODE)
+    nodes.close()
+    nodes.open()
+    check_well(nodes, 3)
+
+
+def damage_copies(nodes: Nodes, names: str) -> None:
+    """Damage the copies of these nodes, and let the nodes find that."""
+    for name in names:
+        runtime = node_of(nodes.databases[nodes.names.index(name)]).runtime("shop")
+        wait_until(runtime.close_if_idle)
+        damage(runtime.path)
+    for name in names:
+        assert not overview(nodes).verify(name, "shop", None).ok
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick")
+def test_a_damaged_copy_needs_no_backup_if_another_is_whole(nodes: Nodes) -> None:
+    fill(nodes, 3, size=20_000)
+    last_entry(nodes, "shop")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(replicas, "renew", lambda *_: None)
+        damage_copies(nodes, "c")
+        assert "backup" not in advised(nodes, Remedy.AWAIT_COPY)
+    check_well(nodes, 3)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick")
+def test_a_backup_is_restored_beside_damaged_copies(
+    nodes: Nodes, data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(nodes, 3, size=20_000)
+    last_entry(nodes, "shop")
+    nodes.databases[0].backup_store("shop", tmp_path / "backup")
+    damage_copies(nodes, "abc")
+    with served(nodes) as url:
+        said = status_when(url, Remedy.RESTORE_BACKUP)
+        monkeypatch.setenv("PYESDB_URL", url)
+        run_printed(said, "store restore", FILE=tmp_path / "backup", NEW_ID="restored")
+    assert len(list(nodes.databases[0].store("restored").read("s"))) == 3
+    assert len(list(data_dir.glob("*/stores/shop/store.db"))) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick")
+def test_a_copy_goes_on_with_the_later_release(
+    nodes: Nodes, replayed: Recorder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replayed, "paused", True)  # the replay does not know the later version
+    fill(nodes, 2)
+    last_entry(nodes, "shop")
+    runtime = node_of(nodes.databases[0]).runtime("shop")
+    with pytest.raises(OutcomeUnknown):
+        runtime.submit(required(RaiseMachine, ("", 0), LATER, LATER), 60)
+    advised(nodes, Remedy.UPGRADE_NODE)
+    nodes.close()
+    know_later(monkeypatch.setattr)
+    nodes.open()
+    check_well(nodes, 2)
+    nodes.close()
+
+
+@pytest.fixture
+def five(data_dir: Path, program: Path) -> Iterator[Nodes]:
+    del program  # nats-server, which it skips without
+    made = Nodes(data_dir, FIVE)
+    made.open()
+    yield made
+    made.discard()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick")
+def test_each_warning_about_placement_ends_by_its_remedy(five: Nodes) -> None:
+    """A node gets its zone as `serve --zone` records it, and is added by ending its drain."""
+    db, node = five.databases[0], node_of(five.databases[0])
+
+    def check(*remedies: Remedy) -> None:
+        five.catch_up()
+        said = " ".join(overview(five).describe("none").warnings)
+        assert [one for one in Remedy if one in said] == list(remedies), said
+        assert bool(said) == bool(remedies)
+        wait_until(lambda: having(five, "shop") == hosts(five, "shop"))
+        for name in hosts(five, "shop"):
+            found = five.databases[FIVE.index(name)].store("shop")
+            assert len(list(found.read("s", consistency="linearizable", timeout=60))) == 2
+
+    def drain(names: str, *, drained: bool) -> None:
+        for name in names:
+            set_drained(node, name, drained=drained)
+
+    db.create_store("shop").append("s", [NewEvent("E"), NewEvent("E")])
+    db.update_store("shop", replicas=5)
+    for follow in lambda: drain("de", drained=False), lambda: db.update_store("shop", replicas=3):
+        drain("de", drained=True)
+        check(Remedy.ADD_NODES, Remedy.LOWER_REPLICAS)
+        follow()
+        check()
+    drain("de", drained=False)
+    for name, zone in zip("abcd", "xxyy", strict=True):
+        set_zone(node, name, zone)
+    check(Remedy.GIVE_ZONES)
+    set_zone(node, "e", "y")
+    check(Remedy.USE_THREE_ZONES)
+    set_zone(node, "e", "z")
+    check()
+    drain("e", drained=True)
+    check(Remedy.FILL_ZONES)
+    drain("e", drained=False)
+    check()
+
+
+# -- real nodes
+
+
+def restart(shop: Shop, names: str) -> None:
+    shop.start(names)
+    for name in names:
+        shop.nodes[name].wait_until_ready()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_a_node_is_started_and_one_is_restarted(cluster: Cluster) -> None:
+    """Node c answers while its log server hangs, so no other node may be stopped."""
+    shop, url = Shop(cluster), cluster.url("a")
+    shop.nodes["b"].stop()
+    shop.append("a", "without b")
+    status_when(url, f"node b: it does not answer: {Remedy.START_NODE}")
+    restart(shop, "b")
+    status_when(url, "all is well")
+
+    pid = process_of(cluster.folder / "c" / "log")
+    assert pid is not None
+    os.kill(pid, SIGSTOP)
+    try:
+        said = status_when(url, Remedy.RESTART_NODE.format(node="c"))
+        assert "NOT WELL" in said
+        shop.nodes["c"].process.terminate()
+    finally:
+        os.kill(pid, SIGCONT)
+    shop.nodes["c"].process.wait()
+    restart(shop, "c")
+    status_when(url, "all is well")
+    shop.nodes["b"].stop()
+    shop.append("a", "without b again")
+    assert shop.read("c") == [*range(5), "without b", "without b again"]
+
+
+def stop(shop: Shop, names: str) -> None:
+    for name in names:
+        shop.nodes[name].process.terminate()
+    for name in names:
+        shop.nodes[name].process.wait()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_a_node_with_another_catalog_is_saved(cluster: Cluster, tmp_path: Path) -> None:
+    """Nodes a and b are put back from snapshots, so only node c has a store."""
+    shop, folder = Shop(cluster), cluster.folder
+    stop(shop, "abc")
+    for name in "ab":
+        shutil.copytree(folder / name, folder / f"{name}-old")
+    restart(shop, "abc")
+    with pyesdb.open(cluster.url("c"), timeout=60) as db:
+        db.create_store("acme").append("s", NewEvent("E", "only on c"), timeout=60)
+    refused = run_here("store", "backup", "acme", str(tmp_path / "no"), "--data", str(folder / "c"))
+    assert "stop it first" in refused.err
+    stop(shop, "abc")
+    for name in "ab":
+        shutil.rmtree(folder / name)
+        (folder / f"{name}-old").rename(folder / name)
+    restart(shop, "ab")
+    shop.append("a", "later")
+    shop.start("c")
+    assert shop.nodes["c"].process.wait() not in (0, -15)
+    with pytest.raises(pyesdb.AccessDenied):
+        pyesdb.open(folder / "c", read_only=True)
+
+    run_printed(shop.nodes["c"].said, "store backup", BACKUPS=tmp_path / "first")
+    said = Remedy.SAVE_AND_REPLACE_ALL.format(node="c")
+    run_printed(said, "store backup", BACKUPS=tmp_path / "second", DIRECTORY=folder / "c")
+    shutil.rmtree(folder / "c")
+    restart(shop, "c")
+    shop.check([*range(5), "later"])
+    for place in "first", "second":
+        (backup,) = backups_in(tmp_path / place, "acme")
+        assert data_in(backup, tmp_path / f"{place}-restored") == ["only on c"]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_copies_that_are_all_newer_than_their_log_get_new_logs(cluster: Cluster) -> None:
+    shop, folder = Shop(cluster), cluster.folder
+    status_when(cluster.url("a"), "all is well")
+    stop(shop, "abc")
+    newest = folder / "a" / "stores" / "shop"
+    part = stream_append("s", 4, new_events([NewEvent("E", "not in the log")]))
+    commit_into(newest / "store.db", [append_events(uuid7_bytes(), [part], None, many=False)], None)
+    for name in "bc":
+        shutil.rmtree(folder / name / "stores" / "shop")
+        shutil.copytree(newest, folder / name / "stores" / "shop")
+    restart(shop, "abc")
+    assert "remove stores/" not in status_when(cluster.url("a"), Remedy.NEW_LOGS)
+    stop(shop, "abc")
+    for name in "abc":
+        (folder / name / "log").rename(folder / f"log-of-{name}")
+    restart(shop, "abc")
+    assert recover(cluster.url("a"), "--yes")[0] == 0
+    shop.check([*range(5), "not in the log"])
+    status_when(cluster.url("a"), "all is well")
