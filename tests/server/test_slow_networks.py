@@ -146,8 +146,8 @@ def test_other_calls_end_at_their_deadline_although_bytes_arrive(
     with pyesdb.open(proxy.url) as db:
         remote = db.store()
         remote.version("s")
-        remote._store().timeout_s = 0.15  # type: ignore[attr-defined]
-        proxy.delay_s = 0.1
+        remote._store().timeout_s = 0.4  # type: ignore[attr-defined]
+        proxy.delay_s = 0.1  # for each of eight parts, so the first ones come in time
         with pytest.raises(pyesdb.DeadlineExceeded):
             remote.read("s").to_list()
         proxy.delay_s = 0
