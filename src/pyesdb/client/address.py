@@ -74,15 +74,13 @@ def parse(target: str) -> Address:
         raise InvalidTarget(  # else it would be looked up as a name, and shown
             f"the host is missing after the token: {SCHEME}://TOKEN@HOST"
         )
-    try:
-        parts = urlsplit(f"//{rest}")
-    except ValueError as error:
-        raise InvalidTarget(f"{SCHEME}://{rest:.200}: {error}") from None
+    places = re.split("[/?#]", rest)[0]  # urlsplit refuses a list that has an IPv6 address
+    parts = urlsplit(f"//{rest.removeprefix(places)}")
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
     for name in options:
         if name not in _OPTIONS:
             raise InvalidTarget(f"an address has no option {name!r}: known are {_OPTIONS}")
-    hosts = tuple(_host(place) for place in parts.netloc.split(","))
+    hosts = tuple(_host(place) for place in places.split(","))
     tls, authority = _tls(options, hosts)
     consistency = options.get("consistency", "local")
     if consistency not in ("local", "linearizable"):
@@ -125,7 +123,10 @@ def _tls(options: dict[str, str], hosts: tuple[tuple[str, int], ...]) -> tuple[b
 
 
 def _host(place: str) -> tuple[str, int]:
-    found = urlsplit(f"//{place}")
+    try:
+        found = urlsplit(f"//{place}")
+    except ValueError as error:
+        raise InvalidTarget(f"{SCHEME}://{place:.200}: {error}") from None
     try:
         port = found.port or PORT
     except ValueError:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import atexit
-import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable
@@ -18,6 +17,7 @@ from pyesdb.client.reconnecting import Call, Link, PendingCall
 from pyesdb.concurrency.changes import Changes
 from pyesdb.concurrency.groups import close_members
 from pyesdb.model.errors import AccessDenied, HistoryChanged, PyesdbError
+from pyesdb.model.mutexes import new_lock, new_rlock
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 
@@ -140,8 +140,8 @@ class Connection:
 
         self.homes = Homes(address, link_to, self._store_ids)
         self.link = self.homes.links[0]
-        self._mutex = threading.Lock()
-        self._watching = threading.RLock()
+        self._mutex = new_lock()
+        self._watching = new_rlock()
         _open.add(self)
         self._known: WeakValueDictionary[tuple[str, int], Known] = WeakValueDictionary()
         self._seen: OrderedDict[tuple[str, int], Seen] = OrderedDict()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import threading
 import time
 import warnings
 from collections.abc import Generator
@@ -36,6 +35,7 @@ from pyesdb.model.administration import (
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import DatabaseClosed, HistoryChanged, StoreRemoved
 from pyesdb.model.events import Origin
+from pyesdb.model.mutexes import new_rlock
 from pyesdb.model.names import SYSTEM
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
@@ -180,7 +180,7 @@ class SyncRemoteDatabase(RemoteDatabase):
     ) -> None:
         super().__init__(connection, timeout_s, read_only=read_only)
         self._thread = thread
-        self._closing = threading.RLock()
+        self._closing = new_rlock()
         connection.check_thread = thread.check if thread.is_green else None
 
     def find(self, store_id: str, types: Types | None, timeout_s: float | None) -> SyncRemoteStore:

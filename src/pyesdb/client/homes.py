@@ -11,11 +11,12 @@ Invariants:
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
+
+from pyesdb.model.mutexes import new_lock
 
 if TYPE_CHECKING:
     from pyesdb.client.address import Address
@@ -49,7 +50,7 @@ class Homes:
         self.links = [link_to(address._replace(hosts=hosts[n:] + hosts[:n])) for n in turns]
         """In the order of the hosts."""
         self._used = used
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._by_store: dict[str, _Home] = {}
 
     def of(self, store_id: str) -> Link:

@@ -12,12 +12,12 @@ Invariants:
 from __future__ import annotations
 
 import socket
-import threading
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from pyesdb.model.errors import HistoryChanged, PyesdbError, Unavailable
+from pyesdb.model.mutexes import new_lock
 from pyesdb.telemetry.log import logger
 from pyesdb.telemetry.tracing import traceparent
 from pyesdb.wire import codec
@@ -63,7 +63,7 @@ class Lane:
 
     def __init__(self, link: Link) -> None:
         self._link = link
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         link.lane_waits = self._mutex.locked
         self._socket: socket.socket | None = None
         self._welcome: m.Welcome | None = None

@@ -8,7 +8,6 @@ Invariants:
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,6 +16,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from pyesdb.model.errors import PyesdbError
+from pyesdb.model.mutexes import new_lock
 from pyesdb.wire import codec
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ class _Asked:
 
     def __init__(self, connection: Connection, sent: Call) -> None:
         self.body = sent.body
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._answer: tuple[bytes, int, PyesdbError | None] | None = None
         self._done: OnDone | None = None
         self.cancel = connection.call(sent, self._answered)

@@ -37,6 +37,7 @@ from pyesdb.model.errors import (
     PyesdbError,
     Unavailable,
 )
+from pyesdb.model.mutexes import new_lock
 from pyesdb.model.process import fork_mark
 from pyesdb.telemetry.log import logger
 from pyesdb.telemetry.tracing import traceparent
@@ -166,7 +167,7 @@ class Link:
         self._mark = fork_mark()
         self._thread = threading.get_ident()
         """The thread of the loop."""
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._new: deque[PendingCall] = deque()
         """Calls of other threads that the loop has not seen yet."""
         self._waking = False

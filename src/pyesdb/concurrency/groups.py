@@ -13,13 +13,13 @@ Invariants:
 from __future__ import annotations
 
 import sys
-import threading
 import time
 from collections.abc import Iterable
 from typing import Protocol
 from weakref import WeakSet, WeakValueDictionary
 
 from pyesdb.concurrency.signals import AsyncWaiter, Signal, Waiter
+from pyesdb.model.mutexes import new_rlock
 
 CLOSING_S = 2.0
 """How long the close of a database waits for consumers that were not closed."""
@@ -62,7 +62,7 @@ class Group:
         """Notified when events are returned or settled, or the subscription changes."""
         self._members: WeakSet[Member] = WeakSet()
         # reentrant: a task that is collected as garbage leaves, whatever this thread is doing
-        self._mutex = threading.RLock()
+        self._mutex = new_rlock()
         self._turns: dict[object, _Turn] = {}
 
     def join(self, member: Member) -> None:
@@ -118,7 +118,7 @@ class Groups:
     """The groups of one store, by the number of the subscription."""
 
     def __init__(self) -> None:
-        self._mutex = threading.RLock()
+        self._mutex = new_rlock()
         self._groups: WeakValueDictionary[int, Group] = WeakValueDictionary()
         self.used = False
         """Whether there was ever a group. This is quicker to check after each commit than whether

@@ -15,6 +15,7 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Protocol
 
+from pyesdb.model.mutexes import new_rlock
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:  # a program without an event loop does not load asyncio
@@ -101,7 +102,7 @@ class Signal:
 
     def __init__(self, on_wait: Callable[[], None] = lambda: None) -> None:
         # reentrant, because garbage collection may end a waiting task while this thread holds it
-        self._mutex = threading.RLock()
+        self._mutex = new_rlock()
         self._on_wait = on_wait
         self.waiting: dict[Waiter, None] = {}
 

@@ -12,22 +12,22 @@ an error never stores its events twice.
 # pyright: reportPrivateUsage=false
 
 import os
-import threading
 from typing import Any
 from uuid import UUID
 
 from pyesdb.model.events import NewEvent, Place, Record
 from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.mutexes import new_rlock
 
 _PLACES_MAX = 1000
 """Streams recorded for each event. Beyond that, the event has a new id in every other stream."""
 
-_lock = threading.RLock()  # reentrant: a signal handler may append the very same event
+_lock = new_rlock()  # reentrant: a signal handler may append the very same event
 
 
 def _after_fork() -> None:
     global _lock
-    _lock = threading.RLock()
+    _lock = new_rlock()
 
 
 os.register_at_fork(after_in_child=_after_fork)

@@ -3,7 +3,6 @@
 `node.node` adds how stores are opened, kept in line with the catalog, and closed.
 """
 
-import threading
 from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ from msgspec.structs import replace
 from pyesdb.config import settings as table
 from pyesdb.model.config import Origin, StoreConfig
 from pyesdb.model.errors import PyesdbError, StoreRemoved
+from pyesdb.model.mutexes import new_rlock
 from pyesdb.node.catalog.catalog import Catalog, Record, Template
 from pyesdb.node.directory import Layout
 from pyesdb.node.keyring import Keyring
@@ -44,7 +44,7 @@ class Context(ABC):
         self.leaving: set[int] = set()
         """The incarnations whose copies this node may be about to delete."""
         self.opened = OpenStores(read_only=read_only)
-        self._mutex = threading.RLock()
+        self._mutex = new_rlock()
         self._runtimes: WeakValueDictionary[str, StoreRuntime] = WeakValueDictionary()
         """The stores that have a handle or open files."""
         self._lock_files: dict[str, LockFile] = {}

@@ -27,6 +27,7 @@ from pyesdb.model.errors import (
     NewerFormat,
     NotADatabase,
 )
+from pyesdb.node.strict_path import StrictPath
 from pyesdb.sqlite import files
 from pyesdb.sqlite.errors import translate, typed_errors
 from pyesdb.sqlite.flushing import flush
@@ -77,7 +78,7 @@ class Layout:
     """Paths of one database directory."""
 
     def __init__(self, base: Path) -> None:
-        self.base = base
+        self.base = base = StrictPath(base)
         self.stores = base / "stores"
         self.locks = base / "locks"
         self.trash = base / "trash"
@@ -177,6 +178,7 @@ def set_format(base: Path, database: str, form: int = FORMAT) -> None:
 
 
 def _marker(base: Path) -> Marker | None:
+    base = StrictPath(base)
     if base.exists() and not base.is_dir():
         raise InvalidTarget(f"{base} is a file: give a directory")
     content = _marker_bytes(base)

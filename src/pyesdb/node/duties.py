@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from pyesdb.model.mutexes import new_lock
 from pyesdb.telemetry.log import logger
 
 
@@ -36,7 +37,7 @@ class Duties:
 
     def __init__(self) -> None:
         self._duties: dict[str, Duty] = {}
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._changed = threading.Condition(self._mutex)
         self._stopped = False
         self._runner = 0

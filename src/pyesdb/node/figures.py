@@ -7,12 +7,12 @@ are read only when its files have changed, so idle stores cost two calls of `sta
 from __future__ import annotations
 
 import os
-import threading
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from pyesdb.model.errors import PyesdbError
+from pyesdb.model.mutexes import new_lock
 from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
 from pyesdb.node.lifecycle.listing import Visible, everything, status_of
 from pyesdb.store.reading import answers
@@ -39,7 +39,7 @@ class Figures:
     """The figures of the stores of one node, as they were read last."""
 
     def __init__(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._known: dict[int, _Known] = {}
         """By incarnation."""
 

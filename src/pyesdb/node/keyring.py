@@ -5,12 +5,12 @@ given to one handle opens the stores for all handles, until that handle is close
 stored once. Invariants: no key is kept here; the source of a closed handle is dropped.
 """
 
-import threading
 from pathlib import Path
 
 from pyesdb.config.keys import KeySource
 from pyesdb.model.errors import AccessDenied, PyesdbError
 from pyesdb.model.keys import Key
+from pyesdb.model.mutexes import new_lock
 from pyesdb.sqlite import cipher
 
 
@@ -21,7 +21,7 @@ class Keyring:
         self._sources: tuple[KeySource, ...] = ()
         self._users: list[int] = []
         """For each source, the number of handles that were opened with it."""
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._fitting: set[tuple[str, str]] = set()
         """Store ids and key checks for which a key was found: a listing asks once for each."""
         self.add(source)

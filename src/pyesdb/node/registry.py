@@ -8,7 +8,6 @@ import os
 import shutil
 import socket
 import tempfile
-import threading
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,13 +15,14 @@ from pathlib import Path
 from pyesdb.concurrency.groups import close_members
 from pyesdb.config.keys import KeySource
 from pyesdb.model.errors import DatabaseClosed, DatabaseLocked, Forked
+from pyesdb.model.mutexes import new_rlock
 from pyesdb.node.node import Node
 from pyesdb.node.replication import Replication
 from pyesdb.sqlite.forking import detect_fork, in_child
 from pyesdb.sqlite.locks import command_of
 
 _registry: dict[tuple[int, int, bool], Node] = {}
-_registry_lock = threading.RLock()
+_registry_lock = new_rlock()
 
 
 def open_node(
@@ -158,7 +158,7 @@ def _locked_here(node: Node) -> DatabaseLocked:
 
 def _after_fork(error: Forked) -> None:
     global _registry_lock
-    _registry_lock = threading.RLock()
+    _registry_lock = new_rlock()
     for node in _registry.values():
         node.abandon(error)
     _registry.clear()

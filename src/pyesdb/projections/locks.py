@@ -10,15 +10,15 @@ it.
 import fcntl
 import hashlib
 import os
-import threading
 from contextlib import suppress
 
+from pyesdb.model.mutexes import new_lock
 from pyesdb.projections import inherited
 
 SUFFIX = "-pyesdb"
 _OFFSETS = 1 << 62
 
-_mutex = threading.Lock()
+_mutex = new_lock()
 
 
 class _Held:
@@ -96,7 +96,7 @@ def _locked(descriptor: int, key: int) -> bool:
 def _forget() -> None:
     """Runs in a forked child: the locks belong to its parent."""
     global _mutex
-    _mutex = threading.Lock()
+    _mutex = new_lock()
     for file in _open.values():
         os.close(file.descriptor)
     _open.clear()

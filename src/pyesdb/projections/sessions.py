@@ -5,17 +5,17 @@ tenants can share the connections of a pool. PostgreSQL lets a session take a lo
 `_owners` distinguishes the projectors of this process.
 """
 
-import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
+from pyesdb.model.mutexes import new_lock
 from pyesdb.projections import inherited
 from pyesdb.projections.blocking import settled
 
 _TRY_LOCK, _UNLOCK = "SELECT pg_try_advisory_lock(%s)", "SELECT pg_advisory_unlock(%s)"
 
-_mutex = threading.Lock()
+_mutex = new_lock()
 """Never held during a blocking call."""
 _sessions: dict[object, "LockSession"] = {}
 
@@ -99,7 +99,7 @@ async def check(connection: Any) -> None:
 def _forget() -> None:
     """Runs in a forked child: the sessions belong to its parent."""
     global _mutex
-    _mutex = threading.Lock()
+    _mutex = new_lock()
     _sessions.clear()
 
 

@@ -14,9 +14,9 @@ closing them drops SQLite's own locks. Invariant: no lock outlives the connectio
 import fcntl
 import os
 import struct
-import threading
 from contextlib import suppress
 
+from pyesdb.model.mutexes import new_rlock
 from pyesdb.sqlite.forking import Inherited, in_child
 from pyesdb.sqlite.weak_connections import WeakConnections
 
@@ -42,7 +42,7 @@ class _File:
 
 
 _files: dict[Key, _File] = {}
-_mutex = threading.RLock()
+_mutex = new_rlock()
 
 
 def enter(connection: Inherited, key: Key) -> None:
@@ -135,7 +135,7 @@ def _asked(kind: int, first: int, count: int) -> bytes:
 def _forget(_: object) -> None:
     """In a child: close the descriptors; the parent keeps the locks."""
     global _mutex
-    _mutex = threading.RLock()
+    _mutex = new_rlock()
     files = list(_files.values())
     _files.clear()
     for file in files:

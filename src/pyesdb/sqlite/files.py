@@ -9,7 +9,6 @@ another file by its path (so: persistent WAL).
 
 import ctypes
 import os
-import threading
 import time
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
@@ -28,6 +27,7 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.keys import Key
+from pyesdb.model.mutexes import new_lock
 from pyesdb.sqlite import cipher
 from pyesdb.sqlite.connection import BUSY_MS, Connection
 from pyesdb.sqlite.errors import index_is_not_ready, typed_errors
@@ -54,7 +54,7 @@ _INDEX_S, _INDEX_POLL_S = 2.0, 0.005
 """How long a read-only connection waits while a writer fills the index of the log."""
 _WRITE, _ALONE = "mode=rw", "immutable=1"
 
-_vfs_lock = threading.Lock()
+_vfs_lock = new_lock()
 _vfs_loaded = False
 
 

@@ -35,6 +35,7 @@ from typing import Protocol
 import apsw
 
 from pyesdb.model.errors import Forked
+from pyesdb.model.mutexes import new_rlock
 from pyesdb.model.process import fork_mark
 from pyesdb.sqlite.weak_connections import WeakConnections
 
@@ -56,11 +57,11 @@ _mark = fork_mark()
 _here = threading.local()
 """`lock`: the lock of this thread. `member`: removes it from `_locks` when the thread ends."""
 _locks: set[threading.RLock] = set()
-_joining = threading.RLock()
+_joining = new_rlock()
 """Held by a fork, so that no further thread begins to use SQLite."""
-_forking = threading.RLock()
+_forking = new_rlock()
 """Threads that fork at the same time do so one after the other."""
-_noticing = threading.RLock()
+_noticing = new_rlock()
 opened: WeakConnections[Inherited] = WeakConnections()
 """The connections of this process."""
 _below: set[apsw.VFSFile] = set()
@@ -120,7 +121,7 @@ def in_sqlite() -> threading.RLock:
 def _join() -> threading.RLock:
     if _refusal:
         raise Forked(_refusal)
-    lock = threading.RLock()
+    lock = new_rlock()
     member = _Member(lock)
     with _joining:
         _locks.add(lock)
@@ -244,7 +245,7 @@ def detect_fork() -> None:
 
 def _in_child() -> None:
     global _noticing
-    _noticing = threading.RLock()
+    _noticing = new_rlock()
     _begin(
         f"a thread of its parent was inside SQLite for longer than {WAIT_S:g} s when it "
         "forked. Fork again, or start a new process (multiprocessing: 'spawn')",
@@ -260,7 +261,7 @@ def _begin(why: str, error: Forked) -> None:
     if not quiet and not _refusal:
         _refusal = f"this process cannot open a database: {why}"
     _locks, _here = set[threading.RLock](), threading.local()
-    _joining, _forking, _wanted = threading.RLock(), threading.RLock(), None
+    _joining, _forking, _wanted = new_rlock(), new_rlock(), None
     for function in _told:
         function(error)
     for connection in opened:

@@ -18,6 +18,7 @@ from pathlib import Path
 from weakref import WeakSet
 
 from pyesdb.model.errors import PyesdbError
+from pyesdb.model.mutexes import new_lock
 from pyesdb.sqlite.errors import translate, typed_errors
 from pyesdb.sqlite.forking import in_child
 
@@ -40,11 +41,11 @@ class LockFile:
         self._closed = False
         self._owner: object = None
         # `with` on the lock itself: a signal can interrupt the `with` of a Condition half-way
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._free = threading.Condition(self._mutex)
         self._queue: list[object] = []
         """Threads of this process that wait in `acquire`, in order of arrival."""
-        self._opening = threading.Lock()
+        self._opening = new_lock()
         _all.add(self)
 
     def _open(self) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
@@ -27,6 +26,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.events import Origin
 from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Done, Outcome
 from pyesdb.sqlite import files
 from pyesdb.sqlite.cipher import Keys
@@ -109,8 +109,8 @@ class StoreRuntime:
         self._pool = pool
         self._on_open = on_open
         self._copy_check = copy_check
-        self._mutex = threading.Lock()
-        self._configuring = threading.Lock()
+        self._mutex = new_lock()
+        self._configuring = new_lock()
         self.changes = Changes(lambda: on_wait(self))
         self._shares_log = log is not None
         self.applier = Applier(

@@ -7,13 +7,13 @@ event is. `resolve` reports all mistakes at once.
 import pickle
 from collections.abc import Callable
 from functools import lru_cache, partial
-from threading import RLock
 from typing import Any, TypeVar
 
 from pyesdb.model.checks import check_int
 from pyesdb.model.errors import RequestError
 from pyesdb.model.event_classes import KINDS, kind_of, name_of
 from pyesdb.model.events import RecordedEvent
+from pyesdb.model.mutexes import new_rlock
 from pyesdb.model.names import check_type
 from pyesdb.types.codecs import Codec, NoCodec, Upcaster, called
 from pyesdb.types.resolved import Resolved
@@ -34,7 +34,7 @@ class EventTypes:
         self._classes: dict[tuple[str, type, int], None] = {}
         self._upcasters: list[tuple[str, int, Upcaster]] = []
         self._resolved: Resolved | None = None
-        self._lock = RLock()  # any thread may import a module that registers, at any time
+        self._lock = new_rlock()  # any thread may import a module that registers, at any time
 
     def add(self, type: _Class[T], *, name: str | None = None, version: int = 1) -> _Class[T]:  # noqa: A002
         """Register a class for the event type `name`, by default the name of the class; returns it.

@@ -19,6 +19,7 @@ from pyesdb.concurrency.timer import timer
 from pyesdb.model.commands import Command, Gone, Settle, with_digest
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.mutexes import new_rlock
 from pyesdb.model.outcomes import Done, Outcome, Refused, error_of
 from pyesdb.telemetry.log import logger
 
@@ -50,7 +51,7 @@ class BackgroundSender:
         self._in_flight = in_flight
         self._on_answer = on_answer
         # reentrant: a task that is collected as garbage leaves, whatever this thread is doing
-        self._mutex = threading.RLock()
+        self._mutex = new_rlock()
         self._armed = inf
         """When the timer calls next (monotonic seconds)."""
         self._posted: tuple[Command, Settlements | None] | None = None

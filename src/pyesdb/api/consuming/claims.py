@@ -5,7 +5,6 @@ Invariants:
 - The events of every committed claim are in `InFlight`.
 """
 
-import threading
 import time
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, NamedTuple
@@ -20,6 +19,7 @@ from pyesdb.model.errors import OutcomeUnknown, PyesdbError
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
+from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Done
 from pyesdb.model.subscriptions import DeliveredEvent, Lease, delivered
 
@@ -136,7 +136,7 @@ class Claims:
         """The subscription's cursor, and the position up to which the store was examined."""
         self.unknown: list[SentCommand] = []
         """Commands whose outcome is not known."""
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._awaited: set[bytes] = set()
         """Ids of those of them whose outcome a call waits for. No other call asks for it."""
         self.flushing: list[Waiter] = []

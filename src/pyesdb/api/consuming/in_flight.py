@@ -10,7 +10,6 @@ Invariants:
 - No event is delivered after half of its lease has passed.
 """
 
-import threading
 import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
@@ -20,6 +19,7 @@ from typing import NamedTuple
 from pyesdb.model.commands import Nack
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import CLAIM_EVENTS_MAX, REASON_CHARACTERS_MAX
+from pyesdb.model.mutexes import new_lock
 from pyesdb.model.subscriptions import DeliveredEvent, Kept, Lease
 from pyesdb.telemetry.clock import now_us
 
@@ -62,7 +62,7 @@ class InFlight:
     """
 
     def __init__(self, consumer: bytes, kept: Kept, ended: Callable[[Owner], bool]) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._ended = ended
         self.ready: deque[DeliveredEvent] = deque()
         self.held: dict[int, Held] = {}

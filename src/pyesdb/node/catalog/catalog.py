@@ -15,7 +15,6 @@ Streams `$token-<name>` have the access tokens of a server (`tokens`), `$node-<n
 a cluster that are drained, and `$zone-<name>` their zones (`nodes`).
 """
 
-import threading
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -29,6 +28,7 @@ from pyesdb.model.errors import Corrupt, OutcomeUnknown
 from pyesdb.model.events import NewEvent, RecordedEvent, new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import POSITION_MAX
+from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Appended
 from pyesdb.node.catalog import first_event
 from pyesdb.node.catalog.actor import actor
@@ -385,7 +385,7 @@ class Catalog:
     ) -> None:
         self._system = system
         self._place_by = place_by
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._fold = Fold()
         self._seen = 0
 

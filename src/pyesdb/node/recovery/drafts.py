@@ -15,7 +15,6 @@ Invariant: no draft is deleted whose owner is alive or that the catalog refers t
 import os
 import re
 import shutil
-import threading
 import time
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -26,6 +25,7 @@ from uuid import uuid4
 
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
+from pyesdb.model.mutexes import new_lock
 from pyesdb.node.catalog.catalog import CREATED
 from pyesdb.node.context import Context
 from pyesdb.node.directory import Layout
@@ -43,7 +43,7 @@ _EMPTY = re.compile(r"\.(.+)\.([0-9]+)\.new")
 
 _own_locks: set[Path] = set()
 """Lock files of this process's drafts: a record lock does not exclude its own process."""
-_mutex = threading.Lock()
+_mutex = new_lock()
 
 
 class Draft:
@@ -139,7 +139,7 @@ def _end(node: Context, draft: Draft) -> None:
 def _forget(_: object) -> None:
     """In a forked child: the drafts belong to the parent."""
     global _mutex
-    _mutex = threading.Lock()
+    _mutex = new_lock()
     _own_locks.clear()
 
 

@@ -8,9 +8,9 @@ an error of one store is not raised in a call of another one.
 """
 
 import resource
-import threading
 import time
 
+from pyesdb.model.mutexes import new_lock
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.telemetry.log import logger
 
@@ -37,7 +37,7 @@ class OpenStores:
         self.most = default_most()
         self._descriptors = _descriptors() * 2 // 3
         self._read_only = read_only
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._open: set[StoreRuntime] = set()
         self._closed: set[StoreRuntime] = set()
         """Stores that closed since the last expiry run, which must still expire their events."""

@@ -23,6 +23,7 @@ import time
 from dataclasses import dataclass
 
 from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.model.mutexes import new_lock
 from pyesdb.node.upkeep.inotify import Notices
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.telemetry.clock import now_us
@@ -148,7 +149,7 @@ class Poller:
         """When the next store is due, unless one was `_added` since."""
         self._added = False
         self._notices = Notices[Watched]()
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._changed = threading.Condition(self._mutex)
         self._stopped = False
         self._running = False

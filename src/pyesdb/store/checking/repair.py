@@ -24,6 +24,7 @@ from typing import TypeVar
 
 from pyesdb.model.commands import RecordSnapshot, with_digest
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
+from pyesdb.model.mutexes import new_lock
 from pyesdb.sqlite import files, other_programs, tail
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.sqlite.other_programs import Misfit, Pages
@@ -64,7 +65,7 @@ def repaired(path: Path, *, read_only: bool = False) -> Pages:
 
     Raises Unavailable if the file could be repaired, but may not be changed here.
     """
-    with _locks.setdefault(path, threading.Lock()):
+    with _locks.setdefault(path, new_lock()):
         try:
             before = _stamp(path)
             known = _outcomes.get(path)

@@ -1,13 +1,13 @@
 """The read connections of one store. A read borrows one for a page, and holds none in between."""
 
 import os
-import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 from weakref import WeakSet
 
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
+from pyesdb.model.mutexes import new_lock
 from pyesdb.sqlite import cipher, files, replace_directory, tail
 from pyesdb.sqlite.cipher import KeyCheck, Keys
 from pyesdb.sqlite.errors import FAILURES, MovedError, index_is_not_ready, translate, typed_errors
@@ -67,7 +67,7 @@ class ReaderPool:
         self._inode: tuple[int, int] | None = None
         self._check: KeyCheck | None = None
         """Identifies the key of the open file; None: it is not encrypted."""
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._closed: PyesdbError | None = None
 
     def read(self, question: Callable[[Reader], T]) -> T:

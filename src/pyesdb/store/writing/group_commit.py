@@ -27,6 +27,7 @@ from pyesdb.model import limits
 from pyesdb.model.commands import Barrier, Command, Entry, with_digest
 from pyesdb.model.errors import DeadlineExceeded, PyesdbError
 from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Outcome
 from pyesdb.sqlite.locks import LockFile, command_of
 from pyesdb.store.writing.applier import Applier
@@ -75,7 +76,7 @@ class WaitingCalls:
     """
 
     def __init__(self, on_deadline: Callable[[AsyncCall], float | None]) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = new_lock()
         self._queued: deque[PendingCall] = deque()
         self._queued_bytes = 0
         self._space = threading.Condition(self._mutex)

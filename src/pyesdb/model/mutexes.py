@@ -1,0 +1,45 @@
+"""Locks for `with`, which release the lock also when a signal handler raises (Ctrl-C).
+
+Before Python 3.14, the locks of `threading` do that. Python 3.14 runs signal handlers between the
+return of an `__enter__` written in C and the start of the block, and then never calls `__exit__`.
+"""
+
+import sys
+import threading
+from typing import Any, cast
+
+_NEEDS_GUARD = sys.version_info >= (3, 14)
+
+
+def new_lock() -> threading.Lock:
+    """A `threading.Lock`, or an object that behaves like one."""
+    lock = threading.Lock()
+    return cast("threading.Lock", Guarded(lock)) if _NEEDS_GUARD else lock
+
+
+def new_rlock() -> "threading.RLock":
+    """A `threading.RLock`, or an object that behaves like one."""
+    lock = threading.RLock()
+    return cast("threading.RLock", Guarded(lock)) if _NEEDS_GUARD else lock
+
+
+class Guarded:
+    """A lock that gives signal handlers no chance to run between its acquisition and the block.
+
+    Handlers run when a Python function starts and after a call of a C function. So `__enter__`
+    acquires by advancing an iterator, which is not a call, and `__exit__` is the lock's C method.
+    """
+
+    __slots__ = ("__exit__", "_acquisitions", "_lock", "acquire", "release")
+
+    def __init__(self, lock: Any) -> None:
+        self._lock = lock
+        self._acquisitions = iter(lock.acquire, None)
+        self.acquire, self.release, self.__exit__ = lock.acquire, lock.release, lock.__exit__
+
+    def __enter__(self) -> None:
+        for _ in self._acquisitions:
+            return
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._lock, name)

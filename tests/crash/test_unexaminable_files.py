@@ -1,0 +1,26 @@
+"""A file of a database that cannot be examined is never taken for a missing one."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from pyesdb.node.directory import Layout
+
+
+@pytest.mark.parametrize("code", [errno.EACCES, errno.EIO])
+def test_an_error_is_raised(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int) -> None:
+    def fail(*_: object, **__: object) -> None:
+        raise OSError(code, os.strerror(code))
+
+    layout = Layout(tmp_path)
+    file, folder = layout.file("shop"), layout.trashed("shop", 1).parent
+    assert (file.exists(), layout.base.is_dir(), layout.base.is_file()) == (False, True, False)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "stat", fail)
+        for check in (file.exists, file.is_file, folder.is_dir):
+            with pytest.raises(OSError, match=os.strerror(code)):
+                check()
