@@ -56,13 +56,14 @@ def test_a_machine_is_replaced_by_one_with_another_address(
     nodes["b"].stop()
     shutil.rmtree(tmp_path / "b")
     cluster.members["b"] = Member("b", LOOPBACK, *free_ports(2))
-    for name in "ac":
-        nodes[name].stop()
-        cluster.begin(name).wait_until_ready()
-    append(cluster.url("c"), "Second")
     cluster.begin("b").wait_until_ready()
-    assert types(cluster.url("b")) == ["First", "Second"]
-    wait_until_well(cluster.url("b"))
+    for name, other in "ac", "ca":
+        wait_until_well(cluster.url("b"))
+        nodes[name].stop()
+        append(cluster.url(other), f"Without-{name}")  # the new node is part of the majority
+        cluster.begin(name).wait_until_ready()
+    assert types(cluster.url("b")) == ["First", "Without-a", "Without-c"]
+    wait_until_well(cluster.url("a"))
 
 
 def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path: Path) -> None:

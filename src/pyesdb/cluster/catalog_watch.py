@@ -10,6 +10,7 @@ A node that reaches neither its log nor another node cannot know of any change. 
 from __future__ import annotations
 
 import os
+import shlex
 import signal
 import threading
 import time
@@ -113,13 +114,14 @@ class CatalogWatch:
                 "the catalog of this node is too old: start it again, and it is copied"
             )
         if system.log_state is State.DIVERGED:
+            directory = shlex.quote(str(node.base))
             return StoreFailed(
                 "The catalog of this node has another history than its log, so the node may have "
                 "stores and events that no other node has. Nothing was deleted. Save them with "
-                f"`pyesdb store backup --all --dir BACKUPS --data {node.base}`, then start the "
-                "node with an empty directory. If most nodes report this, keep their directories: "
-                "move `log` out of the directory of every node, start all of them, and run "
-                "`pyesdb cluster recover`."
+                f"`pyesdb store backup --all --dir BACKUPS --data {directory}`, then start the "
+                "node with an empty directory. If the other nodes do not serve either, keep all "
+                "directories: stop all nodes, move `log` out of the directory of each, start them, "
+                "and run `pyesdb cluster recover`."
             )
         return system.stopped
 
