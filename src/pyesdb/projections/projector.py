@@ -204,10 +204,9 @@ class Work:
         """The progress of the projection. The read model is not changed."""
         found = await self._do(self._read_mark())
         history = await self._origin.history()
-        head = await self._origin.head()
         if found is not None:
             self._check_history(found, history)
-            self._check_end(found.position, head)
+        head = await self._checked_head(history, 0 if found is None else found.position)
         return ProjectionStatus(
             self._name,
             self._origin.id,
@@ -237,9 +236,8 @@ class Work:
         self._history = await ask(self._origin.history)
         try:
             await self._do(self._open(rebuilding=rebuilding))
-            head = await ask(self._origin.head)  # after the checkpoint, which may just have moved
-            if not rebuilding:
-                self._check_end(self._at, head)
+            if not rebuilding:  # after the checkpoint is read, which may just have moved
+                await ask(lambda: self._checked_head(self._history, self._at))
             yield
         finally:
             await self.close()
@@ -330,12 +328,20 @@ class Work:
                 "or created again): rebuild() the projection"
             )
 
-    def _check_end(self, position: int, head: int) -> None:
-        if position > head:
+    async def _checked_head(self, history: History, position: int) -> int:
+        """The last position of the store. Raises HistoryChanged if the checkpoint is past it."""
+        head = await self._origin.head()
+        if position <= head:
+            return head
+        cursor = pyesdb.Cursor(history.incarnation, position)
+        try:  # a follower distinguishes a late node of a cluster from a store that went back
+            async with self._origin.follow(self._selector, cursor):
+                return position
+        except pyesdb.HistoryChanged:
             raise pyesdb.HistoryChanged(
                 f"{self._what} is at {position}, but the store ends at {head}: it has lost events "
                 "that were projected, so rebuild() the projection"
-            )
+            ) from None
 
     # -- events
 
