@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any, cast
 from uuid import UUID
 
@@ -15,12 +16,14 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.stream_log import StreamLog
 from pyesdb.embedded.database import node_of
+from pyesdb.projections import Projection
 from pyesdb.server import shares
 from pyesdb.server.access import Identity
 from tests.cluster.nodes import Nodes
 from tests.cluster.test_copies import wait_until
 from tests.cluster.test_placement import wait_for_followers
 from tests.server import tools
+from tests.server.proxy import through_proxy
 
 pytestmark = pytest.mark.slow
 
@@ -143,6 +146,35 @@ def test_a_client_that_changes_the_node_sees_what_it_has_seen(urls: list[str]) -
             written.append("s", NewEvent("E", number))
             read._store().known.seen.entry = written._store().known.seen.entry
             assert len(list(read.read("s"))) == number + 1
+
+
+def test_a_late_node_is_not_taken_for_another_history(urls: list[str], tmp_path: Path) -> None:
+    projection = Projection("p")
+    projection.on()(lambda tx, event: None)
+    with (
+        through_proxy(int(urls[0].rstrip("/").rpartition(":")[2])) as proxy,
+        pyesdb.open(proxy.url) as moving,
+        pyesdb.open(urls[0]) as here,
+        pyesdb.open(urls[2]) as there,
+    ):
+        written, late = here.store(), there.store()
+        late.stats()
+
+        def append() -> pyesdb.Cursor:
+            for _ in range(5):
+                result = written.append("s", NewEvent("E"))
+            return pyesdb.Cursor(result.token.incarnation, result.position)
+
+        assert late.follow(after=append()).get(0) is None
+        append()
+        projection.catch_up(written, tmp_path / "model.db")
+        assert projection.status(late, tmp_path / "model.db").lag == 0
+        append()
+        store = moving.store()
+        store.append("s", NewEvent("E"))
+        proxy.target = int(urls[2].rstrip("/").rpartition(":")[2])
+        proxy.cut()
+        assert store.append("s", NewEvent("E")).position == 17
 
 
 def test_a_client_that_changes_the_node_finds_the_stores_that_it_has_changed(

@@ -92,10 +92,12 @@ class Known:
             )
 
     def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
-        """What a server is to check; None if no event was seen. Raises HistoryChanged."""
+        """What a server is to check after a reconnect, if anything. Raises HistoryChanged."""
         self.check_database(welcome)
         if isinstance(self.ended, HistoryChanged):
             raise self.ended.with_traceback(None)
+        if welcome is self.welcome:
+            return None
         position, event_id = self._newest
         head = max(position, self.changes.head.position)
         return m.Mark(head, position, event_id) if head else None

@@ -13,6 +13,7 @@ from pyesdb.client.reconnecting import Call
 from pyesdb.concurrency.changes import notify_consumers
 from pyesdb.model import queries as q
 from pyesdb.model.checks import check_progress
+from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.errors import ConnectionLost, PyesdbError
 from pyesdb.model.events import Origin, RecordedEvent
 from pyesdb.model.outcomes import Appended, Done, Outcome, Refused, error_of
@@ -27,12 +28,12 @@ if TYPE_CHECKING:
     from pyesdb.api.typed import Types
     from pyesdb.client.connection import Connection, Known
     from pyesdb.model.administration import Job
-    from pyesdb.model.commands import Command
 
 T = TypeVar("T")
 JOB_S = 30 * 24 * 3600.0
 """Long work has no deadline of its own."""
 _position = itemgetter(3)
+_WITH_EVENTS = q.Page, q.Examined, q.PollResult
 _FROM_ANY_COPY = q.ContinueRead, q.Progress, q.Head, q.Examine, q.EventsAt, q.Poll
 """Queries that need not be linearizable. The end of a read is fixed by its first page; followers
 and consumers get every event in order, however late their node is."""
@@ -92,7 +93,16 @@ class RemoteStore:
         applied = m.LATEST if latest else self.known.seen.entry
         body, follows = codec.encode_query(query), type(query) in _FOLLOWING
         return Call(
-            "query", self.store_id, self.incarnation, body, limit, b"", applied, "", follows
+            "query",
+            self.store_id,
+            self.incarnation,
+            body,
+            limit,
+            b"",
+            applied,
+            "",
+            follows,
+            self.known,
         )
 
     def read_ahead(self, read: q.ReadStream | q.ReadAll) -> ReadAhead:
@@ -107,7 +117,9 @@ class RemoteStore:
     def _call(
         self, kind: m.Kind, body: bytes, timeout_s: float, id_: bytes = b"", applied: int = 0
     ) -> Call:
-        return Call(kind, self.store_id, self.incarnation, body, timeout_s, id_, applied)
+        return Call(
+            kind, self.store_id, self.incarnation, body, timeout_s, id_, applied, known=self.known
+        )
 
     def _latest(self, timeout_s: float) -> Call | None:
         """A call that is answered when its node has all that was committed before it.
@@ -131,13 +143,31 @@ class RemoteStore:
             raise error_of(outcome)
         if isinstance(outcome, Appended):  # wakes followers of this process at once
             self.changes.head.seen(max(map(_position, outcome.results), default=0))
+            self._saw_appended(command, outcome)
         else:
             notify_consumers(self.changes.groups, [command])
         return outcome
 
     def _answer(self, asked: q.Query[T] | Job[T], value: Value) -> T:
         self._saw(value.applied)
-        return cast(T, codec.decode_answer(asked, value.body, self._origin))
+        answer = codec.decode_answer(asked, value.body, self._origin)
+        if isinstance(answer, _WITH_EVENTS):
+            self._saw_read(answer)
+        return cast(T, answer)
+
+    def _saw_appended(self, command: Command, outcome: Appended) -> None:
+        """Record the last event of an append, by which a server recognizes this history."""
+        if isinstance(command, AppendEvents) and command.appends and not outcome.duplicate:
+            events = command.appends[-1].events
+            if events:
+                self.known.saw(_position(outcome.results[-1]), events[-1][1])
+
+    def _saw_read(self, answer: q.Page | q.Examined | q.PollResult) -> None:
+        """Record the newest event of an answer, which may be in reverse order."""
+        for event in answer.events[:1] + answer.events[-1:]:
+            self.known.saw(event.position, event._id)  # pyright: ignore[reportPrivateUsage]
+        if isinstance(answer, q.Examined) and answer.scanned_id:
+            self.known.saw(answer.scanned, answer.scanned_id)
 
     def _result(self, job: Job[T], value: Value) -> T:
         """The answer to a job. Nodes of earlier releases wrongly report a scavenge as `erased`."""

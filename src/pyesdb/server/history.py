@@ -1,8 +1,8 @@
 """Checks that a store still has the events that a client saw before it connected.
 
 An older copy of the directory has the same database id and incarnations, so only its content shows
-that it went back. Clients send a `Mark` with their calls. The first mark of each store is checked
-once for each connection, and the calls on that store wait for the result.
+that it went back. After a reconnect, clients send a `Mark` with their calls. It is checked once for
+each store and connection, and the calls on that store wait for the result.
 
 Invariants:
 - Calls that waited begin in the order in which they arrived.

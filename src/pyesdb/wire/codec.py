@@ -62,6 +62,7 @@ class _Examined(msgspec.Struct, array_like=True):
     scanned: int
     position: int
     page: int
+    scanned_id: bytes = b""
 
 
 class _Polled(msgspec.Struct, array_like=True):
@@ -218,7 +219,7 @@ def decode_job(data: bytes) -> Job:
 
 _PACK: dict[Any, Callable[[Any], Any]] = {
     q.Page: lambda page: _Page(_rows(page.events), page.version, page.head, page.following),
-    q.Examined: lambda f: _Examined(_rows(f.events), f.scanned, f.position, f.page),
+    q.Examined: lambda f: _Examined(_rows(f.events), f.scanned, f.position, f.page, f.scanned_id),
     q.PollResult: lambda f: _Polled(_rows(f.events), replace(f, events=[])),
 }
 _UNPACK: dict[Any, tuple[Any, Callable[[Any, Origin], Any]]] = {
@@ -228,7 +229,7 @@ _UNPACK: dict[Any, tuple[Any, Callable[[Any, Origin], Any]]] = {
     ),
     q.Examined: (
         _Examined,
-        lambda f, o: q.Examined(_events(f.events, o), f.scanned, f.position, f.page),
+        lambda f, o: q.Examined(_events(f.events, o), f.scanned, f.position, f.page, f.scanned_id),
     ),
     q.PollResult | None: (
         _Polled | None,

@@ -1,0 +1,43 @@
+"""The catalog of a new cluster begins at a random position, which all nodes agree on."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pyesdb.cluster import catalog_log
+from pyesdb.cluster.members import cluster_of
+from pyesdb.cluster.replication import Replication
+from tests.cluster.conftest import SECRET, three
+from tests.cluster.nodes import Nodes
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("program")]
+
+
+def test_each_node_makes_the_same_catalog_from_its_log(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create, cluster = Replication.create, cluster_of("shop", "a", three(), SECRET)
+
+    def as_in_a_new_cluster(self: Replication, *args: Any) -> Any:
+        if args == ("$system", 0):
+            return catalog_log._make_catalog(self, cluster)
+        return create(self, *args)
+
+    monkeypatch.setattr(Replication, "create", as_in_a_new_cluster)
+    monkeypatch.setattr(Nodes, "fetch", None)  # no node may depend on another one's file
+    nodes = Nodes(data_dir)
+    try:
+        nodes.open()
+        incarnation = nodes.databases[0].create_store("shop").info().incarnation
+        assert incarnation > 1_000_000
+        nodes.close()
+        shutil.rmtree(data_dir / "b" / "stores" / "$system")
+        nodes.open()
+        nodes.catch_up()
+        assert {db.store("shop").info().incarnation for db in nodes.databases} == {incarnation}
+    finally:
+        nodes.discard()
