@@ -189,7 +189,7 @@ class Consumer(Iterator[DeliveredEvent]):
     Settle each: `with consumer.handling(event)`, or `ack` and `nack`. Threads may share it: an
     event is not given to one while an earlier one of its stream is in another's hands. Leaving the
     block returns what is not settled, and no attempt is counted. Raises StoreRemoved,
-    SubscriptionRemoved and DatabaseClosed when there is nothing to consume any more; WindowFull
+    SubscriptionRemoved, HistoryChanged or DatabaseClosed when it cannot continue; WindowFull
     when all that one may hold is in the hands of the thread that asks for more.
     """
 
