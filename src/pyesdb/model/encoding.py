@@ -209,7 +209,7 @@ def decode_as(data: bytes, type_: type[Any], what: str, of: object = None) -> An
         if is_model(type_):
             return reader(type_)(data)
         return msgspec.json.decode(data, type=type_, dec_hook=decode_hook)
-    except (msgspec.MsgspecError, TypeError, ValueError, NameError, NotImplementedError) as error:
+    except (msgspec.MsgspecError, TypeError, ValueError, NameError, RuntimeError) as error:
         what = what if of is None else f"{what} of {of!r}"
         raise InvalidEvent(f"{what} is not a {type_.__name__}: {error}") from error
 

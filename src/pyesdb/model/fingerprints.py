@@ -168,7 +168,7 @@ def _bound_to(method: object) -> list[object]:
 
     The method has no `__self__`. It holds the object together with the object's class.
     """
-    held: list[object] = list(getattr(method, "__dict__", {}).values())
+    held: list[Any] = list(getattr(method, "__dict__", {}).values())
     return [one for one in held if any(type(one) is other for other in held)]
 
 

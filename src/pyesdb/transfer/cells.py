@@ -95,9 +95,8 @@ class Cells:
         value = self.value(*names)
         if value is None or type(value) is int:
             return value
-        written = (
-            value if isinstance(value, str) else next(filter(None, map(self.raw, names))).decode()
-        )
+        raw = next(self.raw(name) for name in names if name in self._found)
+        written = value if isinstance(value, str) else raw.decode()
         if found := _INTEGER.fullmatch(written.strip()):
             return int(found[1])
         raise pyesdb.InvalidEvent(f"{names[0]} must be an integer, not {value!r:.60}")

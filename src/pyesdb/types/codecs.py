@@ -213,7 +213,7 @@ def _msgspec(cls: type) -> Callable[[bytes], Any]:
         return msgspec.json.Decoder(cls, dec_hook=encoding.decode_hook).decode
     except Exception as error:  # annotations and default factories may raise anything
         reason = str(error).partition("\n")[0] or type(error).__name__
-        if isinstance(error, NotImplementedError) and "takes_self" in reason:
+        if "takes_self" in reason:
             reason = (
                 "a default in it is computed from the object (`@field.default` or takes_self=True "
                 "of attrs). Give the field a plain default, and set it in __attrs_post_init__"
