@@ -242,7 +242,10 @@ REFUSED: dict[str, tuple[Any, str]] = {
         Anything([b"abcd"]),
         r"value\[0\] would be 'YWJjZA==' instead of b'abcd'",
     ),
-    "keys that are one in JSON": (Anything({1: 2, "1": 3}), r"value\[1\] would be lost"),
+    "keys that are one in JSON": (
+        Anything({1: 2, "1": 3}),
+        "two keys of one mapping become the text '1'",
+    ),
     "a subclass in a field": (
         Ordered([Engraved("a", text="to Ada")]),
         r"lines\[0\].text would be lost.* annotate lines\[0\] with Engraved",
