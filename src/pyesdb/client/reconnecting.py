@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from random import random
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 from uuid import UUID
 
 import msgspec
@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     import socket
 
     from pyesdb.client.address import Address
-    from pyesdb.client.connection import Known
     from pyesdb.client.websocket import BytesLike, WebSocket
 
 _RETRY_S, _RETRY_MAX_S = 0.05, 2.0
@@ -72,6 +71,18 @@ _AWAY_S = 1.0
 whether it was stopped, and asks again."""
 
 
+class History(Protocol):
+    """What a client has seen of one store; see `connection.Known`."""
+
+    def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
+        """What a server is to check, if anything. Raises HistoryChanged."""
+        ...
+
+    def end(self, error: PyesdbError) -> None:
+        """End all handles of this history."""
+        ...
+
+
 class Call(NamedTuple):
     """What is sent. `id`: of the command or the request."""
 
@@ -88,7 +99,7 @@ class Call(NamedTuple):
     follows: bool = False
     """Whether a follower or consumer asks, and repeats the query after a failure. Its deadline is
     extended while long messages arrive, because on a slow network no attempt would succeed."""
-    known: Known | None = None
+    known: History | None = None
     """The history that the caller's handle belongs to."""
     mark: m.Mark | None = None
     """What the client of a forwarded call has seen."""

@@ -22,8 +22,8 @@ class Follower(Iterator[RecordedEvent]):
     twice.
 
     Made by `Store.follow`. It waits for what is new until `stop()`; between pages it holds neither
-    a connection nor a lock. Raises StoreRemoved, HistoryChanged or DatabaseClosed when its store has
-    ended. Used by one thread at a time, but for `stop()`. Also a context manager.
+    a connection nor a lock. Raises StoreRemoved, HistoryChanged or DatabaseClosed when its store
+    has ended. Used by one thread at a time, but for `stop()`. Also a context manager.
     """
 
     def __init__(
