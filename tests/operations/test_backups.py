@@ -11,6 +11,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.operations import back_up, backups_in, every
+from tests.earlier_catalogs import catalogs_beginning_after
 
 
 @pytest.fixture
@@ -127,7 +128,8 @@ def test_another_history_under_the_same_id_is_left_alone(two: Any, tmp_path: Pat
     """A second database with the same directory; a store that was removed and made anew."""
     target = tmp_path / "backups"
     back_up(two, target, keep=1)
-    with pyesdb.open(tmp_path / "other", durability="os") as db:
+    alike = catalogs_beginning_after(two.store().info().incarnation - 1)
+    with alike, pyesdb.open(tmp_path / "other", durability="os") as db:
         back_up(db, target, keep=1)
     assert len(backups_in(target, "default")) == 2
     [good] = backups_in(target, "a")

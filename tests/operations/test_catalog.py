@@ -24,6 +24,7 @@ from tests.cli.conftest import run_here
 from tests.contract.other import other
 from tests.contract.tools import everything
 from tests.crash.test_log_end import damage_log
+from tests.earlier_catalogs import catalogs_beginning_after
 from tests.verify.tools import checkpoint, flip
 
 Break = Callable[[Path], None]
@@ -296,6 +297,7 @@ def break_at(base: Path, what: bytes) -> None:
     flip(catalog(base), catalog(base).read_bytes().index(what))
 
 
+@catalogs_beginning_after(0)
 def test_a_catalog_of_another_database_says_nothing_of_our_stores(tmp_path: Path) -> None:
     """Machines that are set up alike give the same incarnations to different stores."""
     for name, max_count in (("ours", None), ("theirs", 2)):

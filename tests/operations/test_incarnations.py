@@ -12,6 +12,7 @@ import pyesdb
 from pyesdb import Cursor, HistoryChanged, NewEvent
 from pyesdb.node.catalog import incarnations
 from pyesdb.operations import rebuild_catalog
+from tests.earlier_catalogs import catalogs_beginning_after
 
 
 @pytest.mark.parametrize("store_id", ["default", "acme"])
@@ -48,11 +49,11 @@ def test_incarnations_stay_exact_in_json_after_many_rebuilds(
 
 
 @pytest.mark.parametrize("store_id", ["default", "acme"])
+@catalogs_beginning_after(0)
 def test_a_restore_between_catalogs_of_earlier_releases_makes_a_new_history(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, store_id: str
+    tmp_path: Path, store_id: str
 ) -> None:
     """Both begin at position 1. A default store is created after the unused one is removed."""
-    monkeypatch.setattr("pyesdb.node.recovery.system_store.random_beginning", lambda: 0)
     with pyesdb.open(tmp_path / "one") as one, pyesdb.open(tmp_path / "two") as two:
         if store_id == "default":
             one.save_template("one-more-event")

@@ -18,6 +18,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, projections, select
 from pyesdb.projections import AsyncProjection, HandlerFailed, Projection, locks
+from tests.earlier_catalogs import catalogs_beginning_after
 from tests.projections.conftest import kit_of, marked
 from tests.projections.kits import OFTEN, TABLE, UPSERT, WRONG, Kit
 
@@ -538,6 +539,7 @@ def test_a_copy_under_the_same_id_is_another_history(lite: Kit, tmp_path: Path) 
     assert lite.totals() == {"a": (6, 2)}
 
 
+@catalogs_beginning_after(0)
 def test_two_databases_with_the_same_ids_are_told_apart(tmp_path: Path) -> None:
     made = Projection("p")
     made.on("A")(nothing)

@@ -24,6 +24,7 @@ from pyesdb.model.commands import append_events, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
+from tests.earlier_catalogs import catalogs_beginning_after
 from tests.server.recorded import PLACE, Recorded, conversation
 from tests.server.tools import serving
 
@@ -74,9 +75,10 @@ def value_of(message: list[Any]) -> Any:
 
 
 @pytest.fixture
-def recorded_incarnations(monkeypatch: pytest.MonkeyPatch) -> None:
+def recorded_incarnations() -> Iterator[None]:
     """The recorded calls name the incarnations of a catalog that begins at position 1."""
-    monkeypatch.setattr("pyesdb.node.recovery.system_store.random_beginning", lambda: 0)
+    with catalogs_beginning_after(0):
+        yield
 
 
 @pytest.mark.usefixtures("recorded_incarnations")

@@ -16,10 +16,12 @@ from typing import Any
 
 import apsw
 
+from pyesdb.store.offline.commit import incarnation_of
 from pyesdb.transfer import export_events
 from tests.crash.faultbook.book import Skipped, entry
 from tests.crash.faultbook.disk import DOUBT
 from tests.crash.faultbook.scene import HURT, OTHER, Scene, patched
+from tests.earlier_catalogs import catalogs_beginning_after
 
 DIRECTORY = r"(AccessDenied|StoreFailed|StoreStarting|Unavailable): "
 
@@ -197,7 +199,10 @@ def foreign(scene: Scene) -> Iterator[Scene]:
     """Another database, which must be as it was when the block ends."""
     (scene.directory / "other").mkdir()
     other = Scene(scene.directory / "other")
-    other.open()
+    first = incarnation_of(scene.file("default"))
+    assert first is not None
+    with catalogs_beginning_after(first - 1):  # so only the id of the database differs
+        other.open()
     other.make()
     other.work()
     content = other.read()
