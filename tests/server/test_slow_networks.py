@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 from unittest.mock import Mock
 
@@ -117,6 +119,33 @@ def test_a_client_that_reads_slowly_is_not_taken_for_one_that_does_not(served: S
             return [is_ended_with(size) for size in (900, 800, 810)]
 
         assert on_loop(connection, check) == [False, False, True]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the queue of a socket")
+def test_the_server_notices_reading_that_only_shortens_the_queue_of_the_system(
+    served: Serving,
+) -> None:
+    """The transport's own buffer can stay the same for minutes, above all with TLS."""
+    url, peer = f"ws://127.0.0.1:{served.port}/connect", ("127.0.0.1", served.port)
+    with websocket.connected(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
+        connection = connection_of(served)
+
+        def fill() -> None:
+            while not connection.transport.get_write_buffer_size():
+                connection.transport.write(LARGE)
+            connection.transport.get_write_buffer_size = lambda: 1
+
+        on_loop(connection, fill)
+        assert on_loop(connection, connection.unsent_bytes) > 1
+        client.setblocking(False)
+
+        def has_read_all() -> bool:
+            with suppress(BlockingIOError):
+                client.recv(16 << 20)
+            return on_loop(connection, connection.unsent_bytes) == 1
+
+        wait_for(has_read_all)
+        del connection.transport.get_write_buffer_size
 
 
 @both_connections

@@ -116,7 +116,7 @@ class Direct(Protocol):
         ...
 
     def unsent_bytes(self) -> int:
-        """How much waits for the network. With TLS this falls in steps of whole messages."""
+        """A count of bytes that wait for the network. It falls while the client reads."""
         ...
 
 

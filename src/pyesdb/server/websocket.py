@@ -5,8 +5,12 @@ three turns of the event loop for a call. So a `Session` may take small messages
 send small answers at once. Everything else goes through the application, as with other servers.
 """
 
+import fcntl
+import sys
+import termios
 from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, cast
 
 from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIOProtocol
@@ -54,7 +58,13 @@ class WebSocket(WebSocketsSansIOProtocol):
 
     def unsent_bytes(self) -> int:
         """See `session.Direct`."""
-        return 0 if self.transport.is_closing() else self.transport.get_write_buffer_size()
+        if self.transport.is_closing():
+            return 0
+        queued = 0
+        with suppress(OSError):  # Linux reports the queue of a socket, other systems do not
+            number = fcntl.ioctl(self.transport.get_extra_info("socket"), termios.TIOCOUTQ, b"0000")
+            queued = int.from_bytes(number, sys.byteorder)
+        return self.transport.get_write_buffer_size() + queued
 
     def data_received(self, data: bytes) -> None:
         """Take what the client sends."""
@@ -78,7 +88,7 @@ class WebSocket(WebSocketsSansIOProtocol):
     def _show_life(self) -> None:
         self._alive = None
         is_open = self.conn.state is State.OPEN and not self.transport.is_closing()
-        if is_open and not self.unsent_bytes():
+        if is_open and not self.transport.get_write_buffer_size():
             self.conn.send_ping(b"")
             self.transport.write(b"".join(self.conn.data_to_send()))
 
