@@ -178,6 +178,19 @@ def test_a_port_that_is_taken_is_named(tmp_path: Path) -> None:
         assert f"port {port}: " in refused("--data", str(tmp_path / "data"), "--port", port)
 
 
+@pytest.mark.slow
+def test_a_server_with_a_certificate_names_the_option_for_its_address(
+    tmp_path: Path, certificate: tuple[Path, Path]
+) -> None:
+    options = "--tls-cert", str(certificate[0]), "--tls-key", str(certificate[1])
+    command = [*COMMAND, "serve", "--port", "0", "--data", str(tmp_path / "data"), *options]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout is not None
+        line = process.stdout.readline()
+        process.send_signal(signal.SIGTERM)
+    assert "(add ?tls=on to the address) at pyesdb://127.0.0.1:" in line
+
+
 def test_a_certificate_for_the_name_of_this_machine(
     tmp_path: Path, certificate: tuple[Path, Path]
 ) -> None:

@@ -127,12 +127,13 @@ def serve(
         stack.callback(application.close)
 
         def ready() -> None:
-            place = f"[{address}]" if ":" in address else address
-            url = f"pyesdb://{place}:{port}"
+            url = f"pyesdb://[{address}]:{port}" if ":" in address else f"pyesdb://{address}:{port}"
             if form == "json":  # it may go to the same place as stdout
                 logger.info("serving", extra={"url": url})
             else:
-                show.say(f"serving {db} at {url}", Serving(url=url))
+                # scripts add a store or options to the address, so it has none and comes last
+                tls = "" if certificate is None else " with TLS (add ?tls=on to the address)"
+                show.say(f"serving {db}{tls} at {url}", Serving(url=url))
             notify("READY=1")
 
         stack.enter_context(_backups(db, settings, application.service.meter))
