@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 import pyesdb
-from pyesdb import operations
+from pyesdb import operations, transfer
 from pyesdb.cli.app import main
 from pyesdb.client.address import parse
 from tests.server.tools import serving
@@ -158,6 +158,27 @@ def test_backups_do_not_go_to_a_directory_named_like_an_address() -> None:
     with pytest.raises(pyesdb.InvalidConfig, match="not an address"):
         pyesdb.open("data", config={"backup_to": "s3://bucket/events"})
     assert list(Path().iterdir()) == []
+
+
+@pytest.mark.parametrize("path", [ADDRESS, Path(ADDRESS), f"s3://key:{SECRET}@bucket/events"])
+def test_an_address_in_place_of_a_file_is_not_shown(path: Any, database: Any) -> None:
+    store = database.store()
+    for call in (
+        lambda: database.backup_store("default", path),
+        lambda: database.restore_backup(path),
+        lambda: transfer.export_events(store, path),
+        lambda: transfer.import_events(store, path),
+    ):
+        with pytest.raises(pyesdb.RequestError, match="is an address") as caught:
+            call()
+        assert SECRET not in str(caught.value)
+    assert list(Path().iterdir()) == []
+
+
+def test_a_file_may_have_a_name_like_a_host(database: Any) -> None:
+    database.store()
+    database.backup_store("default", "shop.backup:2024")
+    assert Path("shop.backup:2024").is_file()
 
 
 def test_an_address_in_place_of_the_settings_is_not_shown() -> None:

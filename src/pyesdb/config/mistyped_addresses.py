@@ -7,7 +7,7 @@ a local database and acknowledge events that its server never receives.
 import os
 import re
 
-from pyesdb.model.errors import InvalidTarget
+from pyesdb.model.errors import InvalidTarget, RequestError
 
 _WRAPPING = r"""\A(?:[\s\ufeff\u200b"'`\u2018\u2019\u201c\u201d<(\\=]|[A-Z_]+=)+"""
 """What a copied or badly quoted value may begin with."""
@@ -72,6 +72,17 @@ def check_not_an_address(path: str) -> None:
     else:
         state = "Nothing was created. For a directory of that name, begin the path with ./"
     raise InvalidTarget(f"{_mistake(path, text)}. {state}")
+
+
+def check_local_file(path: str) -> None:
+    """Raise RequestError if the path of a file is an address. The error does not show the path.
+
+    A file in a directory that exists may have any name.
+    """
+    if looks_like_an_address(path) and not os.path.isdir(os.path.dirname(path) or "."):
+        raise RequestError(
+            "The path of the file is an address. Nothing was read or written. Give a local path."
+        )
 
 
 def _mistake(path: str, text: str) -> str:

@@ -8,6 +8,7 @@ import os
 from os import PathLike
 from pathlib import Path
 
+from pyesdb.config.mistyped_addresses import check_local_file
 from pyesdb.model.errors import RequestError
 from pyesdb.sqlite import files
 from pyesdb.sqlite.errors import typed_errors
@@ -23,6 +24,7 @@ def checked_path(path: object) -> Path:
         raise RequestError(f"path must be a str or a path, not {path!r:.60}")
     if not given or "\0" in given:
         raise RequestError(f"path {given!r:.60} names no file: give the path of a file")
+    check_local_file(given)
     return Path(os.path.abspath(given))
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 import pyesdb
+from pyesdb.config.mistyped_addresses import check_local_file
 
 Place = str | PathLike[str] | BinaryIO
 _OWN = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
@@ -35,6 +36,7 @@ def writing(target: Place, *, overwrite: bool) -> Generator[BinaryIO]:
         target.flush()
         return
     path = os.fspath(target)
+    check_local_file(str(path))
     if _is_special(path):
         with open(path, "wb") as file:
             yield file

@@ -16,6 +16,7 @@ from os import PathLike
 from typing import Any, BinaryIO, Self, TypeVar, cast
 
 import pyesdb
+from pyesdb.config.mistyped_addresses import check_local_file
 from pyesdb.transfer.errors import InvalidExport, TruncatedExport
 from pyesdb.transfer.export_format import LINE_BYTES_MAX
 from pyesdb.transfer.files import Place, refuse_own, zstd_module
@@ -142,6 +143,7 @@ class Lines(Iterator[bytes]):
         """Whether the last line had a line end. A truncated file usually has none."""
         if isinstance(source, (str, PathLike)):
             self.name = os.fspath(source)
+            check_local_file(str(self.name))
             refuse_own(os.path.realpath(self.name))
             self._raw = cast("BinaryIO", open(self.name, "rb"))  # noqa: SIM115  (see __exit__)
             self._owned = True
