@@ -27,6 +27,8 @@ def closed_at_the_end(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         return made[-1]
 
     monkeypatch.setattr(sqlite3, "connect", connected)
+    # once these connections are closed, a later test's file may get the inode of a store's file
+    monkeypatch.setattr("pyesdb.projections.store_files._kept", {})
     yield
     for connection in made:
         with suppress(sqlite3.ProgrammingError):  # it belongs to another thread
