@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import shutil
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -473,6 +474,14 @@ def test_a_node_with_another_catalog_is_saved(cluster: Cluster, tmp_path: Path) 
         assert data_in(backup, tmp_path / f"{place}-restored") == ["only on c"]
 
 
+def follow_new_logs(shop: Shop) -> None:
+    stop(shop, "abc")
+    for name in "abc":
+        (shop.cluster.folder / name / "log").rename(shop.cluster.folder / f"log-of-{name}")
+    restart(shop, "abc")
+    assert recover(shop.cluster.url("a"), "--yes")[0] == 0
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(280)
 def test_copies_that_are_all_newer_than_their_log_get_new_logs(cluster: Cluster) -> None:
@@ -487,10 +496,34 @@ def test_copies_that_are_all_newer_than_their_log_get_new_logs(cluster: Cluster)
         shutil.copytree(newest, folder / name / "stores" / "shop")
     restart(shop, "abc")
     assert "remove stores/" not in status_when(cluster.url("a"), Remedy.NEW_LOGS)
-    stop(shop, "abc")
-    for name in "abc":
-        (folder / name / "log").rename(folder / f"log-of-{name}")
-    restart(shop, "abc")
-    assert recover(cluster.url("a"), "--yes")[0] == 0
+    follow_new_logs(shop)
     shop.check([*range(5), "not in the log"])
     status_when(cluster.url("a"), "all is well")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_nodes_whose_catalogs_are_all_newer_than_the_log_get_new_logs(cluster: Cluster) -> None:
+    """The logs are on disks of their own, which are put back from snapshots."""
+    shop, folder = Shop(cluster), cluster.folder
+    stop(shop, "abc")
+    for name in "abc":
+        shutil.copytree(folder / name / "log", folder / f"old-log-of-{name}")
+    restart(shop, "abc")
+    shop.append("a", "not in the log")
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        db.create_store("acme").append("s", NewEvent("E"), timeout=60)
+    status_when(cluster.url("a"), "all is well")
+    stop(shop, "abc")
+    for name in "abc":
+        shutil.rmtree(folder / name / "log")
+        (folder / f"old-log-of-{name}").rename(folder / name / "log")
+    shop.start("abc")
+    # a node ends if the log has got a new entry; until then it only refuses clients
+    words = "move `log` out of", "refuses clients"
+    while not any(word in node.said for node in shop.nodes.values() for word in words):
+        time.sleep(0.1)
+    follow_new_logs(shop)
+    with pyesdb.open(cluster.url("b"), timeout=60) as db:
+        assert len(list(db.store("acme").read("s", consistency="linearizable", timeout=60))) == 1
+    shop.check([*range(5), "not in the log"])

@@ -95,7 +95,11 @@ class CatalogWatch:
         followed, self._follows = self._follows, node.follows_catalog
         if followed and not self._follows:
             why = node.system.problem or "it does not reach the log, and access tokens have changed"
-            logger.error("this node cannot follow the catalog, so it refuses clients: %s", why)
+            logger.error(
+                "this node cannot follow the catalog, so it refuses clients: %s. If that lasts, "
+                "run `pyesdb cluster status` with the cluster secret",
+                why,
+            )
         elif self._follows and not followed:
             logger.info("this node follows the catalog again")
 
