@@ -14,6 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.client.credentials import tls_context
 from pyesdb.cluster.certificates import (
     CheckedCopy,
     Tls,
@@ -26,6 +27,7 @@ from pyesdb.cluster.log_process import process_of
 from pyesdb.cluster.members import Member
 from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.results import CertificateState
+from pyesdb.wire import certificates
 from tests.cli.conftest import run_here
 from tests.cluster.authority import Authority
 from tests.cluster.conftest import SECRET, Make, three
@@ -57,12 +59,11 @@ def test_a_certificate_that_other_nodes_would_refuse_is_refused(authority: Autho
     [
         ({"places": ""}, "it has no subjectAltName"),
         ({"places": "IP:127.0.0.1"}, "not valid for 'localhost'"),  # only its common name fits
-        ({"more": "authorityKeyIdentifier=none"}, "Missing Authority Key Identifier"),
         ({"kind": "ed448"}, "nats-server needs one of these keys"),
         ({"serial": "-5"}, "negative serial number"),
     ],
 )
-def test_a_node_is_as_strict_as_nats_server_and_the_newest_python(
+def test_a_node_is_as_strict_as_nats_server(
     authority: Authority, options: dict[str, Any], why: str
 ) -> None:
     files = authority.sign("localhost", **({"places": "DNS:localhost"} | options))
@@ -70,10 +71,34 @@ def test_a_node_is_as_strict_as_nats_server_and_the_newest_python(
         check_tls(Tls(*files, authority.ca), "localhost")
 
 
-def test_an_authority_without_key_usage_is_refused(tmp_path: Path) -> None:
-    authority = Authority(tmp_path / "lax", has_key_usage=False)
-    with pytest.raises(RequestError, match=r"key usage extension.*needs keyUsage=keyCertSign"):
-        check_tls(Tls(*authority.sign("a"), authority.ca), "127.0.0.1")
+@pytest.mark.parametrize(
+    ("has_key_usage", "more", "why"),
+    [
+        (False, "", "key usage extension"),
+        (True, "authorityKeyIdentifier=none", "Missing Authority Key Identifier"),
+    ],
+)
+def test_only_a_node_on_a_strict_python_refuses_what_that_python_refuses(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_key_usage: bool, more: str, why: str
+) -> None:
+    authority = Authority(tmp_path / "lax", has_key_usage=has_key_usage)
+    tls = Tls(*authority.sign("a", more=more), authority.ca)
+    monkeypatch.setattr(certificates, "IS_STRICT", False)
+    (warning,) = check_tls(tls, "127.0.0.1").warnings
+    assert why in warning
+    monkeypatch.setattr(certificates, "IS_STRICT", True)
+    with pytest.raises(RequestError, match=rf"{why}.*needs keyUsage=keyCertSign"):
+        check_tls(tls, "127.0.0.1")
+    assert check_tls(tls, "127.0.0.1", is_alone=True).warnings == (warning,)
+
+
+def test_the_check_knows_whether_this_python_is_strict() -> None:
+    assert (ssl.VERIFY_X509_STRICT in tls_context(None).verify_flags) == certificates.IS_STRICT
+
+
+def test_an_only_node_needs_no_certificate_for_nats_server(authority: Authority) -> None:
+    tls = Tls(*authority.sign("localhost", places=""), authority.ca)
+    assert check_tls(tls, "localhost", is_alone=True).warnings == ()
 
 
 def test_a_certificate_expires_with_its_own_authority(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ import pytest
 import pyesdb
 from pyesdb.cluster.certificates import Tls, check_tls
 from pyesdb.cluster.members import cluster_of, parse_members
+from pyesdb.wire import certificates
 from tests.cluster.conftest import program  # noqa: F401  (a fixture)
 from tests.docs.test_server_pages import HOWTO, typed
 
@@ -39,15 +40,18 @@ def test_the_secret_and_the_certificates_fit_to_the_service(tmp_path: Path) -> N
     for member in members:
         assert cluster_of(given["--cluster"], member.name, members, secret).own == member
         files = [tmp_path / f"{member.name}.{kind}" for kind in ("pem", "key")]
-        check_tls(Tls(files[0], files[1], tmp_path / "ca.pem"), member.host)
+        assert not check_tls(Tls(files[0], files[1], tmp_path / "ca.pem"), member.host).warnings
 
 
-def test_an_authority_that_is_made_again_keeps_its_certificates(tmp_path: Path) -> None:
+def test_an_authority_that_is_made_again_keeps_its_certificates(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if shutil.which("openssl") is None:
         pytest.skip("openssl makes the certificates")
     lax = block("**1. A secret", "sh").replace("-addext keyUsage=critical,keyCertSign,cRLSign", "")
     subprocess.run(["sh", "-ec", lax], cwd=tmp_path, check=True, capture_output=True)
     tls = Tls(tmp_path / "a.pem", tmp_path / "a.key", tmp_path / "ca.pem")
+    monkeypatch.setattr(certificates, "IS_STRICT", True)
     with pytest.raises(pyesdb.RequestError, match="needs keyUsage"):
         check_tls(tls, "a.example.com")
     text = (HOWTO / "cluster-operating.md").read_text("utf-8")

@@ -27,9 +27,9 @@ class Tls(NamedTuple):
     """Certificates of the authority; None: those of the system."""
 
 
-def check_tls(tls: Tls, host: str) -> Checked:
+def check_tls(tls: Tls, host: str, *, is_alone: bool = False) -> Checked:
     """Check that other nodes accept the certificate for a host; raises RequestError."""
-    return check_for_nodes(tls.cert, tls.key, tls.ca, host)
+    return check_for_nodes(tls.cert, tls.key, tls.ca, host, is_alone=is_alone)
 
 
 def certificate_problem(state: CertificateState | None) -> str:

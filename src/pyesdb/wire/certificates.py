@@ -1,11 +1,12 @@
 """Checks the certificate of a server before it is used, by a TLS handshake in memory.
 
 A single server does not know its clients, so it refuses only what all of them would refuse, and
-warns about the rest (`check_for_clients`). A node knows that every supported Python and nats-server
-may meet its certificate, so it refuses what any of them would refuse (`check_for_nodes`).
+warns about the rest (`check_for_clients`). A node also refuses what nats-server or its own Python
+would refuse between nodes, and warns about what only a newer Python would (`check_for_nodes`).
 """
 
 import ssl
+import sys
 from collections.abc import Generator
 from contextlib import contextmanager
 from datetime import datetime, timedelta
@@ -18,6 +19,8 @@ from pyesdb.telemetry.clock import now_us
 from pyesdb.wire import x509
 
 WARN_BEFORE = timedelta(days=30)
+IS_STRICT = sys.version_info >= (3, 13)
+"""Whether this Python connects to other nodes with VERIFY_X509_STRICT."""
 _INVALID_PURPOSE = 26
 """X509_V_ERR_INVALID_PURPOSE of OpenSSL."""
 
@@ -65,11 +68,14 @@ def check_for_clients(cert: Path, key: Path) -> Checked:
     return Checked(server, min(one.not_after for one in chain), advised)
 
 
-def check_for_nodes(cert: Path, key: Path, ca: Path | None, host: str) -> Checked:
+def check_for_nodes(
+    cert: Path, key: Path, ca: Path | None, host: str, *, is_alone: bool = False
+) -> Checked:
     """Check that the other nodes accept a certificate for a host. Raises RequestError.
 
     Between nodes both sides show their certificate, so this one is tried on both sides.
     `ca`: the authorities; None for those of the system.
+    `is_alone`: the cluster has one node, so only clients meet the certificate.
     """
     with _reading(cert, key, ca):
         server, client = _server(cert, key), _client(ca)
@@ -78,10 +84,11 @@ def check_for_nodes(cert: Path, key: Path, ca: Path | None, host: str) -> Checke
         for_clients, chain = _server(cert, key), _chain(cert, ca)
     _check_dates(cert, chain[0])
     server.verify_mode = ssl.CERT_REQUIRED
-    client.hostname_checks_common_name = False  # as in nats-server
-    for context in (server, client):
-        context.verify_flags |= ssl.VERIFY_X509_STRICT  # as in Python 3.13
-    if why := _refusal_of_nats(chain) or _reason(_handshake(server, client, host)):
+    client.hostname_checks_common_name = is_alone  # nats-server ignores it
+    why = ("" if is_alone else _refusal_of_nats(chain)) or _reason(_handshake(server, client, host))
+    client.verify_flags |= ssl.VERIFY_X509_STRICT
+    why_strictly = _reason(_handshake(server, client, host))
+    if why := why or (why_strictly if IS_STRICT and not is_alone else ""):
         authority = "the authorities of this system" if ca is None else ca
         raise RequestError(
             f"the other nodes would refuse the certificate {cert}: {why}. It must be signed by "
@@ -89,7 +96,12 @@ def check_for_nodes(cert: Path, key: Path, ca: Path | None, host: str) -> Checke
             "allowed for servers and clients. Its authority needs keyUsage=keyCertSign. See "
             '"Three machines" in the manual for commands that make such certificates'
         )
-    return Checked(for_clients, min(one.not_after for one in chain))
+    warning = (
+        f"clients and nodes on Python 3.13 or later will refuse the certificate {cert}: "
+        f'{why_strictly}. See "Renew certificates" in the manual'
+    )
+    expires = min(one.not_after for one in chain)
+    return Checked(for_clients, expires, (warning,) if why_strictly else ())
 
 
 def has_expired(expires: datetime) -> bool:

@@ -171,7 +171,8 @@ def _certificate(
     if tls_key and not tls_cert:
         raise click.UsageError("--tls-key is the key of a certificate: give --tls-cert, too")
     if cluster is not None and cluster.tls is not None:
-        return Certificate(partial(check_tls, cluster.tls, cluster.own.host))
+        is_alone = not cluster.others
+        return Certificate(partial(check_tls, cluster.tls, cluster.own.host, is_alone=is_alone))
     if tls_cert:
         return Certificate(partial(check_for_clients, Path(tls_cert), Path(tls_key or tls_cert)))
     places = [host] if cluster is None else [host, cluster.own.host]
