@@ -15,6 +15,7 @@ import pyesdb
 from pyesdb import Append, HistoryChanged, NewEvent, select
 from pyesdb.client import reconnecting
 from pyesdb.client.lane import OPEN_AFTER
+from pyesdb.operations import back_up
 from pyesdb.projections import Projection
 from tests.contract.faces import AsyncFace, SyncFace
 from tests.server.proxy import through_proxy
@@ -161,6 +162,21 @@ def test_the_same_history_goes_on_even_if_the_seen_event_is_removed(
     assert servers.first.store().scavenge().events == 1
     servers.proxy.cut()
     assert store.append("s", NewEvent("E")).position == 12
+
+
+def test_a_round_of_backups_keeps_the_record_of_the_former_database(
+    servers: Servers, tmp_path: Path
+) -> None:
+    folder = tmp_path / "backups"
+    servers.first.save_template("tenant", max_events=50)
+    with pyesdb.open(servers.proxy.url, timeout=SOON_S) as db:
+        back_up(db, folder)
+        [record] = folder.glob("catalog.*.json")
+        before = record.read_bytes()
+        servers.replace("empty")
+        back_up(db, folder)
+    assert record.read_bytes() == before
+    assert len(list(folder.glob("catalog.*.json"))) == 2
 
 
 def test_a_running_projection_ends(servers: Servers, db: Any, tmp_path: Path) -> None:

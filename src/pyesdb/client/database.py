@@ -70,9 +70,15 @@ class RemoteDatabase:
             raise DatabaseClosed
         connection.read_only = read_only
         connection.timeout_s = timeout_s
-        self.identity = welcome.database
         self.default = connection.address.default or welcome.default
         self._timeout_s = timeout_s or _DEFAULT_S
+
+    @property
+    def identity(self) -> str:
+        """The database of the last connection. A server may come back with another one."""
+        welcome = self.connection.link.welcome
+        assert welcome is not None
+        return welcome.database
 
     def __str__(self) -> str:
         return "closed" if self.connection.link.ended else str(self.connection.address)
