@@ -11,6 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.node.recovery import reconcile
 from pyesdb.operations import back_up, backups_in, erased_backups, newest_backups, rebuild_catalog
 from pyesdb.operations.backup_schedule import BackupSchedule
 from tests.cli.conftest import run_here
@@ -75,6 +76,34 @@ def test_a_store_in_the_trash_keeps_its_backups(shop: Any, folder: Path) -> None
     shop.remove_store("acme")
     assert rounds(shop, folder, 3) == [1, 1, 1]
     assert "acme" in newest_backups(folder)
+
+
+def test_a_store_whose_time_in_the_trash_is_over_keeps_its_backups(shop: Any, folder: Path) -> None:
+    shop.update_store("acme", trash_keep=0)
+    rounds(shop, folder, 1)
+    shop.remove_store("acme")
+    assert list(shop.audit(store_id="acme"))[-1].type == "StoreErased"
+    assert rounds(shop, folder, 3) == [1, 1, 1]
+    assert "acme" in newest_backups(folder)
+
+
+@pytest.mark.parametrize("is_created_again", [False, True])
+def test_a_purge_of_the_trash_counts(shop: Any, folder: Path, is_created_again: bool) -> None:
+    rounds(shop, folder, 1)
+    shop.remove_store("acme")
+    if is_created_again:
+        shop.create_store("acme")
+    shop.remove_store("acme", purge=True)
+    assert rounds(shop, folder, 2) == [1, 0]
+
+
+def test_a_purge_by_an_earlier_release_counts(
+    shop: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reconcile, "_data", lambda _, old, __: {"incarnation": old.incarnation})
+    rounds(shop, folder, 1)
+    shop.remove_store("acme", purge=True)
+    assert rounds(shop, folder, 2) == [1, 0]
 
 
 def test_a_store_that_the_catalog_has_lost_keeps_its_backups(

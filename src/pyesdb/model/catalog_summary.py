@@ -25,4 +25,4 @@ class CatalogSummary(msgspec.Struct, frozen=True):
     templates: dict[str, dict[str, Any]]
     """The settings of each template, by name."""
     erased: dict[str, tuple[int, ...]] = {}
-    """The incarnations that were erased, under each id that they have had."""
+    """The incarnations that were erased with `purge=True`, under each id that they have had."""

@@ -3,7 +3,7 @@
 An erased store gets no new backups that could displace the old ones. So a mark counts the rounds.
 
 Invariant: a backup is marked only if its manifest names this database and an incarnation that the
-catalog records as erased. A store that is merely absent, or in the trash, keeps its backups.
+catalog records as purged. A store that is absent, or was removed without `purge=True`, keeps them.
 """
 
 from collections.abc import Collection, Mapping

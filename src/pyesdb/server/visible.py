@@ -87,7 +87,7 @@ def _templates(node: Node, identity: Identity) -> dict[str, dict[str, Any]]:
 def _summary(node: Node, identity: Identity) -> CatalogSummary:
     """The summary of the catalog without tokens, and without the stores of other clients."""
     erased = {
-        id_: found for id_, found in node.catalog.erased_by_id().items() if identity.sees(id_)
+        id_: found for id_, found in node.catalog.purged_by_id().items() if identity.sees(id_)
     }
     return CatalogSummary(node.catalog.is_guarded(), None, _templates(node, identity), erased)
 

@@ -170,6 +170,8 @@ class Fold:
         self.trash: dict[int, Record] = {}
         """By incarnation: stores in the trash that are older than the record of their id."""
         self.erased: set[int] = set()
+        self.purged: set[int] = set()
+        """The erased incarnations for which a caller gave `purge=True`. The others expired."""
         self.departed: set[tuple[str, int]] = set()
         """Id and incarnation of each store that was erased, or recovered under another id."""
         self.templates: dict[str, Template] = {}
@@ -247,6 +249,9 @@ class Fold:
         if event.type == ERASED:
             change["kept_by_cluster"] = data.get("kept_by_cluster", False)
             self.erased.add(incarnation)
+            # Earlier releases record a purge only in StoreRemoved.
+            if data.get("purged") or (record.purge and record.incarnation == incarnation):
+                self.purged.add(incarnation)
             self.departed.add((record.store_id, incarnation))
         elif "as" in data:
             self.departed.add((record.store_id, incarnation))
@@ -433,13 +438,13 @@ class Catalog:
             self._update()
             return incarnation in self._fold.erased
 
-    def erased_by_id(self) -> dict[str, tuple[int, ...]]:
-        """The incarnations that were erased, under each id that they have had."""
+    def purged_by_id(self) -> dict[str, tuple[int, ...]]:
+        """The incarnations that were erased on request, under each id that they have had."""
         found: dict[str, tuple[int, ...]] = {}
         with self._mutex:
             self._update()
             for store_id, incarnation in sorted(self._fold.departed):
-                if incarnation in self._fold.erased:
+                if incarnation in self._fold.purged:
                     found[store_id] = (*found.get(store_id, ()), incarnation)
         return found
 

@@ -26,7 +26,7 @@ def summarize(node: Node) -> CatalogSummary:
         TokenDigest(found.name, found.digest, found.stores, found.may, found.calls_per_second)
         for found in sorted(node.catalog.tokens(), key=lambda found: found.name)
     )
-    return CatalogSummary(node.catalog.is_guarded(), tokens, templates, node.catalog.erased_by_id())
+    return CatalogSummary(node.catalog.is_guarded(), tokens, templates, node.catalog.purged_by_id())
 
 
 def restore(node: Node, request: RestoreCatalog) -> None:

@@ -9,6 +9,8 @@ of the id's stream, so only one succeeds.
 import os
 import time
 
+from msgspec.structs import replace
+
 from pyesdb.model.errors import PyesdbError, WrongExpectedVersion
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.node import full_disk
@@ -74,7 +76,7 @@ def _erase(node: Context, record: c.Record, now: int | None, timeout_s: float) -
     found: c.Record | None = record
     while found is not None and (now is None or found.trash_until <= now):
         try:
-            reconcile.erase(node, found, time.monotonic() + timeout_s)
+            reconcile.erase(node, replace(found, purge=now is None), time.monotonic() + timeout_s)
         except WrongExpectedVersion:  # the id's stream changed: read the catalog again
             found = find(node, record.store_id, record.incarnation)
         else:

@@ -91,6 +91,8 @@ def _data(node: Context, record: c.Record, kind: str) -> dict[str, object]:
         data["reason"] = f"its content (draft {record.draft}) was lost before it was in place"
     elif kind == c.ERASED and node.replication:  # stopped nodes and the catalog's log keep bytes
         data["kept_by_cluster"] = True
+    if kind == c.ERASED and record.purge:
+        data["purged"] = True
     return data
 
 
