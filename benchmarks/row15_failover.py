@@ -18,7 +18,7 @@ from benchmarks.rounds import Case
 from benchmarks.row8_cluster import nodes
 from benchmarks.sides import Missing
 from benchmarks.work import BODIES
-from pyesdb.cluster.local_cluster import LocalCluster, LocalNode
+from pyesdb.cluster.dev import LocalCluster, LocalNode
 from pyesdb.operations.cluster import describe
 
 TITLE = "Many stores on three nodes"

@@ -15,7 +15,7 @@ from benchmarks.peers import jetstream, umadb
 from benchmarks.plan import Plan
 from benchmarks.rounds import Case
 from benchmarks.sides import Opener
-from pyesdb.cluster.local_cluster import LocalCluster
+from pyesdb.cluster.dev import LocalCluster
 
 TITLE = "Three nodes"
 WRITERS = 64

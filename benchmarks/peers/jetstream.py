@@ -18,10 +18,10 @@ import nats
 from benchmarks.sides import Missing
 from benchmarks.work import Body, encode
 from pyesdb import InvalidConfig
-from pyesdb.cluster.log_program import find_program
-from pyesdb.cluster.log_server import LogServer
 from pyesdb.cluster.members import Member, cluster_of
-from pyesdb.cluster.ports import LOOPBACK, free_ports
+from pyesdb.cluster.nats.ports import LOOPBACK, free_ports
+from pyesdb.cluster.nats.program import find_program
+from pyesdb.cluster.nats.supervisor import LogServer
 
 START_S = 60.0
 ATTEMPTS = 30

@@ -9,8 +9,8 @@
 import sys
 
 from pyesdb.cli.app import main
-from pyesdb.cluster import log_scrubbing, truncation
-from pyesdb.cluster.log_scrubbing import LogScrubbing
+from pyesdb.cluster.upkeep import log_scrubbing, truncation
+from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
 
 
 def scrub_only(store: str) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from pyesdb.cluster.truncation import GROWN_BYTES
+from pyesdb.cluster.upkeep.truncation import GROWN_BYTES
 from tests.chaos.history import Broken
 from tests.chaos.load import SHARED
 from tests.chaos.nodes import START_S, Nodes

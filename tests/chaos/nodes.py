@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import pyesdb
-from pyesdb.cluster.local_cluster import LocalCluster, LocalNode
-from pyesdb.cluster.log_process import process_of
+from pyesdb.cluster.dev import LocalCluster, LocalNode
 from pyesdb.cluster.members import Cluster, Member, check_members
-from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.process import process_of
 from pyesdb.model.administration import ListCopies, Request, VerifyCatalog
 from pyesdb.model.results import CopyState, Problem, ReplicatedStore
 from pyesdb.operations.cluster import describe

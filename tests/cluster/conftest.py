@@ -15,11 +15,11 @@ import pytest
 
 from pyesdb import InvalidConfig
 from pyesdb.cluster.certificates import Tls
-from pyesdb.cluster.log_program import find_program
-from pyesdb.cluster.log_server import LogServer
 from pyesdb.cluster.members import Member, cluster_of
-from pyesdb.cluster.ports import LOOPBACK
-from pyesdb.node.recovery import replicas
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.program import find_program
+from pyesdb.cluster.nats.supervisor import LogServer
+from pyesdb.node.replicas import copies
 from tests.cluster.nodes import Nodes
 from tests.cluster.ports import free_ports
 
@@ -77,7 +77,7 @@ def make(program: Path, tmp_path: Path) -> Iterator[Make]:
 @pytest.fixture
 def nodes(data_dir: Path, program: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
     del program  # nats-server, which it skips without
-    made, real = Nodes(data_dir), replicas.renew
+    made, real = Nodes(data_dir), copies.renew
 
     def renew(*args: Any) -> None:
         made.renewals.append(None)
@@ -86,7 +86,7 @@ def nodes(data_dir: Path, program: Path, monkeypatch: pytest.MonkeyPatch) -> Ite
         finally:
             made.renewals.pop()
 
-    monkeypatch.setattr(replicas, "renew", renew)
+    monkeypatch.setattr(copies, "renew", renew)
     made.open()
     yield made
     made.discard()

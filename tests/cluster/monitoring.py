@@ -4,8 +4,8 @@ from pathlib import Path
 
 import msgspec
 
-from pyesdb.cluster.log_configuration import Kept
-from pyesdb.cluster.log_monitoring import Monitor
+from pyesdb.cluster.nats.configuration import Kept
+from pyesdb.cluster.nats.monitoring import Monitor
 
 
 def monitor_of(data: Path) -> Monitor:

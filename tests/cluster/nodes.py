@@ -19,13 +19,13 @@ from typing import Any
 from uuid import uuid4
 
 from pyesdb import Database
-from pyesdb.cluster.comparison import has_all
-from pyesdb.cluster.connection import Connection
-from pyesdb.cluster.log_server import LogServer
+from pyesdb.cluster.logs.comparison import has_all
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Member, cluster_of
+from pyesdb.cluster.nats.connection import Connection
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.ports import LOOPBACK
-from pyesdb.cluster.replication import Replication
 from pyesdb.embedded.database import node_of, open_directory
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import Unavailable
@@ -141,7 +141,7 @@ class Nodes:
         """What each node has its logs from."""
         return [database._backend.node.replication for database in self.databases]  # type: ignore[attr-defined]
 
-    # -- as `cluster.replication.CopySource`, and as `cluster.peers.Peers`
+    # -- as `cluster.logs.replication.CopySource`, and as `cluster.peers.Peers`
 
     def database(self, member: Member) -> Any:
         return self.databases[self.names.index(member.name)]._backend

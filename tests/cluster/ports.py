@@ -1,7 +1,7 @@
 """Ports for the nodes of tests: each process that runs tests has its own.
 
 A node listens only when the others are there. Until then another process would find its port free,
-so these are not of the range from which `pyesdb.cluster.ports` chooses.
+so these are not of the range from which `pyesdb.cluster.nats.ports` chooses.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from functools import cache
 from itertools import count
 from random import SystemRandom
 
-from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.cluster.nats.ports import LOOPBACK
 
 _COUNT = 250
 _BLOCKS = range(10_000, 20_000, _COUNT)

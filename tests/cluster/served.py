@@ -8,11 +8,11 @@ from typing import Any
 
 from pyesdb import StoreFailed
 from pyesdb.client.address import Address
+from pyesdb.cluster.admin.status import Overview
 from pyesdb.cluster.members import Member, cluster_of
-from pyesdb.cluster.overview import Overview
 from pyesdb.embedded.database import node_of
 from pyesdb.model.access import Secret
-from pyesdb.server.forwarding import Forwarding
+from pyesdb.server.calls.forwarding import Forwarding
 from tests.cluster.nodes import Nodes
 from tests.server import tools
 from tests.server.proxy import Proxy

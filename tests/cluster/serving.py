@@ -8,10 +8,10 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from pyesdb.cluster.log_process import PID
-from pyesdb.cluster.log_server import end_left_server
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.process import PID
+from pyesdb.cluster.nats.supervisor import end_left_server
 from tests.cluster.conftest import SECRET, three
 from tests.cluster.ports import free_ports
 

@@ -8,8 +8,8 @@ import pytest
 
 import pyesdb
 from pyesdb import StoreAlreadyExists, StoreStarting
-from pyesdb.server.requests import Requests
-from pyesdb.server.service import Service
+from pyesdb.server.calls.requests import Requests
+from pyesdb.server.calls.service import Service
 from tests.cluster.served import Served
 from tests.cluster.test_stores_elsewhere import shop
 

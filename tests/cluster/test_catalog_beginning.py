@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from pyesdb.cluster import catalog_log
+from pyesdb.cluster.logs import catalog_log
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import cluster_of
-from pyesdb.cluster.replication import Replication
 from tests.cluster.conftest import SECRET, three
 from tests.cluster.nodes import Nodes
 

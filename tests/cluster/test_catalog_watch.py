@@ -14,9 +14,9 @@ import pytest
 
 import pyesdb
 from pyesdb import DiskFull, NewerFormat, NewEvent, PyesdbError, StoreFailed, Unavailable
-from pyesdb.cluster import catalog_watch
-from pyesdb.cluster.catalog_watch import CatalogWatch
 from pyesdb.cluster.members import Member
+from pyesdb.cluster.upkeep import catalog_watch
+from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
 from pyesdb.log.contract import State
 from pyesdb.operations.access import add_token, remove_token

@@ -17,9 +17,9 @@ import pyesdb
 from pyesdb import NewEvent, RequestError
 from pyesdb.cli.output.answers import ANSWERS
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.moving_logs import leaving_server
-from pyesdb.cluster.ports import LOOPBACK
-from pyesdb.node.recovery import replicas
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.upkeep.moving_logs import leaving_server
+from pyesdb.node.replicas import copies
 from pyesdb.operations.cluster import describe, drain
 from tests.cli.conftest import run_here
 from tests.cluster.monitoring import monitor_of
@@ -106,7 +106,7 @@ def test_a_drained_node_that_does_not_run_has_what_the_others_lack(
         db.create_store("shop").append("s", NewEvent("E", 0))
         wait_until(lambda: having(nodes, "shop") == hosts(nodes, "shop"))
         gone = max(hosts(nodes, "shop") - {"a"})
-        real, fetch, copied = nodes.ask, replicas.make_copy, threading.Event()
+        real, fetch, copied = nodes.ask, copies.make_copy, threading.Event()
 
         def ask(member: Member, request: Any, timeout_s: float) -> Any:
             if member.name == gone:
@@ -118,7 +118,7 @@ def test_a_drained_node_that_does_not_run_has_what_the_others_lack(
             fetch(*args)
 
         monkeypatch.setattr(nodes, "ask", ask)
-        monkeypatch.setattr(replicas, "make_copy", late)
+        monkeypatch.setattr(copies, "make_copy", late)
         drain(db, gone)
 
         def left() -> int | None:

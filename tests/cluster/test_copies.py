@@ -11,14 +11,15 @@ from typing import Any
 import pytest
 
 from pyesdb import Corrupt, LimitExceeded, NewEvent, Unavailable
-from pyesdb.cluster import truncation
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.scrubbing import Scrubbing
+from pyesdb.cluster.upkeep import truncation
+from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
 from pyesdb.node import scavenging
-from pyesdb.node.recovery import reconcile, replicas
+from pyesdb.node.recovery import reconcile
+from pyesdb.node.replicas import copies as replicas
 from pyesdb.node.scavenging import clean_copies
 from tests.cluster.nodes import NAMES, Nodes
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent, StoreFailed
-from pyesdb.cluster import stream_log
+from pyesdb.cluster.logs import stream_log
 from pyesdb.embedded.database import node_of
 from tests.cluster.nodes import Nodes
 from tests.cluster.test_copies import are_equal, fill, last_entry, wait_until

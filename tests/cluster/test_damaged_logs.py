@@ -12,10 +12,10 @@ import pytest
 from msgspec.structs import replace
 
 from pyesdb import NewEvent, Unavailable
-from pyesdb.cluster import log_scrubbing
-from pyesdb.cluster.log_scrubbing import LogScrubbing, last_gap
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.truncation import Truncation
+from pyesdb.cluster.upkeep import log_scrubbing
+from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing, last_gap
+from pyesdb.cluster.upkeep.truncation import Truncation
 from tests.cluster.nodes import Nodes, log_servers
 from tests.cluster.test_copies import are_equal, firsts, wait_until
 

@@ -10,13 +10,13 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.checks import Checks
-from pyesdb.cluster.duplicates import check_only_one
-from pyesdb.cluster.log_server import LogServer
+from pyesdb.cluster.join import join
 from pyesdb.cluster.members import Cluster as Settings
 from pyesdb.cluster.members import Member, cluster_of, parse_members
-from pyesdb.cluster.membership import join
-from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.supervisor import LogServer
+from pyesdb.cluster.upkeep.checks import Checks
+from pyesdb.cluster.upkeep.duplicates import check_only_one
 from pyesdb.model.errors import InvalidConfig, PyesdbError, RequestError, Unavailable
 from pyesdb.model.results import RemoteLogServer
 from tests.cli.conftest import run_here
@@ -44,8 +44,8 @@ def peers(**answers: list[list[RemoteLogServer] | PyesdbError]) -> Any:
 
 
 def test_one_witness_keeps_a_second_node_from_starting(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyesdb.cluster.duplicates.GONE_S", 0)
-    monkeypatch.setattr("pyesdb.cluster.duplicates._ASK_S", 60)
+    monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates.GONE_S", 0)
+    monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates._ASK_S", 60)
     with pytest.raises(InvalidConfig, match=r"name c runs \(connected from 192.0.2.9\).*Stop"):
         check_only_one(C, peers(a=[[OF_B, OF_C]], b=[Unavailable("down")]))
 
@@ -84,8 +84,8 @@ def test_a_second_node_never_starts_its_log_server(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clone = clone_c(cluster)
-    monkeypatch.setattr("pyesdb.cluster.duplicates.GONE_S", 0)
-    monkeypatch.setattr("pyesdb.cluster.duplicates._ASK_S", 60)
+    monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates.GONE_S", 0)
+    monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates._ASK_S", 60)
     monkeypatch.setattr(LogServer, "_spawn", lambda *_: pytest.fail("nats-server was started"))
     for data in ("clone", "empty"):
         with pytest.raises(InvalidConfig, match="name c runs"), join(clone, tmp_path / data):

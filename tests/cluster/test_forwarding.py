@@ -21,10 +21,11 @@ from pyesdb.embedded.database import node_of
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.model.access import Secret
-from pyesdb.node.recovery import replicas
-from pyesdb.server import forwarding, session
-from pyesdb.server.access import Identity
-from pyesdb.server.forwarding import Forwarder, Forwarding, may_be_forwarded
+from pyesdb.node.replicas import copies
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.calls import forwarding
+from pyesdb.server.calls.forwarding import Forwarder, Forwarding, may_be_forwarded
+from pyesdb.server.native import session
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.cluster.nodes import Nodes
@@ -181,7 +182,7 @@ def test_a_store_that_this_node_has_not_copied_yet_is_used_on_another(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copying = threading.Event()
-    real = replicas._fetch
+    real = copies._fetch
 
     def fetch(node: Any, *args: Any, **options: Any) -> None:
         if node is node_of(served.nodes.databases[2]):
@@ -190,7 +191,7 @@ def test_a_store_that_this_node_has_not_copied_yet_is_used_on_another(
 
     with pyesdb.open(served.url(0)) as db, pyesdb.open(served.url(2)) as there:
         db.create_store("shop").append("s", NewEvent("E"))
-        monkeypatch.setattr(replicas, "_fetch", fetch)
+        monkeypatch.setattr(copies, "_fetch", fetch)
         db.copy_store("shop", "again")
         served.nodes.catch_up()  # a node that learns of the store by a call makes its copy for it
         again = there.store("again")

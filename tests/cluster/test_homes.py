@@ -16,9 +16,10 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.client import homes, moving, reconnecting, websocket
+from pyesdb.client import homes, moving, websocket
+from pyesdb.client import link as reconnecting
 from pyesdb.embedded.database import node_of
-from pyesdb.server import service
+from pyesdb.server.calls import service
 from pyesdb.wire import messages as m
 from tests.cluster.served import SECRET, Served
 from tests.cluster.test_placement import LONGEST_S, wait_until

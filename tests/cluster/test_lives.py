@@ -14,7 +14,8 @@ import pyesdb
 from pyesdb import NewEvent, StoreNotFound, StoreRemoved, StoreStarting
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import RecoverStore
-from pyesdb.node.recovery import reconcile, replicas
+from pyesdb.node.recovery import reconcile
+from pyesdb.node.replicas import copies
 from pyesdb.store.reading import answers
 from tests.cluster.nodes import Nodes
 from tests.cluster.test_copies import are_equal, last_entry, wait_until
@@ -114,7 +115,7 @@ def test_copies_that_were_set_aside_are_erased_on_every_node(nodes: Nodes) -> No
     for name in ("shop", "other"):
         first.create_store(name).append("s", NewEvent("E"))
         last_entry(nodes, name)
-        replicas.set_aside(node_of(second), name, node_of(first).runtime(name).incarnation)
+        copies.set_aside(node_of(second), name, node_of(first).runtime(name).incarnation)
         wait_until((nodes.base / "b" / "stores" / name).exists)
     trash = nodes.base / "b" / "trash"
     assert len(list(trash.iterdir())) == 2

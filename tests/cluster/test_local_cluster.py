@@ -18,8 +18,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.local_cluster import LocalCluster
-from pyesdb.cluster.log_process import process_of
+from pyesdb.cluster.dev import LocalCluster
+from pyesdb.cluster.nats.process import process_of
 from tests.cli.conftest import run_here
 
 Running = tuple["subprocess.Popen[str]", dict[str, Any], str]

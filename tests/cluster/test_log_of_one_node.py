@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from pyesdb.cluster import log_scrubbing
-from pyesdb.cluster.connection import Connection
-from pyesdb.cluster.log_scrubbing import LogScrubbing
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.nats.connection import Connection
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.replication import Replication
+from pyesdb.cluster.upkeep import log_scrubbing
+from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
 from tests.cluster.nodes import start_log_servers
 
 

@@ -16,12 +16,12 @@ from pathlib import Path
 import pytest
 
 from pyesdb import DatabaseLocked, InvalidConfig, LeaderUnavailable
-from pyesdb.cluster.log_process import end_process, process_of
-from pyesdb.cluster.log_program import find_program
-from pyesdb.cluster.log_server import LogServer
 from pyesdb.cluster.members import Member, cluster_of
-from pyesdb.cluster.port_holder import holders_of
-from pyesdb.cluster.ports import LOOPBACK, OF_NODES
+from pyesdb.cluster.nats.port_holder import holders_of
+from pyesdb.cluster.nats.ports import LOOPBACK, OF_NODES
+from pyesdb.cluster.nats.process import end_process, process_of
+from pyesdb.cluster.nats.program import find_program
+from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import Fault
 from tests.cluster.conftest import SECRET, Make, three
@@ -30,7 +30,7 @@ from tests.cluster.ports import free_ports
 STARTS = """
 import sys, time
 from pathlib import Path
-from pyesdb.cluster.log_server import LogServer
+from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.members import cluster_of, parse_members
 
 folder, nodes, secret = sys.argv[1:]
@@ -153,7 +153,7 @@ def test_a_server_with_another_configuration_is_replaced(make: Make) -> None:
 
 
 def test_a_paused_server_is_replaced(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyesdb.cluster.log_monitoring.TIMEOUT_S", 0.1)
+    monkeypatch.setattr("pyesdb.cluster.nats.monitoring.TIMEOUT_S", 0.1)
     members = one()
     server = make(members)
     _, pid = left_by_a_killed_node(server.folder, members)

@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.log_process import process_of
+from pyesdb.cluster.nats.process import process_of
 from pyesdb.operations.cluster import describe
 from tests.cluster.serving import Cluster
 from tests.cluster.test_changing_nodes import until_well

@@ -12,12 +12,12 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.cluster.checks import Checks, _is_reached, is_outvoted
-from pyesdb.cluster.log_configuration import configuration
-from pyesdb.cluster.log_server import LogServer
+from pyesdb.cluster.join import join
 from pyesdb.cluster.members import Member, cluster_of
-from pyesdb.cluster.membership import join
-from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.cluster.nats.configuration import configuration
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.supervisor import LogServer
+from pyesdb.cluster.upkeep.checks import Checks, _is_reached, is_outvoted
 from pyesdb.embedded.database import node_of
 from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.telemetry import clock
@@ -100,7 +100,7 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
         except Unavailable:  # during an election the list takes nearly all the time that it has
             return False
 
-    monkeypatch.setattr("pyesdb.cluster.membership.CLOCK_EVERY_S", 0.2)
+    monkeypatch.setattr("pyesdb.cluster.join.CLOCK_EVERY_S", 0.2)
     others = [cluster.begin(name) for name in "bc"]
     own = cluster_of("shop", "a", cluster.members.values(), SECRET)
     with join(own, tmp_path / "a") as joined:
@@ -129,7 +129,7 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
 
 @pytest.mark.slow
 def test_two_nodes_of_one_name(make: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyesdb.cluster.log_server.TIDY_S", 0)
+    monkeypatch.setattr("pyesdb.cluster.nats.supervisor.TIDY_S", 0)
     members = three()
     nodes = compared(make, members)
     for node in nodes:
@@ -171,7 +171,7 @@ def test_a_log_server_that_does_not_sync_is_refused_also_at_a_later_start(
     def careless(*given: Any) -> str:
         return configuration(*given).replace("sync_interval: always", 'sync_interval: "2m"')
 
-    monkeypatch.setattr("pyesdb.cluster.log_server.configuration", careless)
+    monkeypatch.setattr("pyesdb.cluster.nats.supervisor.configuration", careless)
     with pytest.raises(InvalidConfig, match="before they are on the disk"), join(alone, data_dir):
         pass
 

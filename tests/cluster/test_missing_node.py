@@ -11,11 +11,11 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, Unavailable
-from pyesdb.cluster import replication
-from pyesdb.cluster.connection import NO_SERVERS, NO_STREAM, StreamError
-from pyesdb.cluster.moving_logs import leaving_server, next_change
+from pyesdb.cluster.logs import replication
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.replication import Replication
+from pyesdb.cluster.upkeep.moving_logs import leaving_server, next_change
 from pyesdb.operations.cluster import describe
 from tests.cluster.serving import Cluster
 from tests.cluster.test_copies import wait_until

@@ -15,9 +15,9 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.log_process import process_of
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.ports import LOOPBACK
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.process import process_of
 from pyesdb.operations import add_token, backups_in
 from tests.cluster.ports import free_ports
 from tests.cluster.serving import Cluster

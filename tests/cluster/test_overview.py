@@ -15,11 +15,11 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, RequestError, Unavailable
 from pyesdb.cli.output.answers import ANSWERS
-from pyesdb.cluster import overview
-from pyesdb.cluster.comparison import compared
+from pyesdb.cluster.admin import status as overview
+from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.logs.replication import LogSize
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.remedies import replacing
-from pyesdb.cluster.replication import LogSize
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.results import ClusterState, CopyState

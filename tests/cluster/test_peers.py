@@ -13,11 +13,11 @@ import pyesdb
 from pyesdb import NewEvent, Unavailable
 from pyesdb.cluster import peers as module
 from pyesdb.cluster.members import Member, cluster_of
+from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.peers import Peers
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.ports import LOOPBACK
 from pyesdb.model.results import CopyState
-from pyesdb.server.access import Identity
+from pyesdb.server.access.rights import Identity
 from tests.server import tools
 
 

@@ -15,7 +15,8 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.placement import Placement
 from pyesdb.embedded.database import node_of
-from pyesdb.node.recovery import reconcile, replicas
+from pyesdb.node.recovery import reconcile
+from pyesdb.node.replicas import copies
 from pyesdb.operations.activity import sample
 from tests.cluster.nodes import Nodes
 from tests.cluster.served import Served, overview
@@ -176,7 +177,7 @@ def test_the_only_copy_is_not_deleted(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node that is not to have a store has made it, and the others cannot copy it yet."""
-    nodes, fetch, blocked = served.nodes, replicas._fetch, threading.Event()
+    nodes, fetch, blocked = served.nodes, copies._fetch, threading.Event()
 
     def late(*args: Any, **options: Any) -> None:
         assert blocked.wait(LONGEST_S)
@@ -185,7 +186,7 @@ def test_the_only_copy_is_not_deleted(
     with pyesdb.open(tmp_path / "local") as local:
         local.create_store("shop").append("s", NewEvent("E", 0))
         local.backup_store("shop", tmp_path / "backup")
-    monkeypatch.setattr(replicas, "_fetch", late)
+    monkeypatch.setattr(copies, "_fetch", late)
     catalog = node_of(nodes.databases[0]).catalog
     threads: list[threading.Thread] = []
     for number in range(20):
@@ -199,7 +200,7 @@ def test_the_only_copy_is_not_deleted(
     record = catalog.get(name)
     assert record is not None
     assert having(nodes, name) == {"a"}
-    assert not replicas.release(node, record, time.monotonic() + LONGEST_S)
+    assert not copies.release(node, record, time.monotonic() + LONGEST_S)
     assert having(nodes, name) == {"a"}
     blocked.set()
     for thread in threads:

@@ -14,11 +14,11 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.stream_log import StreamLog
+from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.embedded.database import node_of
 from pyesdb.projections import Projection
-from pyesdb.server import shares
-from pyesdb.server.access import Identity
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.calls import shares
 from tests.cluster.nodes import Nodes
 from tests.cluster.test_copies import wait_until
 from tests.cluster.test_placement import wait_for_followers

@@ -18,15 +18,15 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster import recovery as recovery_module
-from pyesdb.cluster.connection import Connection
-from pyesdb.cluster.log_generation import LogGeneration
-from pyesdb.cluster.log_process import process_of
-from pyesdb.cluster.log_server import end_left_server
+from pyesdb.cluster.admin import lost_logs as recovery_module
+from pyesdb.cluster.admin.lost_logs import Recovery, chosen
+from pyesdb.cluster.logs.replication import LogSize, Replication
 from pyesdb.cluster.members import cluster_of
+from pyesdb.cluster.nats.connection import Connection
+from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.supervisor import end_left_server
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.recovery import Recovery, chosen
-from pyesdb.cluster.replication import LogSize, Replication
+from pyesdb.cluster.upkeep.log_generation import LogGeneration
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.commands import append_events, stream_append
@@ -34,7 +34,9 @@ from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState
 from pyesdb.node import directory
-from pyesdb.node.recovery import catalog_copy, reconcile, replicas
+from pyesdb.node.recovery import reconcile
+from pyesdb.node.replicas import catalog as catalog_copy
+from pyesdb.node.replicas import copies as replicas
 from pyesdb.store.offline.commit import commit_into, last_entry
 from tests.cluster.conftest import SECRET, Make, three
 from tests.cluster.monitoring import monitor_of

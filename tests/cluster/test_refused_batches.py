@@ -15,8 +15,10 @@ import pytest
 
 import pyesdb
 from pyesdb import LeaderUnavailable, NewEvent, OutcomeUnknown, Unavailable
-from pyesdb.cluster import log_server, stream_log
-from pyesdb.cluster.connection import (
+from pyesdb.cluster.logs import stream_log
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.nats import supervisor
+from pyesdb.cluster.nats.connection import (
     LOG_FULL,
     NO_MESSAGE,
     NO_SERVERS,
@@ -24,7 +26,6 @@ from pyesdb.cluster.connection import (
     Connection,
     StreamError,
 )
-from pyesdb.cluster.replication import Replication
 from pyesdb.log.contract import State
 from pyesdb.operations.cluster import describe
 from tests.cluster.conftest import Make
@@ -151,9 +152,9 @@ def test_the_error_codes_are_those_of_nats_server(
         five = {"name": "five", "num_replicas": 5}
         assert code_of(connection, "STREAM.CREATE.five", five) == NO_SERVERS
 
-    usual = log_server.configuration
+    usual = supervisor.configuration
     monkeypatch.setattr(
-        log_server,
+        supervisor,
         "configuration",
         lambda *given: usual(*given).replace(f"max_file: {given[1].max_file}", "max_file: 1MB"),
     )
@@ -193,12 +194,12 @@ def test_a_log_is_full_when_no_majority_of_its_servers_has_space(
 SMALL_LIMIT = """
 import sys
 from pyesdb.cli import main
-from pyesdb.cluster import log_server
-usual = log_server.configuration
+from pyesdb.cluster.nats import supervisor
+usual = supervisor.configuration
 def small(cluster, kept, *places):
     kept.max_file = 1 << 20
     return usual(cluster, kept, *places)
-log_server.configuration = small
+supervisor.configuration = small
 del sys.argv[1:4]
 sys.exit(main())
 """

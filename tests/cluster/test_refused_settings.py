@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import InvalidConfig, NewEvent, RequestError
-from pyesdb.cluster import membership
+from pyesdb.cluster import join
 from pyesdb.cluster.members import cluster_of
 from pyesdb.model.keys import Key
 from pyesdb.sqlite import archive, cipher
@@ -31,9 +31,9 @@ KEY = b"k" * 32
 def test_a_node_does_not_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, config: Any, said: str
 ) -> None:
-    monkeypatch.setattr(membership, "LogServer", lambda *_: pytest.fail("the node starts"))
+    monkeypatch.setattr(join, "LogServer", lambda *_: pytest.fail("the node starts"))
     cluster = cluster_of("shop", "a", three(), SECRET)
-    with pytest.raises(InvalidConfig, match=said), membership.join(cluster, tmp_path / "a", config):
+    with pytest.raises(InvalidConfig, match=said), join.join(cluster, tmp_path / "a", config):
         pass
     assert not (tmp_path / "a").exists()
 

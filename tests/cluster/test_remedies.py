@@ -20,19 +20,19 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown
-from pyesdb.cluster import overview as overview_module
-from pyesdb.cluster import stream_log
-from pyesdb.cluster.comparison import compared
-from pyesdb.cluster.log_process import process_of
+from pyesdb.cluster.admin import status as overview_module
+from pyesdb.cluster.logs import stream_log
+from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.nats.process import process_of
 from pyesdb.cluster.remedies import Remedy
-from pyesdb.cluster.replication import Replication
 from pyesdb.embedded.database import node_of
 from pyesdb.model.commands import RaiseMachine, append_events, required, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState
 from pyesdb.node.lifecycle.nodes import set_drained, set_zone
-from pyesdb.node.recovery import replicas
+from pyesdb.node.replicas import copies as replicas
 from pyesdb.operations import backups_in
 from pyesdb.store.offline.commit import commit_into
 from tests.cli.conftest import run_here
@@ -87,11 +87,11 @@ FOLLOWED = {
 
 WRITERS = {
     "cli/commands/cluster_state.py": "_print _status _releases _problems _notes _verdict",
-    "cluster/overview.py": "describe _short_of_nodes _stores _node",
-    "cluster/comparison.py": "compared _problem_of _compared _remedy_for",
+    "cluster/admin/status.py": "describe _short_of_nodes _stores _node",
+    "cluster/logs/comparison.py": "compared _problem_of _compared _remedy_for",
     "cluster/placement.py": "warnings _weakness",
-    "cluster/stream_log.py": "_lost _other",
-    "cluster/duplicates.py": "find_duplicates",
+    "cluster/logs/stream_log.py": "_lost _other",
+    "cluster/upkeep/duplicates.py": "find_duplicates",
     "cluster/certificates.py": "certificate_problem certificate_warnings",
     "wire/certificates.py": "expiry_warning",
 }

@@ -10,7 +10,7 @@ import pytest
 from pyesdb.embedded.database import node_of
 from pyesdb.model import administration as a
 from pyesdb.node.node import Node
-from pyesdb.node.recovery.replicas import Follower
+from pyesdb.node.replicas.copies import Follower
 from pyesdb.node.replication import StoreElsewhere
 from tests.cluster.nodes import Nodes
 from tests.cluster.test_repeated_restore import shop

@@ -15,7 +15,7 @@ from pyesdb import Database, NewEvent, Unavailable
 from pyesdb.embedded.database import node_of
 from pyesdb.model import administration as a
 from pyesdb.node.lifecycle import stores
-from pyesdb.node.recovery import replicas
+from pyesdb.node.replicas import copies as replicas
 from pyesdb.store.reading import answers
 from tests.cluster.nodes import Nodes
 from tests.cluster.test_placement import having, hosts, wait_until

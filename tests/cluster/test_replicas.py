@@ -13,15 +13,15 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import InvalidConfig, NewEvent, Unavailable
-from pyesdb.cluster.comparison import compared
-from pyesdb.cluster.moving_logs import MovingLogs, leaving_server, next_change
+from pyesdb.cluster.admin.take_over import TakeOver
+from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.replication import Replication
-from pyesdb.cluster.take_over import TakeOver
+from pyesdb.cluster.upkeep.moving_logs import MovingLogs, leaving_server, next_change
 from pyesdb.embedded.database import node_of
 from pyesdb.node.lifecycle.nodes import set_drained
 from pyesdb.node.lifecycle.stores import create_store
-from pyesdb.node.recovery import replicas
+from pyesdb.node.replicas import copies as replicas
 from pyesdb.sqlite import archive
 from tests.cli.conftest import run_here
 from tests.cluster.nodes import Nodes

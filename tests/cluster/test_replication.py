@@ -12,11 +12,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from pyesdb.cluster import replication, truncation
-from pyesdb.cluster.comparison import compared
-from pyesdb.cluster.connection import NO_STREAM, StreamError
+from pyesdb.cluster.logs import replication
+from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.replication import Replication
+from pyesdb.cluster.upkeep import truncation
 from pyesdb.model.errors import Unavailable
 from tests.cluster.nodes import Nodes
 

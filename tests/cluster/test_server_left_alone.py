@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyesdb.cluster.log_process import process_of
+from pyesdb.cluster.nats.process import process_of
 from tests.cluster.conftest import Make, three
 from tests.cluster.test_copies import wait_until
 

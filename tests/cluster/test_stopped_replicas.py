@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 
 from pyesdb import Unavailable
-from pyesdb.cluster import stopped_replicas
-from pyesdb.cluster.connection import Connection
-from pyesdb.cluster.log_process import process_of
 from pyesdb.cluster.members import Member, cluster_of
-from pyesdb.cluster.ports import LOOPBACK
-from pyesdb.cluster.stopped_replicas import StoppedReplicas
+from pyesdb.cluster.nats import stopped_replicas
+from pyesdb.cluster.nats.connection import Connection
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.stopped_replicas import StoppedReplicas
 from tests.cluster.conftest import SECRET
 from tests.cluster.nodes import start_log_servers
 from tests.cluster.test_copies import wait_until

@@ -13,8 +13,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.server import forwarding
-from pyesdb.server.session import Session
+from pyesdb.server.calls import forwarding
+from pyesdb.server.native.session import Session
 from tests.cluster.served import Served
 from tests.cluster.test_placement import FIVE, having, hosts, wait_until
 

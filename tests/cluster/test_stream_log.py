@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from pyesdb import LeaderUnavailable, StoreFailed
-from pyesdb.cluster import stream_log
-from pyesdb.cluster.connection import LOG_FULL, Stored
-from pyesdb.cluster.stream_log import StreamLog
+from pyesdb.cluster.logs import stream_log
+from pyesdb.cluster.logs.stream_log import StreamLog
+from pyesdb.cluster.nats.connection import LOG_FULL, Stored
 from pyesdb.log.contract import Batch, State
 from pyesdb.model.commands import Barrier, Entry, encode_entry, with_digest
 from pyesdb.model.ids import uuid7_bytes

@@ -15,18 +15,18 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
-from pyesdb.cluster import membership
-from pyesdb.cluster.catalog_log import (
+from pyesdb.cluster import join
+from pyesdb.cluster.admin.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
+from pyesdb.cluster.logs.catalog_log import (
     answer_others,
     find_catalog,
     find_or_make_catalog,
     others_with_stores,
 )
-from pyesdb.cluster.connection import Connection
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import cluster_of
+from pyesdb.cluster.nats.connection import Connection
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.replication import Replication
-from pyesdb.cluster.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.node import node
@@ -297,12 +297,12 @@ def test_the_option_can_stay_when_the_node_has_lost_its_stores_and_all_logs_are_
     with pytest.raises(Unavailable, match="there are stores on a"):  # which may have a wrong path
         find_or_make_catalog(replication, connection, b, 0.1)
     with pytest.raises(pyesdb.InvalidTarget, match="no stores to take over"):
-        membership._find_logs(replication, connection, a, tmp_path / "a")
+        join._find_logs(replication, connection, a, tmp_path / "a")
     with pyesdb.open(tmp_path / "c"):
         pass
-    monkeypatch.setattr(membership, "FORMING_S", 0.1)
+    monkeypatch.setattr(join, "FORMING_S", 0.1)
     with pytest.raises(Unavailable, match=r"there are stores on c, and no logs of them"):
-        membership._find_logs(replication, connection, a, tmp_path / "a")
+        join._find_logs(replication, connection, a, tmp_path / "a")
 
 
 def test_a_directory_in_use_is_left_alone(data_dir: Path) -> None:

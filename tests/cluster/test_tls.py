@@ -22,9 +22,9 @@ from pyesdb.cluster.certificates import (
     certificate_warnings,
     check_tls,
 )
-from pyesdb.cluster.checks import _is_reached
-from pyesdb.cluster.log_process import process_of
 from pyesdb.cluster.members import Member
+from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.upkeep.checks import _is_reached
 from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.results import CertificateState
 from pyesdb.wire import certificates

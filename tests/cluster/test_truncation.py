@@ -2,8 +2,8 @@
 
 import pytest
 
-from pyesdb.cluster.replication import LogSize
-from pyesdb.cluster.truncation import FULL_BYTES, STUCK_BYTES, needed_from
+from pyesdb.cluster.logs.replication import LogSize
+from pyesdb.cluster.upkeep.truncation import FULL_BYTES, STUCK_BYTES, needed_from
 
 
 @pytest.mark.parametrize(

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb import ConflictError, NewerFormat, NewEvent, OutcomeUnknown, Unavailable
 from pyesdb.cli.output.answers import ANSWERS
-from pyesdb.cluster.catalog_watch import CatalogWatch
 from pyesdb.cluster.members import Member
+from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import UpgradeCluster
 from pyesdb.model.commands import RaiseMachine, required

@@ -10,7 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb import DeadlineExceeded, LeaderUnavailable
-from pyesdb.cluster.replication import has_majority
+from pyesdb.cluster.logs.replication import has_majority
 from tests.cluster.conftest import SECRET
 from tests.cluster.serving import Cluster
 from tests.cluster.test_copies import wait_until

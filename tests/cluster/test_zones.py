@@ -14,17 +14,17 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent, RequestError, Unavailable
-from pyesdb.cluster.comparison import compared
-from pyesdb.cluster.connection import NO_SERVERS, NO_STREAM, StreamError
-from pyesdb.cluster.log_server import LogServer
-from pyesdb.cluster.moving_logs import MovingLogs, next_change
+from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.logs.replication import Replication, incarnation_of, nodes_of
+from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
+from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.replication import Replication, incarnation_of, nodes_of
-from pyesdb.cluster.zones import Zones
+from pyesdb.cluster.upkeep.moving_logs import MovingLogs, next_change
+from pyesdb.cluster.upkeep.zones import Zones
 from pyesdb.embedded.database import node_of
 from pyesdb.node.lifecycle.nodes import set_drained, set_zone
 from pyesdb.node.lifecycle.stores import create_store
-from pyesdb.node.recovery import replicas
+from pyesdb.node.replicas import copies as replicas
 from pyesdb.node.replication import PlacementRules
 from tests.cli.conftest import run_here
 from tests.cluster.nodes import Nodes, start_log_servers

@@ -10,7 +10,7 @@ from zlib import crc32
 
 from pyesdb.embedded.database import node_of
 from pyesdb.node.lifecycle.nodes import set_drained
-from pyesdb.server.access import Identity
+from pyesdb.server.access.rights import Identity
 from tests.cluster.nodes import NAMES, Nodes
 from tests.cluster.served import Served, name_homes
 from tests.contract.remote import RemoteFace

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pyesdb
-from pyesdb.server.access import Identity
+from pyesdb.server.access.rights import Identity
 from tests.contract.faces import AsyncFace, Driven, SyncFace
 from tests.server import tools
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent, select
-from pyesdb.api.outages import is_outage
+from pyesdb.api.handler_outage import is_outage
 from pyesdb.api.sync import consumer as consumers
 
 

@@ -20,7 +20,7 @@ from pyesdb.cli import main
 from pyesdb.config.load import load
 from pyesdb.config.settings import SERVER
 from pyesdb.model.results import CertificateState
-from pyesdb.server.access import Identity
+from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import app
 from tests.server.test_operating import get, samples
 

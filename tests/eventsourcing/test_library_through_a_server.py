@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import pyesdb
-from pyesdb.server.access import Identity
+from pyesdb.server.access.rights import Identity
 from tests.eventsourcing import test_library as local
 from tests.server.tools import serving
 

@@ -13,7 +13,6 @@ import pytest
 
 from pyesdb import select
 from pyesdb.log.contract import Batch, Log, Standing, State
-from pyesdb.log.simulated import FaultRates, SharedLog
 from pyesdb.model import commands as c
 from pyesdb.model.commands import stamped
 from pyesdb.model.limits import EXPIRES_US
@@ -23,6 +22,7 @@ from pyesdb.sqlite import files
 from pyesdb.store.writing.applier import Applier
 from tests.machine.digest import logical_digest
 from tests.machine.lab import SECOND, START
+from tests.replicated.simulated import FaultRates, SharedLog
 
 FAULTS = {
     "calm": FaultRates(0, 0, 0, 0, 0, 0, 0),

@@ -12,7 +12,6 @@ from typing import Any
 
 import apsw
 
-from pyesdb.log.simulated import FaultRates, SharedLog
 from pyesdb.model import commands as c
 from pyesdb.model.errors import DatabaseClosed, Internal
 from pyesdb.model.outcomes import Outcome
@@ -20,6 +19,7 @@ from pyesdb.sqlite import files
 from pyesdb.store.writing.applier import Applier
 from pyesdb.store.writing.pending import PostedCall
 from pyesdb.store.writing.proposer import Proposer
+from tests.replicated.simulated import FaultRates, SharedLog
 
 SECOND = 1_000_000
 START = 1_700_000_000 * SECOND

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from pyesdb.log.contract import Batch, Deliver, Standing, State
-from pyesdb.log.simulated import FaultRates, SharedLog, SimulatedLog
 from pyesdb.model.errors import Unavailable
 from pyesdb.node import registry
 from pyesdb.node.directory import is_database
 from pyesdb.node.node import Node
 from pyesdb.store.offline.commit import incarnation_of, last_entry
 from pyesdb.telemetry.clock import now_us
+from tests.replicated.simulated import FaultRates, SharedLog, SimulatedLog
 
 
 class Replicated:

@@ -15,14 +15,15 @@ from pyesdb import NewEvent, StoreRemoved, Unavailable
 from pyesdb.embedded.database import node_of
 from pyesdb.node import scavenging
 from pyesdb.node.node import Node
-from pyesdb.node.recovery import reconcile, replicas
+from pyesdb.node.recovery import reconcile
+from pyesdb.node.replicas import copies
 from tests.replicated.nodes import replicate
 
 
 @pytest.fixture
 def database(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[pyesdb.Database]:
     replicate(monkeypatch)
-    monkeypatch.setattr(replicas, "_AGAIN_S", 0.01)
+    monkeypatch.setattr(copies, "_AGAIN_S", 0.01)
     with pyesdb.open(data_dir) as opened:
         yield opened
 
@@ -42,7 +43,7 @@ def test_an_error_of_one_store_does_not_end_the_thread(
     real, raised = Node.runtime, []
 
     def runtime(self: Node, store_id: str, wait_s: float | None = None) -> Any:
-        if wait_s == replicas._STEP_S and not raised:
+        if wait_s == copies._STEP_S and not raised:
             raised.append(store_id)
             raise error
         return real(self, store_id, wait_s)

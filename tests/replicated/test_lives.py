@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, StoreRemoved
 from pyesdb.embedded.database import node_of
 from pyesdb.log.contract import Standing, State
-from pyesdb.node.recovery import replicas
+from pyesdb.node.replicas import copies
 from tests.replicated.nodes import replicate
 
 
@@ -34,7 +34,7 @@ def test_two_threads_may_seal_a_store(ended: bool) -> None:
         submit=submit, path=path, halted=False, ended=StoreRemoved() if ended else None
     )
     with nullcontext() if ended else pytest.raises(OutcomeUnknown):
-        replicas.seal(cast(Any, node), runtime, cast(Any, record), 0)
+        copies.seal(cast(Any, node), runtime, cast(Any, record), 0)
 
 
 def test_a_damaged_store_can_be_removed(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:

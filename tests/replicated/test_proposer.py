@@ -15,7 +15,6 @@ import msgspec
 import pytest
 
 from pyesdb.log.contract import Batch, Standing, State
-from pyesdb.log.simulated import FaultRates
 from pyesdb.model import commands as c
 from pyesdb.model.errors import (
     Corrupt,
@@ -34,6 +33,7 @@ from pyesdb.store.writing import applier as applier_module
 from pyesdb.store.writing import proposer
 from pyesdb.store.writing.pending import RemoteCall
 from tests.replicated.members import SECOND, Call, Cluster, Member
+from tests.replicated.simulated import FaultRates
 
 CALM = FaultRates(0, 0, 0, 0, 0, 0, 0)
 

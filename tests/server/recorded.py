@@ -16,7 +16,7 @@ import msgspec
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.client.reconnecting import Link
+from pyesdb.client.link import Link
 from pyesdb.wire import messages as m
 
 PLACE = Path(__file__).parents[1] / "golden" / "protocol"

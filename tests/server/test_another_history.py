@@ -13,8 +13,8 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, HistoryChanged, NewEvent, select
-from pyesdb.client import reconnecting
-from pyesdb.client.lane import OPEN_AFTER
+from pyesdb.client import link
+from pyesdb.client.blocking import OPEN_AFTER
 from pyesdb.operations import back_up
 from pyesdb.projections import Projection
 from tests.contract.faces import AsyncFace, SyncFace
@@ -62,7 +62,7 @@ class Servers:
 
 @pytest.fixture
 def servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Servers]:
-    monkeypatch.setattr(reconnecting, "_RETRY_S", 0.001)
+    monkeypatch.setattr(link, "_RETRY_S", 0.001)
     with ExitStack() as stack:
         yield Servers(tmp_path, stack)
 

@@ -13,9 +13,9 @@ import pytest
 
 import pyesdb
 from pyesdb.model.errors import RequestError
-from pyesdb.server.access import Identity
+from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import app
-from pyesdb.server.certificate import Certificate
+from pyesdb.server.tls import Certificate
 from pyesdb.telemetry import clock
 from pyesdb.wire.certificates import check_for_clients
 from tests.cluster.authority import P256, Authority

@@ -18,8 +18,8 @@ import pyesdb
 from pyesdb import operations
 from pyesdb.client.address import parse
 from pyesdb.model.errors import AccessDenied
-from pyesdb.server.authentication import check_browser
-from pyesdb.server.refusals import Refusals
+from pyesdb.server.access.audit import Refusals
+from pyesdb.server.access.tokens import check_browser
 from tests.server.tools import events, serving
 
 HERE = "127.0.0.1:2115"

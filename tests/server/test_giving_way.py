@@ -13,8 +13,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.model import limits
-from pyesdb.server import shares
-from pyesdb.server.shares import Recent, Share
+from pyesdb.server.calls import shares
+from pyesdb.server.calls.shares import Recent, Share
 from tests.server.tools import Serving
 
 

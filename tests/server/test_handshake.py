@@ -19,7 +19,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.client import lane
+from pyesdb.client import blocking
 from pyesdb.client.address import parse
 from pyesdb.client.handshake import Dialer
 from pyesdb.client.proxies import uses_proxy
@@ -123,7 +123,7 @@ def test_this_machine_is_reached_without_a_proxy(
 def test_a_proxy_gets_tunnels_to_other_machines_and_nothing_else(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lane, "OPEN_AFTER", 0)
+    monkeypatch.setattr(blocking, "OPEN_AFTER", 0)
     token = add_token(database, "app")
     with serving(database) as server, answering(tunnel_to=server.port) as (port, requests):
         monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{port}")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from pyesdb.server import requests
-from pyesdb.server.requests import Request, Requests
+from pyesdb.server.calls import requests
+from pyesdb.server.calls.requests import Request, Requests
 
 
 def answered(kept: Requests, number: int) -> Request:

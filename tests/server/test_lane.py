@@ -13,7 +13,7 @@ from websockets.sync.server import ServerConnection, serve
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.client import lane
+from pyesdb.client import blocking
 from pyesdb.model.commands import AppendEvents, append_events, stream_append
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.versions import ANY
@@ -27,7 +27,7 @@ from tests.server.tools import serving
 @pytest.fixture(autouse=True)
 def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Open a lane for the first call, instead of many calls later."""
-    monkeypatch.setattr(lane, "OPEN_AFTER", 0)
+    monkeypatch.setattr(blocking, "OPEN_AFTER", 0)
 
 
 @pytest.fixture

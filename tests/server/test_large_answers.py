@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.client.reconnecting import Link
+from pyesdb.client.link import Link
 from pyesdb.wire.messages import ANSWER_BYTES_MAX
 from tests.server.tools import serving
 

@@ -18,7 +18,8 @@ from websockets.sync.client import ClientConnection, connect
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.model import queries as q
-from pyesdb.server import service, session, shares
+from pyesdb.server.calls import service, shares
+from pyesdb.server.native import session
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.server.tools import Serving

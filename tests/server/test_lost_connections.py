@@ -14,8 +14,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.api.reconnecting import Outage
-from pyesdb.server.requests import Requests
+from pyesdb.api.server_outage import Outage
+from pyesdb.server.calls.requests import Requests
 from tests.server.proxy import Proxy, through_proxy
 from tests.server.tools import serving
 

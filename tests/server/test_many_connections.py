@@ -25,8 +25,8 @@ from websockets.uri import parse_uri
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.server.calls.shares import CONNECTIONS_MAX
 from pyesdb.server.listening import STRANGERS_MAX
-from pyesdb.server.shares import CONNECTIONS_MAX
 from pyesdb.wire import messages as m
 from tests.server.test_serve import served
 

@@ -11,9 +11,10 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import pyesdb
-from pyesdb.server import health, metrics
-from pyesdb.server.access import Identity
+from pyesdb.server import health
+from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import App, app
+from pyesdb.server.monitoring import metrics
 from tests.contract.remote import Serving
 
 EVERYBODY = Identity("operator")

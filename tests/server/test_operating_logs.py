@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from pyesdb.server.logs import Form, logging_to_stderr
+from pyesdb.server.monitoring.logs import Form, logging_to_stderr
 from pyesdb.telemetry.log import logger
 
 

@@ -13,8 +13,8 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 import pyesdb
-from pyesdb.server import metrics
-from pyesdb.server.spans import tracer
+from pyesdb.server.monitoring import metrics
+from pyesdb.server.monitoring.spans import tracer
 from tests.contract.remote import Serving
 
 

@@ -169,7 +169,7 @@ def test_a_cancelled_consumer_does_not_wait_for_the_server(proxy: Proxy) -> None
 def test_a_stop_does_not_wait_for_the_server(
     kind: str, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyesdb.client.reconnecting._AWAY_S", 0.05)
+    monkeypatch.setattr("pyesdb.client.link._AWAY_S", 0.05)
     with pyesdb.open(proxy.url) as db:
         events = db.store().follow() if kind == "follower" else db.store().consume("sub")
         take_away(proxy, db)

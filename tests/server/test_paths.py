@@ -19,7 +19,7 @@ from pyesdb import NewEvent, operations
 from pyesdb.config.keys import KeySource
 from pyesdb.model.errors import DiskFull, Unavailable
 from pyesdb.node.catalog import catalog as c
-from pyesdb.server import transfers
+from pyesdb.server.calls import transfers
 from pyesdb.transfer.copying import copy_events
 from pyesdb.wire import messages
 from tests.server.tools import Serving

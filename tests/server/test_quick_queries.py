@@ -15,9 +15,9 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
 from pyesdb.model import queries as q
-from pyesdb.server import quick_queries
-from pyesdb.server.access import Identity
-from pyesdb.server.session import Session
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.calls import quick_queries
+from pyesdb.server.native.session import Session
 from pyesdb.store.reading.connections import NotAtOnceError
 from pyesdb.store.reading.progress import head
 from tests.server.tools import serving

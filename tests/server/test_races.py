@@ -16,9 +16,10 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.node.upkeep.open_stores import OpenStores
-from pyesdb.server import session, transfers
-from pyesdb.server.shares import _Line
-from pyesdb.server.watching import Watcher
+from pyesdb.server.calls import transfers
+from pyesdb.server.calls.shares import _Line
+from pyesdb.server.calls.watches import Watcher
+from pyesdb.server.native import session
 from tests.server.tools import Serving, serving
 
 

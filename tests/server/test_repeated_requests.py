@@ -13,7 +13,7 @@ from pyesdb.model import administration as a
 from pyesdb.node.catalog.actor import on_behalf_of
 from pyesdb.node.lifecycle import stores
 from pyesdb.node.recovery import reconcile
-from pyesdb.server.requests import RecordedRequests
+from pyesdb.server.calls.requests import RecordedRequests
 
 ID = b"1" * 16
 CREATE = a.CreateStore("shop", {})

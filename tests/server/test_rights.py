@@ -12,7 +12,7 @@ from pyesdb.model import queries as q
 from pyesdb.model.access import all_rights
 from pyesdb.model.errors import AccessDenied
 from pyesdb.model.names import SYSTEM
-from pyesdb.server.access import Identity, needs
+from pyesdb.server.access.rights import Identity, needs
 from pyesdb.wire import files
 
 SHOWN_IN_PART = {

@@ -22,7 +22,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
-from pyesdb.server import session
+from pyesdb.server.native import session
 from tests.server.proxy import through_proxy
 from tests.server.test_lost_connections import SOON_S, wait_for
 from tests.server.test_serve import served

@@ -14,8 +14,9 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.client import lane, moving, reconnecting, websocket
-from pyesdb.server.session import Session
+from pyesdb.client import blocking, moving, websocket
+from pyesdb.client import link as reconnecting
+from pyesdb.server.native.session import Session
 from tests.server.proxy import Proxy, through_proxy
 from tests.server.test_lost_connections import SOON_S, numbers, wait_for
 from tests.server.tools import serving
@@ -42,7 +43,7 @@ def both(proxy: Proxy) -> str:
 def test_a_call_goes_on_with_the_next_host(
     proxy: Proxy, lane_after: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lane, "OPEN_AFTER", lane_after)
+    monkeypatch.setattr(blocking, "OPEN_AFTER", lane_after)
     with pyesdb.open(both(proxy)) as db:
         store = db.store()
         store.append("s", NewEvent("E", 0))

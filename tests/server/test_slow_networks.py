@@ -16,9 +16,9 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.client import lane, websocket
-from pyesdb.server import session
-from pyesdb.server import websocket as server_websocket
+from pyesdb.client import blocking, websocket
+from pyesdb.server.native import session
+from pyesdb.server.native import websocket as server_websocket
 from pyesdb.wire import messages as m
 from pyesdb.wire.frames import binary
 from tests.server.proxy import Proxy, through_proxy
@@ -152,7 +152,7 @@ def test_the_server_notices_reading_that_only_shortens_the_queue_of_the_system(
 def test_followers_and_consumers_get_pages_that_take_longer_than_a_call_may(
     lane_after: int, proxy: Proxy, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lane, "OPEN_AFTER", lane_after)
+    monkeypatch.setattr(blocking, "OPEN_AFTER", lane_after)
     store = database.store()
     store.append("s", NewEvent("E", LARGE))
     store.save_subscription("sub", select.everything)
@@ -170,7 +170,7 @@ def test_followers_and_consumers_get_pages_that_take_longer_than_a_call_may(
 def test_other_calls_end_at_their_deadline_although_bytes_arrive(
     lane_after: int, proxy: Proxy, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lane, "OPEN_AFTER", lane_after)
+    monkeypatch.setattr(blocking, "OPEN_AFTER", lane_after)
     database.store().append("s", NewEvent("E", LARGE))
     with pyesdb.open(proxy.url) as db:
         remote = db.store()
@@ -185,8 +185,8 @@ def test_other_calls_end_at_their_deadline_although_bytes_arrive(
 def test_a_lane_sends_a_call_that_the_network_takes_in_parts(
     proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lane, "OPEN_AFTER", 0)
-    monkeypatch.setattr(lane, "_LOOK_S", 0.01)
+    monkeypatch.setattr(blocking, "OPEN_AFTER", 0)
+    monkeypatch.setattr(blocking, "_LOOK_S", 0.01)
     with pyesdb.open(proxy.url) as db:
         store = db.store()
         store.version("s")

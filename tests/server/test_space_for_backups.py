@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.server import space, transfers
+from pyesdb.server.calls import space, transfers
 from pyesdb.wire import files
 from tests.server.proxy import Proxy, through_proxy
 from tests.server.tools import Serving

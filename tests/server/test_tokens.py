@@ -13,7 +13,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.model.access import new_secret
-from pyesdb.server.authentication import Tokens
+from pyesdb.server.access.tokens import Tokens
 from tests.server.tools import Serving, events, serving
 
 

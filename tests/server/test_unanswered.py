@@ -15,8 +15,8 @@ import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.client.connection import Known
 from pyesdb.client.websocket import WebSocket
-from pyesdb.server.requests import Requests
-from pyesdb.server.session import Session
+from pyesdb.server.calls.requests import Requests
+from pyesdb.server.native.session import Session
 from pyesdb.wire import messages
 from tests.server.tools import Serving, serving
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pyesdb
 from pyesdb import opening
-from pyesdb.server.access import Identity
+from pyesdb.server.access.rights import Identity
 from tests.server.tools import Serving
 
 real, real_async = pyesdb.open, pyesdb.open_async

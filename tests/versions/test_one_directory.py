@@ -143,7 +143,7 @@ def test_an_older_process_does_not_write_past_the_logs_of_a_cluster(
     older: Process, data_dir: Path
 ) -> None:
     """It looked at the directory before a cluster took it over, and gets the lock afterwards."""
-    from pyesdb.cluster.take_over import TakeOver
+    from pyesdb.cluster.admin.take_over import TakeOver
 
     older("db.create_store('quiet').append('s', NewEvent('E'))")
     older("db.close()")

@@ -10,7 +10,7 @@ import time
 from collections.abc import Sequence
 
 from pyesdb.api.backend import RunningStore
-from pyesdb.api.reconnecting import Outage
+from pyesdb.api.server_outage import Outage
 from pyesdb.model import queries as q
 from pyesdb.model.errors import HistoryChanged
 from pyesdb.model.events import RecordedEvent

@@ -9,8 +9,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from pyesdb.client.lane import LostError, Value
-from pyesdb.client.reconnecting import late
+from pyesdb.client.blocking import LostError, Value
+from pyesdb.client.link import late
 from pyesdb.concurrency.loops import on_thread
 from pyesdb.concurrency.signals import SyncWaiter
 from pyesdb.model.checks import check_progress
@@ -19,8 +19,8 @@ from pyesdb.model.errors import Unavailable
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
     from pyesdb.client.connection import Connection
+    from pyesdb.client.link import Call
     from pyesdb.client.read_ahead import ReadAhead
-    from pyesdb.client.reconnecting import Call
     from pyesdb.model.errors import PyesdbError
 
 T = TypeVar("T")

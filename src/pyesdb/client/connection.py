@@ -13,7 +13,7 @@ from weakref import WeakSet, WeakValueDictionary
 import msgspec
 
 from pyesdb.client.homes import Homes
-from pyesdb.client.reconnecting import Call, Link, PendingCall
+from pyesdb.client.link import Call, Link, PendingCall
 from pyesdb.concurrency.changes import Changes
 from pyesdb.concurrency.groups import close_members
 from pyesdb.model.errors import AccessDenied, HistoryChanged, PyesdbError
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from pyesdb.api.backend import OnProgress
     from pyesdb.client.address import Address
-    from pyesdb.client.lane import Lane
+    from pyesdb.client.blocking import Lane
     from pyesdb.concurrency.loops import Loop
 
 OnDone = Callable[[bytes, int, PyesdbError | None], None]

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
 
+from pyesdb.client.blocking import Lane
 from pyesdb.client.calls import Reply, Value, call, call_async, on_worker
 from pyesdb.client.connection import Connection, Known
-from pyesdb.client.lane import Lane
+from pyesdb.client.link import Call
 from pyesdb.client.loop_thread import LoopThread
-from pyesdb.client.reconnecting import Call
 from pyesdb.client.store import AsyncRemoteStore, SyncRemoteStore
 from pyesdb.concurrency.loops import Loop, on_thread
 from pyesdb.config.settings import BY_NAME

@@ -20,7 +20,7 @@ from pyesdb.model.mutexes import new_lock
 
 if TYPE_CHECKING:
     from pyesdb.client.address import Address
-    from pyesdb.client.reconnecting import Link
+    from pyesdb.client.link import Link
 
 STORES_MAX = 100_000
 """Of so many stores the home is remembered. Then only of those that have handles."""

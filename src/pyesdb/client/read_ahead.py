@@ -21,7 +21,7 @@ from pyesdb.wire import codec
 
 if TYPE_CHECKING:
     from pyesdb.client.connection import Connection, OnDone
-    from pyesdb.client.reconnecting import Call
+    from pyesdb.client.link import Call
     from pyesdb.model.queries import ReadState
 
 AFTER_PAGES = 3

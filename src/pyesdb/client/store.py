@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from msgspec.structs import replace
 
 from pyesdb.client.calls import Value, call, call_async
+from pyesdb.client.link import Call
 from pyesdb.client.read_ahead import AFTER_PAGES, ReadAhead
-from pyesdb.client.reconnecting import Call
 from pyesdb.concurrency.changes import notify_consumers
 from pyesdb.model import queries as q
 from pyesdb.model.checks import check_progress

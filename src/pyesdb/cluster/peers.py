@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from pyesdb.client.address import Address
 from pyesdb.client.database import SyncRemoteDatabase, open_server
-from pyesdb.cluster.comparison import has_all
+from pyesdb.cluster.logs.comparison import has_all
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.remedies import Remedy

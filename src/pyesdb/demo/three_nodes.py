@@ -13,8 +13,8 @@ from pathlib import Path
 import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.options.settings import current
-from pyesdb.cluster.local_cluster import LocalCluster, LocalNode
-from pyesdb.cluster.log_program import find_program
+from pyesdb.cluster.dev import LocalCluster, LocalNode
+from pyesdb.cluster.nats.program import find_program
 from pyesdb.demo import loaders, source
 from pyesdb.demo.report import Reporter, Step
 from pyesdb.demo.shared import Run, Watch, claim, count_source, directory

@@ -19,9 +19,9 @@ from pyesdb.node.figures import Figures
 from pyesdb.node.lifecycle import listing, stores, summary, tokens
 from pyesdb.node.lifecycle import settings as tuning
 from pyesdb.node.node import Node
-from pyesdb.node.recovery import replicas
 from pyesdb.node.recovery.system_store import verify_system
 from pyesdb.node.registry import release
+from pyesdb.node.replicas import copies as replicas
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 

@@ -36,10 +36,11 @@ from pyesdb.node.directory import (
 )
 from pyesdb.node.duties import Duties
 from pyesdb.node.keyring import Keyring
-from pyesdb.node.recovery import purging, reconcile, replicas, upgrade
-from pyesdb.node.recovery.catalog_copy import renew_catalog
+from pyesdb.node.recovery import purging, reconcile, upgrade
 from pyesdb.node.recovery.startup import settle
 from pyesdb.node.recovery.system_store import lost, make_system
+from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas.catalog import renew_catalog
 from pyesdb.node.replication import Replication
 from pyesdb.node.upkeep.open_stores import default_most
 from pyesdb.node.upkeep.poller import Poller

@@ -21,12 +21,12 @@ from pyesdb.model.errors import (
     Unauthenticated,
     Unavailable,
 )
-from pyesdb.server import metrics
-from pyesdb.server.access import Identity
-from pyesdb.server.authentication import Access, Scope, Tokens
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.access.tokens import Access, Scope, Tokens
+from pyesdb.server.calls.service import Service
 from pyesdb.server.health import Health
-from pyesdb.server.service import Service
-from pyesdb.server.session import DIRECT, Session, failure
+from pyesdb.server.monitoring import metrics
+from pyesdb.server.native.session import DIRECT, Session, failure
 from pyesdb.telemetry.log import logger
 from pyesdb.wire import messages as m
 

@@ -15,7 +15,7 @@ from pyesdb.store.reading import answers
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
-    from pyesdb.server.service import Service
+    from pyesdb.server.calls.service import Service
 
 FRESH_S = 1.0
 """How long the result of a check is used."""

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 import uvicorn
 
 from pyesdb.server.listening import Listener
-from pyesdb.server.websocket import websockets_of
+from pyesdb.server.native.websocket import websockets_of
 from pyesdb.wire.messages import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
     from pyesdb.server.app import App
-    from pyesdb.server.certificate import Certificate
+    from pyesdb.server.tls import Certificate
 
 
 SWITCH_S = 0.0005

@@ -23,7 +23,7 @@ from typing import Any
 from pyesdb.api.backend import RunningStore
 from pyesdb.api.consuming.claims import Ask, Claimed, Claims, Step, Steps, Submit, Wait
 from pyesdb.api.consuming.in_flight import InFlight, Owner, Settlements
-from pyesdb.api.reconnecting import Outage
+from pyesdb.api.server_outage import Outage
 from pyesdb.concurrency.signals import Signal, Waiter
 from pyesdb.model import commands as c
 from pyesdb.model import queries as q

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from pyesdb.api.consuming.claims import Ask, Step, Submit
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
-from pyesdb.api.outages import is_outage
+from pyesdb.api.handler_outage import is_outage
 from pyesdb.concurrency.signals import SyncWaiter
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError

@@ -22,7 +22,7 @@ from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import LocalNode
 
 if TYPE_CHECKING:
-    from pyesdb.cluster import local_cluster
+    from pyesdb.cluster.dev import LocalNode as NodeProcess
 
 
 @click.group()
@@ -54,7 +54,7 @@ def dev(nodes: int | None) -> int:
     """
     if find_spec("uvicorn") is None or find_spec("nats") is None:
         raise click.UsageError('pyesdb cluster needs more packages: pip install "pyesdb[cluster]"')
-    from pyesdb.cluster.local_cluster import LocalCluster
+    from pyesdb.cluster.dev import LocalCluster
 
     folder = current().data
     if folder is None:
@@ -80,7 +80,7 @@ def dev(nodes: int | None) -> int:
     return exits.FAILED
 
 
-def _farewell(node: "local_cluster.LocalNode") -> str:
+def _farewell(node: "NodeProcess") -> str:
     code = node.process.returncode
     how = f"was ended by {signal.Signals(-code).name}" if code < 0 else f"has ended with {code}"
     return f"node {node.name} {how}; this starts it again: {shlex.join(node.command)}"

@@ -25,14 +25,14 @@ from pyesdb.opening import target_of
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
+    from pyesdb.cluster.join import Joined
     from pyesdb.cluster.members import Cluster
-    from pyesdb.cluster.membership import Joined
-    from pyesdb.server.authentication import Access
-    from pyesdb.server.certificate import Certificate
-    from pyesdb.server.logs import Form
-    from pyesdb.server.metrics import Meter
-    from pyesdb.server.service import Service
-    from pyesdb.server.space import Space
+    from pyesdb.server.access.tokens import Access
+    from pyesdb.server.calls.service import Service
+    from pyesdb.server.calls.space import Space
+    from pyesdb.server.monitoring.logs import Form
+    from pyesdb.server.monitoring.metrics import Meter
+    from pyesdb.server.tls import Certificate
 
 
 @click.command()
@@ -84,9 +84,9 @@ def serve(
     from pyesdb import operations
     from pyesdb.server.app import app
     from pyesdb.server.listening import listen, raise_descriptors
-    from pyesdb.server.logs import logging_to_stderr
+    from pyesdb.server.monitoring.logs import logging_to_stderr
     from pyesdb.server.running import run
-    from pyesdb.server.supervisor import notify
+    from pyesdb.server.systemd import notify
     from pyesdb.wire.local import local_token
 
     settings = load(current().config, os.environ)
@@ -145,7 +145,7 @@ def serve(
 def _introduce(service: "Service", joined: "Joined | None") -> None:
     """Tell the server of a node what the others are for."""
     if joined is not None:
-        from pyesdb.server.forwarding import Forwarding
+        from pyesdb.server.calls.forwarding import Forwarding
 
         service.overview, service.recovery = joined.overview, joined.recovery
         joined.overview.own_certificate = service.meter.certificate
@@ -165,7 +165,7 @@ def _certificate(
 ) -> "Certificate | None":
     """The certificate of the server, which only loopback does without."""
     from pyesdb.cluster.certificates import check_tls
-    from pyesdb.server.certificate import Certificate
+    from pyesdb.server.tls import Certificate
     from pyesdb.wire.certificates import check_for_clients
 
     if tls_key and not tls_cert:
@@ -238,7 +238,7 @@ def _joined(cluster: "Cluster") -> Generator["Joined"]:
             "nothing answers while it is down. Use three nodes for anything but a first try",
             cluster.name,
         )
-    from pyesdb.cluster.membership import join
+    from pyesdb.cluster.join import join
 
     directory = target_of(directory_here())
     if directory is None:

@@ -19,7 +19,8 @@ from pyesdb.node.catalog import catalog as c
 from pyesdb.node.full_disk import append_event
 from pyesdb.node.lifecycle.listing import existing
 from pyesdb.node.node import Node
-from pyesdb.node.recovery import reconcile, replicas
+from pyesdb.node.recovery import reconcile
+from pyesdb.node.replicas import copies as replicas
 from pyesdb.node.replication import Replication
 
 

@@ -29,7 +29,8 @@ from pyesdb.node.lifecycle.listing import missing
 from pyesdb.node.lifecycle.quota import append_new_store
 from pyesdb.node.lifecycle.settings import check_cluster_settings, check_template
 from pyesdb.node.node import Node
-from pyesdb.node.recovery import purging, reconcile, replicas
+from pyesdb.node.recovery import purging, reconcile
+from pyesdb.node.replicas import copies as replicas
 from pyesdb.sqlite import replace_directory
 from pyesdb.telemetry.clock import now_us
 

@@ -1,0 +1,281 @@
+"""A second connection, for a thread whose call is the only one: it writes and reads by itself.
+
+Through the link such a call changes threads twice. A lane has none of the link's duties: whatever
+is not the usual answer ends it, and the link makes the call, once more if it was sent.
+
+Invariants:
+- A lane is used only while the link has no call, so no call overtakes another.
+- Opening it, sending and receiving all end at the deadline of the call.
+- Its server is the one to which the link is connected.
+"""
+
+from __future__ import annotations
+
+import socket
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from pyesdb.model.errors import HistoryChanged, PyesdbError, Unavailable
+from pyesdb.model.mutexes import new_lock
+from pyesdb.telemetry.log import logger
+from pyesdb.telemetry.tracing import traceparent
+from pyesdb.wire import codec
+from pyesdb.wire import messages as m
+from pyesdb.wire.frames import binary
+
+if TYPE_CHECKING:
+    from pyesdb.client.link import Call, Link
+
+OPEN_AFTER = 50
+"""A lane is opened after so many calls in a row that could have used one."""
+_OPEN_S, _AGAIN_S = 2.0, 60.0
+"""How long opening may take, and when to try again after a failure."""
+_OPEN_SHARE = 0.25
+"""The part of a call's timeout that opening may use. The link needs the rest if that fails."""
+_IDLE_S = 15.0
+"""A lane that was idle for longer is not used again: the server's pings begin after 20 seconds, get
+no answer, and end the connection."""
+_LOOK_S = 1.0
+"""How often a waiting caller looks whether the link is still connected."""
+_GRACE_S = 1.0
+"""How long after its deadline a command may be answered."""
+_STALLED_S = 2.0
+"""A call that follows a store continues past its deadline until nothing arrives for this long."""
+_ALIVE_S = 5.0
+"""How often the server gets a sign of life while a long message arrives: its pings wait behind."""
+_BINARY, _PING, _PONG = 0x82, 0x89, 0x8A
+
+
+class LostError(Exception):
+    """The call was sent, and has no answer. The link must send it again."""
+
+
+class Value(NamedTuple):
+    """What came back."""
+
+    body: bytes
+    applied: int
+
+
+class Lane:
+    """See above. Any thread may use it, but only one at a time."""
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        self._mutex = new_lock()
+        link.lane_waits = self._mutex.locked
+        self._socket: socket.socket | None = None
+        self._welcome: m.Welcome | None = None
+        """What the server had said to the link when the lane was opened."""
+        self._place = memoryview(bytearray(16 << 10))
+        """Where small answers are received."""
+        self._held = b""
+        """What was received behind the last frame."""
+        self._n = 0
+        self._alone = 0
+        """How many calls in a row could have used a lane."""
+        self._used = 0.0
+        self._not_before = 0.0
+        self._closed = False
+        self._deadline = 0.0
+        """Of the current call, or of opening (monotonic seconds)."""
+        self._follows = False
+        """See `Call.follows`."""
+        self._half_sent = False
+        """Whether only the beginning of a frame was sent."""
+
+    def call(self, sent: Call) -> Value | None:
+        """Make a call; None if the link must make it. Raises the server's error, or LostError."""
+        if self._link.busy or not self._mutex.acquire(blocking=False):
+            self._alone = 0
+            return None
+        try:
+            self._link.check()
+            now = time.monotonic()
+            if now > self._used + _IDLE_S or not self._is_beside_link:
+                self._end()
+            if self._socket is None and not self._open(now, sent.timeout_s):
+                return None
+            return self._ask(sent, now + sent.timeout_s)
+        finally:
+            self._mutex.release()
+
+    @property
+    def _is_beside_link(self) -> bool:
+        """Whether the link still has the connection beside which this one was opened."""
+        return self._link.connected and self._welcome is self._link.welcome
+
+    def _ask(self, sent: Call, end: float) -> Value:
+        self._n += 1
+        left = max(1, int(sent.timeout_s * 1000))
+        place = sent.kind, sent.store, sent.incarnation, left, sent.body
+        self._deadline, self._follows = end + _GRACE_S if sent.id else end, sent.follows
+        mark = self._welcome and sent.mark_for(self._welcome)
+        try:
+            self._send(m.encode(m.Call(self._n, *place, sent.applied, traceparent(), mark=mark)))
+            answer = self._answer()
+        except HistoryChanged as error:
+            if sent.known is not None:
+                sent.known.end(error)
+            raise
+        except PyesdbError:
+            raise
+        except Exception as error:  # noqa: BLE001  (of the network, or of a message)
+            logger.debug("the second connection ends: %r", error)
+            self._end()
+            raise LostError from None
+        except BaseException:  # the caller has given up, so a queued command must not be stored
+            self._deadline = 0.0
+            with suppress(OSError):
+                if not self._half_sent:
+                    self._send(m.encode(m.Cancel(self._n)))
+            self._end()
+            raise
+        self._used = time.monotonic()
+        return answer
+
+    def _answer(self) -> Value:
+        """The answer to the last call; raises an error for everything else."""
+        parts: list[bytes] = []
+        while True:
+            for message in m.from_server(self._message()):
+                match message:
+                    case m.Answer(n=self._n):
+                        parts.append(message.value)
+                        if not message.more:
+                            return Value(b"".join(parts), message.applied)
+                    case m.Failed():
+                        error = codec.decode_error(message.code, message.message, message.fields)
+                        again = type(error) is Unavailable and error.retry_after is not None
+                        if again and not message.n:  # the server stops, and answers this call first
+                            continue
+                        if again or message.n != self._n:
+                            raise ConnectionError(str(error))
+                        raise error
+                    case m.Welcome():  # the link gets it, too
+                        pass
+                    case _:
+                        raise ConnectionError(f"{message!r:.80}")
+
+    # -- the connection
+
+    def _open(self, now: float, timeout_s: float) -> bool:
+        """Connect, if it is worth it; returns whether it is connected."""
+        self._alone += 1
+        if self._alone <= OPEN_AFTER or now < self._not_before or self._closed:
+            return False
+        self._alone, self._not_before = 0, now + _AGAIN_S
+        limit = min(_OPEN_S, timeout_s * _OPEN_SHARE)
+        self._deadline, self._follows = now + limit, False
+        try:
+            self._welcome = self._link.welcome
+            self._socket = self._link.another_socket(limit)
+            self._held, self._half_sent = b"", False
+            self._send(m.encode(m.Hello(m.PROTOCOL, m.package_version())))
+            (welcome,) = m.from_server(self._message())
+            if not isinstance(welcome, m.Welcome):
+                raise ConnectionError(f"{welcome!r:.80}")
+        except Exception as error:  # noqa: BLE001  (whatever it is: there is the link)
+            logger.debug("there is no second connection: %r", error)
+            self._end()
+            return False
+        self._not_before = 0.0
+        return True
+
+    def _end(self) -> None:
+        found, self._socket = self._socket, None
+        if found is not None:
+            found.close()
+
+    def close(self) -> None:
+        """End the connection, also under a call that waits there. Any thread may do this."""
+        self._closed = True
+        found = self._socket
+        if found is None:
+            return
+        if not self._link.forked:  # else the connection is the parent's
+            with suppress(OSError):
+                found.shutdown(socket.SHUT_RDWR)
+            if self._mutex.acquire(blocking=False):  # else the caller ends it
+                self._end()
+                self._mutex.release()
+        else:
+            self._end()
+
+    def _send(self, message: bytes) -> None:
+        self._send_frame(binary(m.frame([message]), masked=True))
+
+    def _send_pong(self, data: bytes) -> None:
+        self._send_frame(bytes([_PONG]) + binary(data, masked=True)[1:])
+
+    def _send_frame(self, frame: bytes | memoryview) -> None:
+        while (count := self._transfer("send", frame)) < len(frame):
+            self._half_sent = True
+            frame = memoryview(frame)[count:]
+        self._half_sent = False
+
+    def _transfer(self, method: str, data: bytes | memoryview) -> int:
+        """Send or receive some bytes. After the deadline, only what needs no waiting."""
+        while True:
+            if (found := self._socket) is None:
+                raise ConnectionError("it was closed")
+            left = self._deadline - time.monotonic()
+            wait_s = _LOOK_S if left > _LOOK_S else max(left, 0.001)
+            if wait_s != found.gettimeout():
+                found.settimeout(wait_s)
+            try:
+                return getattr(found, method)(data)
+            except TimeoutError:
+                if left <= _LOOK_S or not self._is_beside_link:
+                    raise
+
+    def _message(self) -> bytes | bytearray:
+        """The next message of the server."""
+        while True:
+            kind, data = self._frame()
+            if kind == _BINARY:
+                return data
+            if kind != _PING:  # the end, or a message in parts
+                raise ConnectionError(f"a frame {kind:#x}")
+            self._send_pong(bytes(data))
+
+    def _frame(self) -> tuple[int, bytes | bytearray]:
+        """The first byte of the next frame, and its content."""
+        data = self._held or self._receive()
+        while not (start := _header(data)):
+            data += self._receive()
+        size = data[1] if start == 2 else int.from_bytes(data[2:start])
+        if len(data) >= start + size:
+            self._held = data[start + size :]
+            return data[0], data[start : start + size]
+        if size > m.FRAME_BYTES_MAX:
+            raise ConnectionError("a message is too large")
+        self._held = b""
+        whole, at = bytearray(size), len(data) - start
+        whole[:at] = data[start:]
+        alive = time.monotonic()
+        with memoryview(whole) as view:
+            while at < size:
+                now = time.monotonic()
+                if self._follows:
+                    self._deadline = max(self._deadline, now + _STALLED_S)
+                if now > alive + _ALIVE_S:
+                    alive = now
+                    self._send_pong(b"")
+                at += self._receive_into(view[at:])
+        return data[0], whole
+
+    def _receive(self) -> bytes:
+        return bytes(self._place[: self._receive_into(self._place)])
+
+    def _receive_into(self, place: memoryview) -> int:
+        if not (count := self._transfer("recv_into", place)):
+            raise ConnectionError("the server has ended it")
+        return count
+
+
+def _header(data: bytes) -> int:
+    """The size of the header of a frame; 0 if it is not whole."""
+    size = 2 if len(data) < 2 else {126: 4, 127: 10}.get(data[1], 2)
+    return size if len(data) >= size else 0

@@ -1,0 +1,240 @@
+"""New logs for stores that have copies, and whose logs were lost on a majority of the nodes.
+
+Only an operator begins this, because the newest entries may be lost with the logs. For each store
+the newest copy is the one to go on with. If histories differ, it is the newest one of the history
+that most nodes have. The new log begins after its last entry, and the other nodes copy what they
+lack. If the log servers have no majority, those of all nodes begin again (`log_generation`).
+
+All nodes must run: otherwise a node that is down may have the logs, or a newer copy. It may be
+interrupted at any moment. Then it is begun again, and leaves the logs that exist as they are.
+
+Invariants: a log is made only if there is none; it begins after an entry that is on a disk; no copy
+with another history follows it.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.logs.catalog_log import DATABASE, others_with_stores
+from pyesdb.cluster.logs.comparison import same_history
+from pyesdb.cluster.peers import ask_each
+from pyesdb.embedded.database import node_of
+from pyesdb.model.administration import (
+    DescribeLogs,
+    ListCopies,
+    ListLogServers,
+    PlanRecovery,
+    RecoverLogs,
+    SetCopyAside,
+)
+from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.model.names import SYSTEM
+from pyesdb.model.results import CopyState, LogRecovery, NewLog
+from pyesdb.node.replicas import copies as replicas
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.api.sync.database import Database
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.cluster.members import Cluster
+    from pyesdb.cluster.nats.connection import Connection
+    from pyesdb.cluster.nats.supervisor import LogServer
+    from pyesdb.cluster.peers import Peers
+    from pyesdb.model.results import RemoteLogServer
+
+Request = DescribeLogs | ListLogServers | PlanRecovery | RecoverLogs | SetCopyAside
+
+PATIENCE_S = 20.0
+"""How long logs must be without a majority to count as lost. An election takes up to 8 s, and a
+leader that was cut off may take itself for one for 19 s."""
+_MOVING_S = 60.0
+"""The same while the log servers have a majority: then they give the logs that a server has lost to
+it again, or to others, which takes half a minute."""
+FORMING_S = 120.0
+_ANSWER_S = 10.0
+_COPIES_S = 60.0
+"""How long a node may take to list its copies, for which it opens and syncs each file."""
+_AGAIN_S = 0.5
+REPORT_EVERY_S = 60.0
+
+
+class Recovery:
+    """Finds out which logs are lost, and makes new ones."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        server: LogServer,
+        connection: Connection,
+        replication: Replication,
+        peers: Peers,
+        database: Database,
+    ) -> None:
+        self._cluster = cluster
+        self._server = server
+        self._connection = connection
+        self._replication = replication
+        self._peers = peers
+        self._database = database
+        self._reported = False
+        self._recovering = threading.Lock()
+
+    def report(self) -> None:
+        """Log that the logs are lost, if all nodes run and still have no majority."""
+        lost = not self._server.missing() and not self._server.has_majority()
+        if lost and self._reported:  # twice, because an election takes a while
+            logger.error(
+                "the log servers have no majority, though all nodes run, so nothing can be stored: "
+                "their logs are lost. `pyesdb cluster recover` makes new ones"
+            )
+        self._reported = lost
+
+    def answer(self, request: Request) -> int | list[RemoteLogServer] | LogRecovery | None:
+        """The answer to a request of an operator, or of another node."""
+        match request:
+            case DescribeLogs():
+                own = node_of(self._database).database
+                return self._server.generation if request.database in ("", own) else 0
+            case ListLogServers():
+                return self._server.remote_servers()
+            case PlanRecovery():
+                return self.plan()
+            case RecoverLogs():
+                return self.recover()
+            case SetCopyAside():
+                node = node_of(self._database)
+                replicas.set_aside(node, request.store_id, request.incarnation)
+                return None
+
+    def plan(self) -> LogRecovery:
+        """What `recover` would do. Raises Unavailable while a node does not answer."""
+        if missing := self._server.missing():
+            names = " and ".join([member.name for member in missing])
+            raise Unavailable(
+                f"no connection to {names}, and the logs may be there: start all nodes first. If a "
+                "machine is lost, start a new node with the same name and an empty directory"
+            )
+        existing = self._existing()
+        return self._planned(existing or set(), all_anew=existing is None)
+
+    def recover(self) -> LogRecovery:
+        """Make new logs for all stores that have none. Several operators may do this at once."""
+        with self._recovering:
+            generation = self._server.generation
+            plan = self.plan()
+            if plan.logs and plan.all_anew:
+                self._server.begin_again(generation + 1)  # unless another operator has meanwhile
+                self._server.wait_until_formed(FORMING_S)
+                existing = self._existing()
+                if existing is None:
+                    raise Unavailable(
+                        "the new log servers have no majority at the moment: try again"
+                    )
+                plan = self._planned(existing, all_anew=True)  # there may be entries since
+            for log in sorted(plan.logs, key=_catalog_last):
+                if log.node:
+                    self._begin(log)
+            return plan
+
+    def _begin(self, log: NewLog) -> None:
+        for name in log.differing:
+            self._ask(name, SetCopyAside(log.store_id, log.incarnation))
+            logger.warning(
+                "node %s has another history of store %s, and moves it to its trash",
+                name,
+                log.store_id,
+            )
+        facts = {DATABASE: node_of(self._database).database} if log.store_id == SYSTEM else {}
+        self._replication.create(log.store_id, log.incarnation, log.entry, facts)
+        logger.warning("store %s has a new log, after entry %d", log.store_id, log.entry)
+
+    def _ask(self, name: str, request: SetCopyAside) -> None:
+        if name == self._cluster.node:
+            self.answer(request)
+            return
+        for member in self._cluster.others:
+            if member.name == name:
+                self._peers.ask(member, request)
+
+    def _existing(self) -> set[int] | None:
+        """The stores that have logs, by incarnation; None if the logs have no majority."""
+        began = time.monotonic()
+        while True:
+            patience_s = PATIENCE_S
+            if self._server.has_majority():
+                patience_s = _MOVING_S
+                try:  # a log that does not answer is not lost
+                    logs = self._replication.sizes(self._replication.streams(whole=True))
+                except Unavailable:
+                    logs = None
+                if logs is not None and all(log.leader for log in logs):
+                    return {log.incarnation for log in logs}
+            if time.monotonic() >= began + patience_s:
+                return None
+            time.sleep(_AGAIN_S)
+
+    def _planned(self, existing: set[int], *, all_anew: bool) -> LogRecovery:
+        copies: dict[tuple[str, int], dict[str, CopyState]] = {}
+        found = self._copies()
+        for node, all_ in found.items():
+            for copy in all_:
+                if copy.incarnation not in existing:
+                    copies.setdefault((copy.store_id, copy.incarnation), {})[node] = copy
+        for record in node_of(self._database).catalog.records().values():
+            if record.ready and record.incarnation not in existing:  # also if no node has a copy
+                copies.setdefault((record.store_id, record.incarnation), {})
+        empty = {member.name for member in self._cluster.members} - found.keys()
+        logs = tuple([chosen(*key, copies[key]) for key in sorted(copies)])
+        return LogRecovery(logs, tuple(sorted(empty)), all_anew)
+
+    def _copies(self) -> dict[str, list[CopyState]]:
+        """The copies of all nodes that have stores, on their disks."""
+        wanted = ListCopies(durable=True, marks=True, removed=True)
+        having = others_with_stores(self._connection, self._cluster, _ANSWER_S)
+        answers = ask_each(
+            [member for member in self._cluster.others if member.name in having],
+            lambda member: self._peers.ask(member, wanted, _COPIES_S),
+            _COPIES_S,
+        )
+        found = {self._cluster.node: replicas.copies(node_of(self._database), wanted)}
+        for name, answer in answers.items():
+            if isinstance(answer, PyesdbError):
+                raise Unavailable(f"the copies of node {name} are not known: {answer}")
+            found[name] = answer
+        return found
+
+
+def _catalog_last(log: NewLog) -> tuple[bool, str]:
+    """New nodes wait for the log of the catalog, and then need the others."""
+    return log.store_id == SYSTEM, log.store_id
+
+
+def chosen(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> NewLog:
+    """Where the new log of a store begins. `copies`: those that there are, by node."""
+    readable = {node: copy for node, copy in copies.items() if copy.chain}
+    if not readable:
+        return NewLog(store_id, incarnation, "", 0)
+    whole = {node: copy for node, copy in readable.items() if not copy.problem} or readable
+
+    def rank(node: str) -> tuple[int, int]:
+        """How many copies have the history of this one as far as they go, and its length."""
+        return sum(_leads_to(copy, whole[node]) for copy in whole.values()), whole[node].entry
+
+    best = max(sorted(whole), key=rank)
+    newest = whole[best]
+    late = {
+        node: newest.entry - copy.entry
+        for node, copy in readable.items()
+        if _leads_to(copy, newest) and copy.entry < newest.entry
+    }
+    differing = [node for node, copy in readable.items() if not _leads_to(copy, newest)]
+    return NewLog(store_id, incarnation, best, newest.entry, late, tuple(differing))
+
+
+def _leads_to(copy: CopyState, other: CopyState) -> bool:
+    """Whether a copy is the other one, or an earlier state of it."""
+    return copy.entry <= other.entry and same_history(copy, other) is not False

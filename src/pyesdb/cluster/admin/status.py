@@ -1,0 +1,355 @@
+"""What an operator sees of a cluster: its nodes, and how far each of them has the stores."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from pyesdb.cluster.admin.upgrade import upgrade
+from pyesdb.cluster.certificates import certificate_problem, certificate_warnings
+from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.members import in_url
+from pyesdb.cluster.peers import SILENT, ask_each
+from pyesdb.cluster.remedies import Remedy
+from pyesdb.cluster.upkeep.checks import CLOCK_S
+from pyesdb.cluster.upkeep.duplicates import find_duplicates
+from pyesdb.concurrency.background import in_background
+from pyesdb.embedded.database import node_of
+from pyesdb.model.administration import (
+    DescribeCluster,
+    DescribeServer,
+    DrainNode,
+    ListCopies,
+    ListFigures,
+    UpgradeCluster,
+    Verify,
+    VerifyCatalog,
+    VerifyCopy,
+)
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
+from pyesdb.model.names import SYSTEM
+from pyesdb.model.results import (
+    CertificateState,
+    ClusterState,
+    ClusterUpgrade,
+    CopyState,
+    NodeState,
+    ReplicatedStore,
+    StoreFigures,
+    VerifyResult,
+)
+from pyesdb.node.lifecycle.nodes import set_drained
+from pyesdb.telemetry.clock import now_us
+
+if TYPE_CHECKING:
+    from pyesdb.api.backend import DatabaseBackend, OnProgress
+    from pyesdb.api.sync.database import Database
+    from pyesdb.cluster.logs.replication import LogSize, Replication
+    from pyesdb.cluster.members import Cluster, Member
+    from pyesdb.cluster.peers import Peers
+
+ASK_S = 3.0
+"""How long another node may take to answer."""
+COPIES_S = 15.0
+"""The same for a list of its copies, for which it may have to open a thousand files."""
+WATCH_S = 5.0
+"""How often the other nodes are asked whether they run."""
+AGAIN_S = 1.0
+"""After this time a copy must have what the log had."""
+
+
+class _Seen(NamedTuple):
+    """What another node has said of itself."""
+
+    version: str
+    clock_offset: float
+    answered: int
+    """When (us)."""
+    machine: int
+    certificate: CertificateState | None
+
+
+class Overview:
+    """Answers for the cluster, and knows since when nodes do not answer."""
+
+    def __init__(
+        self, cluster: Cluster, replication: Replication, peers: Peers, database: Database
+    ) -> None:
+        self._cluster = cluster
+        self._replication = replication
+        self._peers = peers
+        self._database = database
+        self._began = now_us()
+        self._seen: dict[str, _Seen] = {}
+        self._stopped = threading.Event()
+        self.own_certificate: Callable[[], CertificateState | None] = lambda: None
+        """The certificate that the server of this node uses."""
+
+    def running(self) -> AbstractContextManager[None]:
+        """Ask the other nodes now and then, for the duration of a block."""
+        return in_background(self._run, "pyesdb-overview", self._stopped)
+
+    def _run(self) -> None:
+        while not self._stopped.is_set():
+            ask_each(self._cluster.others, self._see, ASK_S)
+            self._stopped.wait(WATCH_S)
+
+    def answer(
+        self,
+        request: DescribeCluster | DrainNode | UpgradeCluster | VerifyCopy,
+        on_progress: OnProgress | None = None,
+    ) -> ClusterState | ClusterUpgrade | VerifyResult | None:
+        """The answer to a request about the cluster."""
+        if isinstance(request, DescribeCluster):
+            return self.describe(request.stores)
+        if isinstance(request, DrainNode):
+            return self.drain(request.node, drained=request.drained)
+        if isinstance(request, UpgradeCluster):
+            return upgrade(self._cluster, self._peers, self._database)
+        return self.verify(request.node, request.store_id, on_progress)
+
+    # -- nodes that leave
+
+    def drain(self, name: str, *, drained: bool) -> None:
+        """Let a node give its stores to the others, or take that back; raises RequestError."""
+        self._check_name(name)
+        node = node_of(self._database)
+        known = [other for other, found in node.catalog.nodes().items() if found.drained]
+        left = {one.name for one in self._cluster.members}.difference(known, [name])
+        replicas = max(self._cluster.replicas, self._replication.placement.log_replicas_min)
+        if drained and len(left) < replicas:
+            raise RequestError(
+                f"stores or their logs have {replicas} copies, and without node {name} only "
+                f"{len(left)} nodes are left: add nodes first"
+            )
+        for record in node.catalog.records().values() if drained else ():
+            if record.exists and (count := node.config_of(record).replicas) > len(left):
+                raise RequestError(
+                    f"store {record.store_id!r} has {count} copies, and without node {name} only "
+                    f"{len(left)} nodes are left: add nodes first, or lower its setting replicas"
+                )
+        set_drained(node, name, drained=drained)
+
+    def _left(
+        self, answers: Mapping[str, list[CopyState] | PyesdbError], logs: Mapping[int, LogSize]
+    ) -> dict[str, int]:
+        """How many stores each drained node still has, with their logs.
+
+        The catalog stays there to the end, but not its log. A log that does not answer may be
+        there. A node that does not answer has the stores that the others have not copied yet.
+        """
+        catalog = node_of(self._database).catalog
+        ready = {one.incarnation for one in catalog.records().values() if one.ready} | {0}
+        having = {
+            (node, copy.incarnation)
+            for node, answer in answers.items()
+            if isinstance(answer, list)
+            for copy in answer
+            if not copy.problem
+        }
+        missing = {
+            incarnation
+            for incarnation in ready - {0}
+            for host in self._replication.placement.hosts(incarnation)
+            if (host, incarnation) not in having
+        }
+        found: dict[str, int] = {}
+        for name in [name for name, one in catalog.nodes().items() if one.drained]:
+            answer = answers.get(name)
+            if isinstance(answer, list):
+                stores = {copy.incarnation for copy in answer if copy.incarnation}
+            else:
+                stores = set(missing)
+            stores |= {log.incarnation for log in logs.values() if name in log.nodes}
+            stores |= ready - logs.keys()
+            found[name] = len(stores)
+        return found
+
+    def figures(
+        self, own: list[StoreFigures], visible: Callable[[str], bool]
+    ) -> list[StoreFigures]:
+        """The figures of all visible stores: `own` ones, and of the others what their nodes say."""
+        found = {each.store_id: each for each in own}
+        if min(self._replication.placement.counts()) < len(self._cluster.members):
+            wanted = ListFigures()
+            others = self._cluster.others
+            answers = ask_each(others, lambda one: self._peers.ask(one, wanted, ASK_S), ASK_S)
+            for answer in answers.values():
+                for each in answer if isinstance(answer, list) else ():
+                    if visible(each.store_id):
+                        found.setdefault(each.store_id, each)
+        return [found[store_id] for store_id in sorted(found)]
+
+    # -- one copy
+
+    def verify(self, node: str, store_id: str, on_progress: OnProgress | None) -> VerifyResult:
+        """Verify the file of a store on a node."""
+        backend = self._backend(node)
+        if store_id == SYSTEM:
+            return backend.administer(VerifyCatalog(), on_progress)
+        return backend.find(store_id, None, None).run(Verify(), on_progress)
+
+    def _backend(self, node: str) -> DatabaseBackend:
+        for member in self._cluster.others:
+            if member.name == node:
+                return self._peers.database(member)
+        self._check_name(node)
+        return self._database._backend  # pyright: ignore[reportPrivateUsage]
+
+    def _check_name(self, node: str) -> None:
+        names = [member.name for member in self._cluster.members]
+        if node not in names:
+            known = ", ".join(names)
+            raise RequestError(f"{node!r:.80} is not one of the nodes of this cluster: {known}")
+
+    # -- everything
+
+    def describe(self, pattern: str) -> ClusterState:
+        """The state of the nodes, and of the stores whose ids match a pattern."""
+        seen = ask_each(self._cluster.others, self._see, ASK_S)
+        running = [one for one in self._cluster.others if isinstance(seen[one.name], _Seen)]
+        logs: dict[int, LogSize] = {}
+        problem, missing = "", f"it has no log. If that lasts, {Remedy.RECOVER}"
+        before = self._ready()
+        try:  # before the copies, which then have at least this
+            logs = {log.incarnation: log for log in self._replication.sizes()}
+        except Unavailable:
+            missing = ""
+            problem = (
+                f"the logs do not answer, so nothing can be stored: {Remedy.START_MAJORITY}. If "
+                f"they do, and this lasts for a minute, the logs are lost: {Remedy.RECOVER}"
+            )
+        copies = self._copies(running)
+        stores = self._stores(pattern, copies, logs, missing)
+        if any(copy.problem for store in stores for copy in store.copies):
+            time.sleep(AGAIN_S)  # a copy that is only late has caught up then
+            copies = self._copies(running)
+            stores = self._stores(pattern, copies, logs, missing)
+        if not problem:  # the list of logs may lack those of stores that came or went meanwhile
+            changed = (before ^ self._ready()) - logs.keys()
+            stores = tuple([store for store in stores if store.incarnation not in changed])
+        nodes = [self._node(member, seen.get(member.name)) for member in self._cluster.members]
+        left = self._left(copies, logs)
+        placement = self._replication.placement
+        certificates = self._certificates(seen)
+        duplicates = find_duplicates(self._cluster, running, self._peers)
+        for place, node in enumerate(nodes):
+            if found := duplicates.get(node.name) or certificate_problem(
+                certificates.get(node.name)
+            ):
+                node = msgspec.structs.replace(node, problem=node.problem or found)
+            zone = placement.rules.zones.get(node.name, "")
+            nodes[place] = node = msgspec.structs.replace(node, left=left.get(node.name), zone=zone)
+            if isinstance(error := copies.get(node.name), PyesdbError):
+                what = f"its copies are not known: {error}"
+                nodes[place] = msgspec.structs.replace(node, problem=node.problem or what)
+        warnings = (
+            *placement.warnings(),
+            *self._short_of_nodes(),
+            *certificate_warnings(certificates),
+        )
+        machine = node_of(self._database).machine()
+        return ClusterState(self._cluster.name, tuple(nodes), stores, problem, warnings, machine)
+
+    def _certificates(self, seen: Mapping[str, _Seen | PyesdbError]) -> dict[str, CertificateState]:
+        """The certificates of the nodes that have reported one, by name."""
+        found = {name: one.certificate for name, one in seen.items() if isinstance(one, _Seen)}
+        found[self._cluster.node] = self.own_certificate()
+        return {name: one for name, one in sorted(found.items()) if one is not None}
+
+    def _ready(self) -> set[int]:
+        """The incarnations of the stores that exist."""
+        records = node_of(self._database).catalog.records().values()
+        return {record.incarnation for record in records if record.ready}
+
+    def _short_of_nodes(self) -> list[str]:
+        """A warning for each store that has fewer copies than its setting says."""
+        placement = self._replication.placement
+        return [
+            f"store {record.store_id} has {found} of its {wanted} copies, because there are too "
+            f"few nodes: {Remedy.ADD_NODES}, or {Remedy.LOWER_REPLICAS}"
+            for record in node_of(self._database).catalog.records().values()
+            if record.exists
+            and (wanted := placement.rules.replicas.get(record.incarnation, 0))
+            > (found := placement.replicas_of(record.incarnation))
+        ]
+
+    def _copies(self, others: Sequence[Member]) -> dict[str, list[CopyState] | PyesdbError]:
+        """The copies of this node and of others, by node."""
+        asked = ListCopies(marks=True)
+        found = ask_each(others, lambda one: self._peers.ask(one, asked, COPIES_S), COPIES_S)
+        return {**found, self._cluster.node: self._backend(self._cluster.node).administer(asked)}
+
+    def _stores(
+        self,
+        pattern: str,
+        answers: Mapping[str, list[CopyState] | PyesdbError],
+        logs: Mapping[int, LogSize],
+        missing: str,
+    ) -> tuple[ReplicatedStore, ...]:
+        """Compare the copies of all nodes that have answered, and that keep a store or have it.
+
+        `missing`: what to say of a store without a log.
+        """
+        records = node_of(self._database).catalog.records().values()
+        copies: dict[tuple[str, int], dict[str, CopyState]] = {
+            (record.store_id, record.incarnation): {} for record in records if record.ready
+        }
+        found = {node: answer for node, answer in answers.items() if isinstance(answer, list)}
+        for node, all_ in found.items():
+            for copy in all_:
+                copies.setdefault((copy.store_id, copy.incarnation), {})[node] = copy
+        stores: list[ReplicatedStore] = []
+        silent = {member.name for member in self._cluster.members} - found.keys()
+        for key in sorted(copies):
+            if fnmatchcase(key[0], pattern):
+                hosts, having = self._replication.placement.hosts(key[1]), copies[key]
+                nodes = [node for node in sorted(found) if node in hosts or node in having]
+                if log := logs.get(key[1]):  # a silent node is reported once, not for each store
+                    log = log._replace(late=log.late.difference(silent))
+                stores.append(compared(key, having, nodes, log, missing, tuple(sorted(hosts))))
+        return tuple(stores)
+
+    def _see(self, member: Member) -> _Seen:
+        """Ask a node for its version and its clock."""
+        began = now_us()
+        found = self._peers.ask(member, DescribeServer(), ASK_S)
+        ended = now_us()
+        middle, doubt = (began + ended) / 2, (ended - began) / 2
+        offset = (found.time - to_datetime(0)).total_seconds() * 1e6 - middle
+        certain = max(0.0, abs(offset) - doubt) / 1e6
+        ahead = certain if offset > 0 else -certain
+        seen = _Seen(found.version, ahead, ended, found.machine, found.certificate)
+        self._seen[member.name] = seen
+        return seen
+
+    def _node(self, member: Member, answer: _Seen | PyesdbError | None) -> NodeState:
+        address = f"{in_url(member.host)}:{member.port}"
+        if answer is None:  # this one
+            backend: DatabaseBackend = self._backend(member.name)
+            own = backend.administer(DescribeServer())
+            return NodeState(member.name, address, None, own.version, 0.0, "", machine=own.machine)
+        if isinstance(answer, PyesdbError):
+            seen = self._seen.get(member.name)
+            since = to_datetime(seen.answered if seen else self._began)
+            version, machine = (seen.version, seen.machine) if seen else ("", None)
+            why = SILENT if isinstance(answer, Unavailable) else str(answer)
+            return NodeState(member.name, address, since, version, 0.0, why, machine=machine)
+        off = answer.clock_offset
+        problem = ""
+        if abs(off) > CLOCK_S:
+            way = "ahead" if off > 0 else "behind"
+            problem = (
+                f"its clock is {abs(off):.0f} s {way} that of node {self._cluster.node}: "
+                f"{Remedy.SYNCHRONIZE_CLOCKS}"
+            )
+        return NodeState(
+            member.name, address, None, answer.version, off, problem, machine=answer.machine
+        )

@@ -1,0 +1,287 @@
+"""Begins a new cluster with the stores of an existing directory, which becomes that of this node.
+
+Everything stays as it is, the catalog included: the positions there are the incarnations of the
+stores, and it has the access tokens and the audit. Each log begins after the store's last entry.
+
+1. The directory is open, exclusively, until all nodes are there. Nothing is changed.
+2. The stores are written down (`PLAN`), and pyesdb.json says that the directory belongs to a node.
+   From now on no other program opens it, so no file changes before its log exists.
+3. The logs are made, that of the catalog last: the other nodes wait for it.
+
+After a crash the next start goes on, before step 2 from the beginning. There is a way back until
+the log of the catalog is made (`give_back`).
+
+Invariant: a log begins after an entry that is on the disk.
+"""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from pyesdb.cluster.logs.catalog_log import (
+    DATABASE,
+    delete_logs,
+    find_catalog,
+    left_logs,
+    others_with_stores,
+)
+from pyesdb.cluster.nats.supervisor import end_left_server
+from pyesdb.cluster.private_files import write_private
+from pyesdb.embedded.database import open_directory
+from pyesdb.model.administration import UpdateStore
+from pyesdb.model.errors import DatabaseLocked, InvalidConfig, InvalidTarget, PyesdbError
+from pyesdb.model.names import SYSTEM
+from pyesdb.node import directory
+from pyesdb.node.recovery import reconcile
+from pyesdb.sqlite import files
+from pyesdb.sqlite.cipher import read_check
+from pyesdb.sqlite.errors import typed_errors
+from pyesdb.store.offline import commit
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.cluster.members import Cluster
+    from pyesdb.cluster.nats.connection import Connection
+    from pyesdb.config.load import Config
+    from pyesdb.node.catalog.catalog import Record
+
+PLAN = ".pyesdb.take-over.json"
+"""It is there while logs are missing, and empty once only that of the catalog may be."""
+_ANSWER_S = 60.0
+"""How long the other nodes may take to answer once their servers are connected."""
+_SHOWN = 5
+
+
+class Taken(msgspec.Struct):
+    """A store whose log must be made."""
+
+    store_id: str
+    incarnation: int
+    file: str
+    """Its path in the directory: one that was removed is in the trash."""
+
+
+class TakeOver:
+    """A directory that is open until its stores are taken over.
+
+    Raises DatabaseLocked while other processes use it, InvalidTarget if a store cannot be taken.
+    """
+
+    def __init__(self, base: Path, config: Config | None) -> None:
+        self._base = base
+        try:
+            self._database = open_directory(
+                base,
+                create=False,
+                read_only=False,
+                exclusive=True,
+                durability="fsync",
+                timeout=15.0,
+                config=config,
+                taking_over=True,
+            )
+        except DatabaseLocked as error:
+            raise DatabaseLocked(
+                f"{base} is in use by process {error.pid} on {error.host} ({error.command}): stop "
+                "all programs that use it, then start this node again. Later they use the cluster",
+                pid=error.pid,
+                host=error.host,
+                command=error.command,
+            ) from None
+        try:
+            self._stores = self._find()
+            _forget_server(base / directory.CLUSTER_FILES[1])
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        """Close the directory. It stays as it was, unless `finish` was called."""
+        self._database.close()
+
+    def finish(self) -> None:
+        """Let the directory be that of a node. `make_logs` must follow."""
+        self._sync_appends()
+        plan = msgspec.json.encode(self._stores).decode()
+        write_private(self._base / PLAN, plan)
+        directory.set_format(self._base, self._database.identity, directory.CLUSTERED)
+        self.close()
+
+    def _find(self) -> list[Taken]:
+        """All stores, also those in the trash. Raises InvalidTarget."""
+        node = self._database.node
+        found: list[Taken] = []
+        encrypted: list[str] = []
+        broken: list[str] = []
+        if read_check(node.layout.file(SYSTEM)):
+            encrypted.append(SYSTEM)
+        records = [record for record in node.catalog.records().values() if record.exists]
+        for record in [*records, *node.catalog.trash()]:
+            path = self._path(record)
+            if not path.exists():
+                if record.exists:
+                    broken.append(record.store_id)
+                continue
+            if read_check(path):
+                encrypted.append(record.store_id)
+            elif (record.exists and node.failure(record)) or not _can_be_read(path):
+                broken.append(record.store_id)
+            file = str(path.relative_to(self._base))
+            found.append(Taken(record.store_id, record.incarnation, file))
+        if encrypted:
+            raise InvalidTarget(
+                f"{self._base} has encrypted stores, and a cluster cannot have them yet: "
+                f"{_names(encrypted)}. Move them to a directory of their own by `pyesdb store "
+                "backup` and `pyesdb store restore`, then remove them here with --purge"
+            )
+        if broken:
+            raise InvalidTarget(
+                f"{self._base} has stores that are damaged or missing: {_names(broken)}. Restore "
+                "them from a backup, or remove them (with --purge if they are in the trash), then "
+                "start this node again"
+            )
+        return found
+
+    def _path(self, record: Record) -> Path:
+        node = self._database.node
+        if record.exists:
+            return node.layout.file(record.store_id)
+        return reconcile.trash_folder(node, record) / "store.db"
+
+    def _sync_appends(self) -> None:
+        """Change the durability of stores that answer before a sync: a cluster never does."""
+        node = self._database.node
+        records = [record for record in node.catalog.records().values() if record.exists]
+        found = [one.store_id for one in records if node.config_of(one).durability != "fsync"]
+        for store_id in found:
+            self._database.administer(UpdateStore(store_id, {"durability": "fsync"}))
+        if found:
+            logger.warning(
+                'durability="os" was changed to "fsync", which a cluster always has: %s',
+                _names(found),
+            )
+
+
+def _forget_server(folder: Path) -> None:
+    """Delete the log server of an earlier try. It counts on others that may be gone for good."""
+    if folder.exists():
+        end_left_server(folder)
+        shutil.rmtree(folder)
+
+
+def is_unfinished(base: Path) -> bool:
+    """Whether logs of a directory that was taken over are still missing."""
+    return (base / PLAN).exists()
+
+
+def make_logs(base: Path, replication: Replication) -> None:
+    """Make the logs of a directory that was taken over. It may be called again after an error.
+
+    Raises InvalidConfig if the cluster has got another database meanwhile. Then the directory is
+    again as it was.
+    """
+    plan, marker = base / PLAN, directory.known(base)
+    assert marker is not None
+    database = marker.database
+    stores = _planned(base)
+    logger.info("making the logs of %d stores", len(stores) + 1)
+    if find_catalog(replication) is None:
+        try:
+            for store in stores:
+                after = _last_entry(base / store.file)
+                replication.create(store.store_id, store.incarnation, after)
+        except PyesdbError:
+            logger.error(
+                "not all logs could be made: the next start goes on. Or start this node without "
+                "--take-over, and programs can open %s as before",
+                base,
+            )
+            raise
+        write_private(plan, "[]")  # the other nodes may have the stores from now on
+    after = _last_entry(directory.Layout(base).file(SYSTEM))
+    found = replication.create(SYSTEM, 0, after, {DATABASE: database})
+    if found[DATABASE] != database:
+        _give_back(base, database)
+        raise _has_stores(base)
+    plan.unlink()
+    files.sync(base)
+    logger.info("the stores of %s are those of the cluster now", base)
+
+
+def give_back(base: Path) -> None:
+    """Let programs open the directory again if its logs were not made. `LogServer` is locked.
+
+    Raises InvalidTarget then. Does nothing if other nodes may have the stores.
+    """
+    marker = directory.known(base)
+    if marker is None or not is_unfinished(base) or not _planned(base):
+        return
+    _give_back(base, marker.database)
+    raise InvalidTarget(
+        f"the cluster could not begin with the stores of {base}, so programs can open it again as "
+        "before: give this node an empty directory, or add --take-over to try again"
+    )
+
+
+def _give_back(base: Path, database: str) -> None:
+    (base / directory.CLUSTER_FILES[0]).unlink(missing_ok=True)  # the next cluster may be another
+    directory.set_format(base, database)
+    (base / PLAN).unlink()
+
+
+def _planned(base: Path) -> list[Taken]:
+    """The stores whose logs must be made."""
+    with typed_errors(base / PLAN):
+        return msgspec.json.decode((base / PLAN).read_bytes(), type=list[Taken])
+
+
+def check_new(
+    replication: Replication, connection: Connection, cluster: Cluster, base: Path
+) -> None:
+    """Raise InvalidConfig if the cluster, or another node, has stores."""
+    if find_catalog(replication) is not None:
+        raise _has_stores(base)
+    if others := others_with_stores(connection, cluster, _ANSWER_S):
+        raise InvalidConfig(
+            f"there are stores on {' and '.join(others)}, too, and a cluster can begin with those "
+            "of one directory only: start the other nodes with empty ones"
+        )
+    delete_logs(replication, left_logs(replication))
+
+
+def _has_stores(base: Path) -> InvalidConfig:
+    """The error for a cluster that has stores already."""
+    return InvalidConfig(
+        f"the cluster has stores already, so it cannot begin with those of {base}. Start all other "
+        "nodes with empty directories; or bring the stores in by `pyesdb store backup` and `pyesdb "
+        "store restore`, and give this node an empty directory, too"
+    )
+
+
+def _can_be_read(path: Path) -> bool:
+    """Whether `make_logs` will find the last entry. Afterwards it is too late to repair a store."""
+    try:
+        commit.last_entry(path, None)
+    except PyesdbError as error:
+        logger.error("%s", error)
+        return False
+    return True
+
+
+def _last_entry(path: Path) -> int:
+    """The last entry of a store that is not open, once it is on the disk."""
+    for file in (path, path.with_name(f"{path.name}-wal")):
+        with suppress(FileNotFoundError):
+            files.sync(file)
+    return commit.last_entry(path, None)
+
+
+def _names(found: list[str]) -> str:
+    more = f" and {len(found) - _SHOWN:,} more" if len(found) > _SHOWN else ""
+    return ", ".join(found[:_SHOWN]) + more

@@ -1,0 +1,226 @@
+"""A cluster whose nodes all run on this machine, each as a `pyesdb serve` with its own directory.
+
+cluster.json  the nodes and their ports
+secret        what they share
+a/, a.log     the directory of node a, and its log
+"""
+
+import os
+import secrets
+import selectors
+import signal
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from pyesdb.cluster.members import (
+    Cluster,
+    Member,
+    check_members,
+    cluster_of,
+    in_url,
+    is_loopback,
+)
+from pyesdb.cluster.nats.ports import LOOPBACK, free_ports
+from pyesdb.cluster.nats.process import PID, process_of
+from pyesdb.cluster.nats.program import find_program
+from pyesdb.cluster.nats.supervisor import end_left_server
+from pyesdb.cluster.private_files import write_private
+from pyesdb.model.errors import Fault, InvalidTarget, RequestError
+
+NAME = "local"
+NODES = 3
+STOP_S = 60.0
+_LETTERS = "abcdefghijklmnopqrstuvwxyz"
+
+
+class Plan(msgspec.Struct):
+    """The content of cluster.json."""
+
+    ports: dict[str, tuple[int, int]]
+    """Of each node: for clients, and for the logs."""
+
+
+class _Error(msgspec.Struct):
+    message: str
+
+
+class LocalNode:
+    """One node of a local cluster. `wrapper`: a command that runs its command."""
+
+    def __init__(self, cluster: Cluster, folder: Path, wrapper: Iterable[str] = ()) -> None:
+        self.name = cluster.node
+        self.url = f"pyesdb://{in_url(cluster.own.host)}:{cluster.own.port}"
+        self.data = folder / self.name
+        self.log = folder / f"{self.name}.log"
+        nodes = ",".join(map(str, cluster.members))
+        self.command = [
+            *(sys.executable, "-m", "pyesdb.cli", "serve", "--data", str(self.data)),
+            *("--cluster", cluster.name, "--node", self.name, "--nodes", nodes),
+            *("--cluster-secret-file", str(folder / "secret")),
+        ]
+        if not is_loopback(cluster.own.host):
+            self.command.append("--insecure")
+        self.ready = False
+        with open(self.log, "ab") as log:
+            self.process = subprocess.Popen(
+                [*wrapper, *self.command, "--json"],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                start_new_session=True,  # Ctrl-C is for the command that watches the nodes
+            )
+
+    def log_servers(self) -> list[int]:
+        """The pid of its log server, if that runs."""
+        found = [process_of(file.parent) for file in self.data.glob(f"*/{PID}")]
+        return [pid for pid in found if pid is not None]
+
+    def last_words(self) -> str:
+        """The last line of its log. Of an error, which the node prints as JSON, the message."""
+        lines = self.log.read_text("utf-8", "replace").strip().splitlines()
+        if not lines:
+            return "its log is empty"
+        try:
+            return msgspec.json.decode(lines[-1], type=_Error).message
+        except msgspec.MsgspecError:
+            return lines[-1]
+
+
+class LocalCluster:
+    """Starts the nodes of a cluster on loopback, watches them, and stops them.
+
+    `count`: how many; None: as many as the directory has, or three.
+    """
+
+    def __init__(self, folder: Path, count: int | None = None) -> None:
+        self.folder = folder = folder.absolute()
+        self.members = _members(folder, count)
+        secret = folder / "secret"
+        if not secret.exists():
+            write_private(secret, secrets.token_urlsafe(32))
+        self.nodes: list[LocalNode] = []
+        self._events = selectors.DefaultSelector()
+
+    @property
+    def url(self) -> str:
+        """The address of the cluster: those of all nodes."""
+        places = [f"{LOOPBACK}:{member.port}" for member in self.members]
+        return f"pyesdb://{','.join(places)}"
+
+    def start(self) -> None:
+        """Start all nodes, and wait until they are ready. Raises Fault if one ends before that."""
+        find_program()  # else every node would fail with this error
+        self.nodes = [self._launch(member.name) for member in self.members]
+        self.wait_until_ready()
+
+    def start_node(self, name: str) -> LocalNode:
+        """Start a node that is not watched."""
+        secret = (self.folder / "secret").read_text("utf-8")
+        return self._start(cluster_of(NAME, name, self.members, secret))
+
+    def _start(self, cluster: Cluster) -> LocalNode:
+        return LocalNode(cluster, self.folder)
+
+    def _launch(self, name: str) -> LocalNode:
+        node = self.start_node(name)
+        assert node.process.stdout is not None
+        self._events.register(node.process.stdout, selectors.EVENT_READ, node)
+        return node
+
+    def wait_until_ready(self) -> None:
+        """Wait until all nodes serve. Raises Fault if one ends before that."""
+        while not all(node.ready for node in self.nodes):
+            for node in self._wait():
+                raise Fault(
+                    f"node {node.name} did not start: {node.last_words()} (the log is {node.log})"
+                )
+
+    def kill(self, node: LocalNode) -> None:
+        """Kill a node and its log server at once, like a power cut of their machine."""
+        servers = node.log_servers()
+        node.process.kill()  # first, because it starts its log server again
+        for pid in servers:
+            os.kill(pid, signal.SIGKILL)
+        self._reap(node)
+
+    def terminate(self, node: LocalNode) -> None:
+        """Stop a node gracefully."""
+        node.process.terminate()
+        self._reap(node)
+
+    def _reap(self, node: LocalNode) -> None:
+        """Wait for the end of a node, and watch it no more."""
+        assert node.process.stdout is not None
+        self._events.unregister(node.process.stdout)
+        node.process.wait()
+        node.process.stdout.close()
+
+    def start_again(self, node: LocalNode) -> None:
+        """Start a node that has ended. `wait_until_ready` waits for it."""
+        self.nodes[self.nodes.index(node)] = self._launch(node.name)
+
+    def ended(self) -> Iterator[LocalNode]:
+        """Wait for nodes that end, until none is left."""
+        while self._events.get_map():
+            yield from self._wait()
+
+    def stop(self) -> None:
+        """Stop all processes that belong to the nodes. A second Ctrl-C does not wait for them."""
+        try:
+            for node in self.nodes:
+                if node.process.poll() is None:
+                    node.process.terminate()
+            for node in self.nodes:
+                with suppress(subprocess.TimeoutExpired):
+                    node.process.wait(STOP_S)
+        finally:
+            for node in self.nodes:
+                node.process.kill()
+                node.process.wait()
+                assert node.process.stdout is not None
+                node.process.stdout.close()
+                for file in node.data.glob(f"*/{PID}"):  # of a node that was killed
+                    end_left_server(file.parent)
+            self._events.close()
+
+    def _wait(self) -> Iterator[LocalNode]:
+        """Wait for something to happen, and return the nodes that have ended."""
+        for key, _ in self._events.select():
+            node: LocalNode = key.data
+            assert node.process.stdout is not None
+            if node.process.stdout.readline():  # its address
+                node.ready = True
+            else:
+                self._reap(node)
+                yield node
+
+
+def _members(folder: Path, count: int | None) -> tuple[Member, ...]:
+    """The nodes of the directory, which is made if it is new, with ports that are free now."""
+    file = folder / "cluster.json"
+    try:
+        plan = msgspec.json.decode(file.read_bytes(), type=Plan)
+    except FileNotFoundError:
+        if folder.exists() and any(folder.iterdir()):
+            raise InvalidTarget(
+                f"{folder} has other files and no local cluster: give an empty directory"
+            ) from None
+        plan = Plan({_LETTERS[number]: (0, 0) for number in range(count or NODES)})
+    except (NotADirectoryError, msgspec.MsgspecError) as error:
+        raise InvalidTarget(f"{file} cannot be read ({error}): give another directory") from None
+    if count not in (None, len(plan.ports)):
+        raise RequestError(
+            f"{folder} has a cluster of {len(plan.ports)} nodes: leave --nodes out, or give "
+            "another directory"
+        )
+    taken = iter(free_ports(*[port for ports in plan.ports.values() for port in ports]))
+    plan.ports = {name: (next(taken), next(taken)) for name in plan.ports}
+    members = check_members([Member(name, LOOPBACK, *plan.ports[name]) for name in plan.ports])
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    write_private(file, msgspec.json.encode(plan).decode())
+    return members

@@ -1,0 +1,295 @@
+"""A node of a cluster: joins it, opens the stores of its directory, and leaves it again.
+
+    cluster.json   the cluster and the node that the directory belongs to
+    log/           the nats-server of the node
+    pyesdb.json, stores/, ...   its copies of the stores
+
+A new node finds the identity of the database in the log of the catalog (`catalog_log`). The node
+that makes that log chooses it, so the nodes of a new cluster may start in any order.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from os import PathLike
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from pyesdb.api.sync.database import Database
+from pyesdb.cluster.admin.lost_logs import REPORT_EVERY_S, Recovery
+from pyesdb.cluster.admin.status import Overview
+from pyesdb.cluster.admin.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
+from pyesdb.cluster.logs.catalog_log import (
+    DATABASE,
+    answer_others,
+    find_catalog,
+    find_or_make_catalog,
+    others_with_stores,
+)
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.nats.connection import Connection
+from pyesdb.cluster.nats.supervisor import LogServer
+from pyesdb.cluster.peers import Peers
+from pyesdb.cluster.placement import Placement
+from pyesdb.cluster.private_files import write_private
+from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
+from pyesdb.cluster.upkeep.checks import CLOCK_EVERY_S, EVERY_S, Checks
+from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
+from pyesdb.cluster.upkeep.duplicates import check_only_one
+from pyesdb.cluster.upkeep.heartbeats import Heartbeats
+from pyesdb.cluster.upkeep.log_generation import LogGeneration
+from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
+from pyesdb.cluster.upkeep.moving_logs import EVERY_S as MOVE_EVERY_S
+from pyesdb.cluster.upkeep.moving_logs import MovingLogs
+from pyesdb.cluster.upkeep.truncation import Truncation
+from pyesdb.cluster.upkeep.zones import EVERY_S as ZONE_EVERY_S
+from pyesdb.cluster.upkeep.zones import Zones
+from pyesdb.config.load import load
+from pyesdb.embedded.database import node_of, open_directory
+from pyesdb.model.errors import Corrupt, InvalidConfig, InvalidTarget, Unavailable
+from pyesdb.node import directory
+from pyesdb.node.scavenging import clean_copies
+from pyesdb.sqlite.errors import typed_errors
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.members import Cluster
+    from pyesdb.config.load import Config
+
+FORMING_S = 600.0
+"""How long a new node waits for the others."""
+_CONNECT_S = 30.0
+CLEAN_EVERY_S = 60.0
+"""How often to look whether another node has scavenged a store."""
+
+
+class Joined(NamedTuple):
+    """What a node has of its cluster."""
+
+    database: Database
+    overview: Overview
+    peers: Peers
+    recovery: Recovery
+    heartbeats: Heartbeats
+
+
+class Identity(msgspec.Struct):
+    """Whose directory this is: the content of cluster.json. Written once."""
+
+    cluster: str
+    node: str
+
+
+@contextmanager
+def join(
+    cluster: Cluster, place: str | PathLike[str], config: Config | None = None
+) -> Generator[Joined]:
+    """The stores of a cluster, as this node has them, and the others, for the duration of a block.
+
+    Raises InvalidConfig, InvalidTarget (the directory belongs to something else), Unavailable.
+    """
+    base = Path(place)
+    with ExitStack() as stack:
+        _check_settings(config)
+        base.mkdir(mode=0o700, parents=True, exist_ok=True)
+        known = directory.known(base)
+        taken = _take_over(cluster, base, known, config)
+        if taken is None:
+            _identify(cluster, base)
+        else:
+            stack.callback(taken.close)
+        placement = Placement([one.name for one in cluster.members], cluster.node, cluster.replicas)
+        peers = Peers(cluster, placement)
+        stack.callback(peers.close)
+        server = LogServer(cluster, base / "log")
+        generation = LogGeneration(base, server, peers)
+        generation.follow()
+        _start(server, peers, base, stack)
+        stack.enter_context(generation.following())
+        checks = Checks(server, generation.follow)
+        checks.wait()
+        connection = _connect(server, stack)
+        answer_others(connection, cluster, base)
+        heartbeats = Heartbeats(connection, cluster)
+        heartbeats.start()
+        if known is None or taken is not None or is_unfinished(base):
+            logger.info("waiting for the other nodes of cluster %s", cluster.name)
+            server.wait_until_formed(FORMING_S, checks.check)
+            checks.check_clock()
+        replication = Replication(connection, placement, peers)
+        replication.start()
+        replication.full_servers.start(cluster.node, lambda: server.is_full)
+        stack.callback(replication.close)
+        if taken is not None:
+            check_new(replication, connection, cluster, base)
+            taken.finish()
+            _identify(cluster, base)
+        has_log = _find_logs(replication, connection, cluster, base)
+        database = Database(
+            open_directory(
+                base,
+                create=False,
+                read_only=False,
+                exclusive=False,
+                durability="fsync",
+                timeout=15.0,
+                config=config,
+                replication=replication,
+            )
+        )
+        node = node_of(database)
+        parts = cluster, replication, peers, database
+        overview, truncation = Overview(*parts), Truncation(*parts)
+        recovery = Recovery(cluster, server, connection, replication, peers, database)
+        catalog, zones = CatalogWatch(node, cluster.others, peers), Zones(cluster, placement, node)
+        moving = MovingLogs(server, connection, replication, node)
+        for name, duty, every_s in (
+            ("compare nodes", checks.report, EVERY_S),
+            ("clock", partial(_watch_clock, checks, heartbeats, moving), CLOCK_EVERY_S),
+            ("move logs", moving.move, MOVE_EVERY_S),
+            ("zones", zones.check, ZONE_EVERY_S),
+            ("clean copies", partial(clean_copies, node), CLEAN_EVERY_S),
+            ("lost logs", recovery.report, REPORT_EVERY_S),
+        ):
+            node.duties.add(name, duty, every_s)
+        with (
+            database,
+            catalog.running(has_log=has_log),
+            truncation.running(),
+            LogScrubbing(replication, truncation).running(),
+            Scrubbing(node, placement).running(),
+            overview.running(),
+        ):
+            zones.record()
+            yield Joined(database, overview, peers, recovery, heartbeats)
+        catalog.raise_reason()
+
+
+def _watch_clock(checks: Checks, heartbeats: Heartbeats, moving: MovingLogs) -> None:
+    """While the clock of this node is wrong, leave clients and logs to the others."""
+    is_wrong = checks.is_clock_wrong()
+    if is_wrong and not heartbeats.is_clock_wrong:
+        logger.error(
+            "the clock of this node is wrong, so its clients move to other nodes, and it leads no "
+            "logs: synchronize it, for example with chrony"
+        )
+    elif heartbeats.is_clock_wrong and not is_wrong:
+        logger.info("the clock of this node no longer differs from a majority")
+    heartbeats.is_clock_wrong = is_wrong
+    if is_wrong:
+        moving.step_down()
+
+
+def _check_settings(config: Config | None) -> None:
+    """Refuse settings whose promise a cluster would not keep."""
+    settings = load(config, os.environ)
+    if settings.encryption is not None:
+        raise InvalidConfig(
+            "the settings have keys, and a cluster cannot have encrypted stores yet: its logs "
+            "would hold their events in clear. Remove [encryption] from the settings of this node, "
+            "and encrypt its disk instead. Keep encrypted stores on a single server"
+        )
+    durability = settings.effective("durability")
+    if durability.value != "fsync":
+        raise InvalidConfig(
+            f'{durability.origin}: a cluster has no durability "os", because it answers when a '
+            "majority of the nodes has the events on disk. Remove that setting"
+        )
+
+
+def _take_over(
+    cluster: Cluster, base: Path, known: directory.Marker | None, config: Config | None
+) -> TakeOver | None:
+    """Open the directory if it has a database of its own, with which the cluster is to begin."""
+    if known is None or known.format == directory.CLUSTERED:
+        return None
+    if not cluster.take_over:
+        raise InvalidTarget(
+            f"{base} has a database of its own, not the copies of a node: give an empty directory; "
+            "or add --take-over, and a new cluster begins with these stores"
+        )
+    return TakeOver(base, config)
+
+
+def _start(server: LogServer, peers: Peers, base: Path, stack: ExitStack) -> None:
+    """Start the log server, unless the directory is to be a local one again."""
+    # first: it has a lock, so no other process makes the logs now
+    server.start(partial(check_only_one, server.cluster, peers))
+    stack.callback(server.stop)
+    if not server.cluster.take_over:
+        give_back(base)
+
+
+def _connect(server: LogServer, stack: ExitStack) -> Connection:
+    """Connect to the log server, which must sync each entry."""
+    connection = Connection(server.url, server.user, server.password)
+    connection.open(_CONNECT_S)
+    stack.callback(connection.close)
+    server.check_sync()
+    return connection
+
+
+def _find_logs(
+    replication: Replication, connection: Connection, cluster: Cluster, base: Path
+) -> bool:
+    """Find the logs of the stores, or make those of a new cluster. False if they do not answer."""
+    known = directory.known(base)
+    if is_unfinished(base):
+        make_logs(base, replication)
+    elif known is not None:
+        return _compare(replication, known.database, base)
+    else:
+        if (
+            cluster.take_over
+            and find_catalog(replication) is None
+            # else this node has lost its stores, and all logs are lost, too
+            and not others_with_stores(connection, cluster, FORMING_S)
+        ):
+            raise InvalidTarget(f"{base} has no stores to take over: check the path")
+        directory.join(base, find_or_make_catalog(replication, connection, cluster, FORMING_S))
+    return True
+
+
+def _identify(cluster: Cluster, base: Path) -> None:
+    """Write whose directory this is, or compare it."""
+    path, wanted = base / directory.CLUSTER_FILES[0], Identity(cluster.name, cluster.node)
+    with typed_errors(path):
+        with suppress(FileExistsError):
+            write_private(path, msgspec.json.encode(wanted).decode(), replace=False)
+        try:
+            found = msgspec.json.decode(path.read_bytes(), type=Identity)
+        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            raise Corrupt(f"{path} is damaged ({error}): restore it from a backup") from None
+    if found != wanted:
+        raise InvalidConfig(
+            f"{base} belongs to node {found.node!r} of cluster {found.cluster!r}, not to node "
+            f"{wanted.node!r} of {wanted.cluster!r}: give this node its own directory"
+        )
+
+
+def _compare(replication: Replication, database: str, base: Path) -> bool:
+    """Refuse the directory of another cluster.
+
+    Returns False if the log of the catalog does not answer, so that the node can only read.
+    """
+    try:
+        facts = find_catalog(replication)
+    except Unavailable as error:
+        logger.warning("the cluster does not answer yet, so this node only reads: %s", error)
+        return False
+    if facts is None:
+        logger.error(
+            "the logs of all stores are lost, so this node only reads: `pyesdb cluster recover` "
+            "makes new ones"
+        )
+    elif facts.get(DATABASE) != database:
+        raise InvalidConfig(
+            f"{base} belongs to another cluster of the same name: give an empty directory, and "
+            "this node copies the stores of the others"
+        )
+    return facts is not None

@@ -1,0 +1,1 @@
+"""The replicated logs of the stores, as streams of JetStream."""

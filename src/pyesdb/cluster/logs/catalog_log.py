@@ -1,0 +1,157 @@
+"""The log of the catalog: a new node finds it, and the nodes of a new cluster make it.
+
+It is made only when every node has said that it has no stores. Otherwise it was lost, or the node
+that has stores is about to make the logs of all of them (`take_over`).
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+from uuid import uuid4
+
+import msgspec
+
+from pyesdb.cluster.logs.replication import BEGINS
+from pyesdb.cluster.nats.connection import API_S, NO_STREAM, Connection, StreamError
+from pyesdb.model.errors import Unavailable
+from pyesdb.model.names import SYSTEM
+from pyesdb.node.catalog.incarnations import random_beginning
+from pyesdb.node.directory import is_database
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from pathlib import Path
+
+    from nats.aio.msg import Msg
+
+    from pyesdb.cluster.logs.replication import LogSize, Replication
+    from pyesdb.cluster.members import Cluster
+
+DATABASE = "database"
+"""The identity of the database, among the facts of the log."""
+_SUBJECT = "pyesdb.nodes"
+_ANSWER_S = 2.0
+_AGAIN_S = 0.5
+_PATIENCE_S = 10.0
+"""After this time a node says what it waits for."""
+
+
+class Presence(msgspec.Struct):
+    """What a node says of itself."""
+
+    node: str
+    has_stores: bool
+    takes_over: bool
+    """Whether a new cluster is to begin with its stores. It may have lost them since."""
+
+
+def answer_others(connection: Connection, cluster: Cluster, base: Path) -> None:
+    """Tell others whether this node has stores, or should have, from now on."""
+
+    async def answer(message: Msg) -> None:
+        presence = Presence(cluster.node, is_database(base), cluster.take_over)
+        await message.respond(msgspec.json.encode(presence))
+
+    connection.call(connection.subscribe(_SUBJECT, answer), API_S)
+
+
+def others_with_stores(connection: Connection, cluster: Cluster, timeout_s: float) -> list[str]:
+    """The other nodes that have stores; raises Unavailable unless all nodes answer in time."""
+    return [one.node for one in _others(connection, cluster, timeout_s) if one.has_stores]
+
+
+def _others(connection: Connection, cluster: Cluster, timeout_s: float) -> list[Presence]:
+    """What all other nodes say, by name."""
+    names = {member.name for member in cluster.members}
+    end = time.monotonic() + timeout_s
+    while True:
+        asked = connection.ask_all(_SUBJECT, len(names), _ANSWER_S)
+        answers = connection.call(asked, len(names) * _ANSWER_S + API_S)
+        decoded = [msgspec.json.decode(answer, type=Presence) for answer in answers]
+        found = {presence.node: presence for presence in decoded}
+        silent = names - found.keys()
+        if not silent:
+            return [found[member.name] for member in cluster.others]
+        if time.monotonic() >= end:
+            raise Unavailable(f"no answer of {' and '.join(sorted(silent))}: see the log there")
+
+
+def find_catalog(replication: Replication) -> dict[str, str] | None:
+    """The facts of the catalog's log; None if there is none. Raises Unavailable."""
+    try:
+        return replication.facts(0)
+    except StreamError as error:
+        if error.number != NO_STREAM:
+            raise
+        return None
+
+
+def left_logs(replication: Replication) -> list[LogSize]:
+    """Logs of stores although there is no catalog: of a take-over that was given up.
+
+    Raises Unavailable if one does not answer.
+    """
+    found = replication.sizes(replication.streams(whole=True))
+    # in this order: a catalog that is made now may have logs with the same names
+    return found if find_catalog(replication) is None else []
+
+
+def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
+    """Delete such logs. New stores would get their names, and begin at another entry."""
+    for log in logs:
+        logger.warning(
+            "deleting the log of %s: a take-over that was given up left it", log.store_id
+        )
+        replication.delete(log.incarnation)
+
+
+def _make_catalog(replication: Replication, cluster: Cluster) -> str:
+    """Make the log of the catalog, for an empty database. Returns the identity of that."""
+    if left := left_logs(replication):
+        first = cluster.members[0].name
+        if cluster.node != first:  # two nodes could delete new logs of the same names
+            raise Unavailable(
+                f"node {first} has to delete the logs of an earlier cluster: see its log"
+            )
+        delete_logs(replication, left)
+    facts = {DATABASE: str(uuid4()), BEGINS: str(random_beginning())}
+    return replication.create(SYSTEM, 0, 1, facts)[DATABASE]  # each node writes entry 1 itself
+
+
+def find_or_make_catalog(
+    replication: Replication, connection: Connection, cluster: Cluster, timeout_s: float
+) -> str:
+    """The identity of the cluster's database, whose catalog has a log when this returns.
+
+    Raises Unavailable if others have stores, and no log of them appears.
+    """
+    end, patient = time.monotonic() + timeout_s, time.monotonic() + _PATIENCE_S
+    having: list[str] = []
+    said: list[str] = []
+    while True:
+        try:
+            if (found := find_catalog(replication)) is not None:
+                return found[DATABASE]
+            others = _others(connection, cluster, end - time.monotonic())
+            having = [one.node for one in others if one.has_stores or one.takes_over]
+            if not having:
+                return _make_catalog(replication, cluster)
+            if having != said and time.monotonic() >= patient:
+                logger.info(
+                    "waiting for the logs of the stores on %s. If they are lost, `pyesdb cluster "
+                    "recover` makes new ones",
+                    " and ".join(having),
+                )
+                said = having
+        except Unavailable as error:
+            if time.monotonic() >= end:
+                raise
+            logger.debug("the log of the catalog: %s", error)
+        if time.monotonic() >= end:
+            raise Unavailable(
+                f"there are stores on {' and '.join(having)}, and no logs of them: `pyesdb cluster "
+                "recover` makes new ones"
+            )
+        time.sleep(_AGAIN_S)

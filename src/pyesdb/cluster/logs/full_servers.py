@@ -1,0 +1,56 @@
+"""Which nodes have a nats-server whose logs have reached its size limit.
+
+Such a server takes no entries and does not stand for election. A log on full servers therefore
+looks like one whose nodes are down. So each node announces it while its own server is full.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.nats.connection import API_S
+from pyesdb.model.errors import Unavailable
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from nats.aio.msg import Msg
+
+    from pyesdb.cluster.nats.connection import Connection
+
+_SUBJECT = "pyesdb.full"
+EVERY_S = 1.0
+VALID_S = 5.0
+"""How long an announcement counts."""
+
+
+class FullServers:
+    """Announces that this node's server is full, and receives the announcements of all nodes."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._heard: dict[str, float] = {}
+        """When each node last said that it is full (monotonic seconds)."""
+
+    def start(self, node: str, is_full: Callable[[], bool]) -> None:
+        """Run until the connection is closed. `is_full` must not block."""
+        self._connection.call(self._connection.subscribe(_SUBJECT, self._receive), API_S)
+        self._connection.start(self._announce(node, is_full))
+
+    def nodes(self) -> frozenset[str]:
+        """The nodes whose servers are full now."""
+        since = time.monotonic() - VALID_S
+        return frozenset([node for node, heard in self._heard.copy().items() if heard > since])
+
+    async def _receive(self, message: Msg) -> None:
+        self._heard[message.data.decode(errors="replace")] = time.monotonic()
+
+    async def _announce(self, node: str, is_full: Callable[[], bool]) -> None:
+        while True:
+            if is_full():
+                with suppress(Unavailable):
+                    await self._connection.publish(_SUBJECT, node.encode(), EVERY_S)
+            await asyncio.sleep(EVERY_S)

@@ -1,0 +1,510 @@
+"""The logs of a cluster's stores, as a node uses them: a `node.replication.Replication`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Collection, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from types import MappingProxyType
+from typing import Any, NamedTuple, Protocol
+
+from nats.aio.msg import Msg
+
+from pyesdb.cluster.logs.full_servers import FullServers
+from pyesdb.cluster.logs.stream_log import StreamLog
+from pyesdb.cluster.nats.configuration import node_of, only_on
+from pyesdb.cluster.nats.connection import (
+    API_S,
+    NO_SERVERS,
+    NO_STREAM,
+    Connection,
+    StreamError,
+    microseconds,
+    stored,
+)
+from pyesdb.cluster.placement import Placement
+from pyesdb.model.errors import Unavailable
+from pyesdb.model.results import CopyState
+from pyesdb.node.replication import PlacementRules
+from pyesdb.telemetry.clock import now_us
+from pyesdb.telemetry.log import logger
+
+BEGINS = "begins"
+"""Among the facts of the catalog's log: the position after which its events begin."""
+_MESSAGE_BYTES_MAX = 6 << 20
+_THREADS = 32
+"""How many stores can apply entries at the same time."""
+_LEADER_S = 1.0
+"""How long to wait for an answer before asking again: a new leader does not answer at first."""
+_SERVERS_S = 2.0
+"""How long JetStream must refuse a new log before that gets fewer replicas. A server that has just
+started is unknown to it for a moment."""
+_CHECK_S = 2.0
+"""How often to compare the last entries of all logs with what has arrived."""
+_CHECKED_PER_S = 25
+"""With more logs that is done less often, unless a leader or the connection has changed."""
+STALE_S = 10.0
+"""How long a log may be without a majority before its copy is called stale: an election is over."""
+_ANSWERED_NS = 3 * 10**9
+"""A replica answers its leader each second."""
+_LAG_MAX = 100
+"""A replica that lacks more entries is catching up. In a busy log it always lacks a few."""
+_ELECTED = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*"
+
+
+class LogSize(NamedTuple):
+    """How large the log of a store is."""
+
+    store_id: str
+    incarnation: int
+    first: int
+    last: int
+    bytes: int
+    began: int
+    """The time of its first entry (us)."""
+    leader: str
+    """The node that takes new entries; "" if there is none at the moment."""
+    nodes: frozenset[str] = frozenset()
+    """The nodes whose servers have it."""
+    lacking: int = 0
+    """How many more replicas it is to get: their number was raised, or nodes were missing."""
+    is_crowded: bool = False
+    """Whether one zone has more of its replicas than it must."""
+    is_moving: bool = False
+    """Whether JetStream is adding or removing replicas."""
+    full: frozenset[str] = frozenset()
+    """The nodes among `nodes` whose servers have reached their size limit."""
+    late: frozenset[str] = frozenset()
+    """The nodes whose replica could not stand in for another one now."""
+
+
+class _Outage(NamedTuple):
+    """The time in which this node has found no majority of a log."""
+
+    since: int
+    """When it last found one (us)."""
+    noticed: float
+    """When it first found none (monotonic seconds)."""
+    is_long: bool = False
+    """Whether it has found none again after STALE_S."""
+
+
+class CopySource(Protocol):
+    """The copies that the other nodes have."""
+
+    def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
+        """Write a backup of one of them into a new file; raises Unavailable."""
+        ...
+
+    def wait_for_copies(
+        self, store_id: str, incarnation: int, hosts: Collection[str], count: int, wait_s: float
+    ) -> None:
+        """Wait until so many of these other nodes have a copy; raises Unavailable."""
+        ...
+
+    def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
+        """Whether all of these other nodes keep a copy that has everything of `copy`."""
+        ...
+
+
+class Replication:
+    """Makes, finds and deletes the logs.
+
+    `prefix` begins the names of all streams. They are named for the incarnations of the stores,
+    which stay when a store is recovered under another id.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        placement: Placement,
+        peers: CopySource,
+        prefix: str = "pyesdb",
+    ) -> None:
+        self._connection = connection
+        self._peers = peers
+        self._prefix = prefix
+        self.placement = placement
+        self.full_servers = FullServers(connection)
+        self._pool = ThreadPoolExecutor(_THREADS, thread_name_prefix="pyesdb-apply")
+        self._logs: dict[str, StreamLog] = {}
+        """The logs in use, by the name of the stream."""
+        self._check_at = 0.0
+        """When the logs are compared next (monotonic seconds)."""
+        self._checked = now_us()
+        """When the last comparison began."""
+        self._outages: dict[str, _Outage] = {}
+        """The logs for which it found no majority, by the name of the stream."""
+        self._refused_since: dict[int, float] = {}
+        """Since when JetStream has too few servers for new logs, by their number of replicas."""
+
+    def start(self) -> None:
+        """Take the entries that the servers send on."""
+        self._connection.on_connected = self._check_soon
+        for subject, take in (f"{self._prefix}.new.*", self._arrived), (_ELECTED, self._elected):
+            self._connection.call(self._connection.subscribe(subject, take), API_S)
+        self._connection.start(self._check_always())
+
+    def close(self) -> None:
+        """End the threads. The logs are closed already."""
+        self._pool.shutdown(wait=True)
+
+    # -- for the node
+
+    @property
+    def default_replicas(self) -> int:
+        """See `node.replication.Replication`."""
+        return self.placement.replicas
+
+    @property
+    def replicas_max(self) -> int:
+        """See `node.replication.Replication`."""
+        return len(self.placement.taking)
+
+    def create(
+        self,
+        store_id: str,
+        incarnation: int,
+        after: int = 0,
+        facts: Mapping[str, str] = MappingProxyType({}),
+    ) -> dict[str, str]:
+        """Make the log of a new store, whose first entry has the number `after` + 1.
+
+        If there is one, nothing changes. Returns the `facts` that the log was made with.
+        """
+        name = self._stream_of(incarnation)
+        wanted: dict[str, Any] = {
+            "name": name,
+            "description": f"the log of store {store_id}",
+            "subjects": [f"{self._prefix}.log.{incarnation}"],
+            "retention": "limits",
+            "storage": "file",
+            "num_replicas": self.placement.log_replicas(incarnation),
+            "discard": "new",
+            "max_msg_size": _MESSAGE_BYTES_MAX,
+            "allow_direct": True,
+            "deny_delete": True,
+            "republish": {
+                "src": f"{self._prefix}.log.{incarnation}",
+                "dest": f"{self._prefix}.new.{incarnation}",
+            },
+            "metadata": {"store": store_id, **facts},
+        }
+        if self.placement.has_zones:
+            hosts = self.placement.log_hosts(incarnation, wanted["num_replicas"])
+            wanted["placement"] = only_on(hosts, self.placement.nodes)
+        if after:
+            wanted["first_seq"] = after + 1
+        return self._connection.call(self._create(name, wanted), 4 * API_S)
+
+    def facts(self, incarnation: int) -> dict[str, str]:
+        """What the log of a store was made with; raises StreamError if there is none."""
+        found = self._connection.call(self._info(incarnation), 2 * API_S)
+        return dict(found["config"].get("metadata", {}))
+
+    def first_entry(self, incarnation: int) -> int:
+        """See `node.replication.Replication`."""
+        found = self._connection.call(self._info(incarnation), 2 * API_S)
+        return max(1, found["state"]["first_seq"])
+
+    def catalog_begins(self) -> int:
+        """See `node.replication.Replication`."""
+        return int(self.facts(0).get(BEGINS, 0))
+
+    def stale_since(self, incarnation: int) -> int | None:
+        """See `node.replication.Replication`. The settings of a store are in the catalog's log."""
+        found = [self._outages.get(self._stream_of(each)) for each in (0, incarnation)]
+        return min((one.since for one in found if one and one.is_long), default=None)
+
+    async def _info(self, incarnation: int) -> dict[str, Any]:
+        return await self._connection.ask(f"STREAM.INFO.{self._stream_of(incarnation)}")
+
+    def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
+        """See `node.replication.Replication`."""
+        self._peers.fetch(store_id, incarnation, path)
+
+    def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:
+        """See `node.replication.Replication`."""
+        hosts = self.placement.hosts(incarnation)
+        others = [host for host in hosts if host != self.placement.own]
+        count = len(hosts) // 2 + 1 - (len(hosts) - len(others))
+        self._peers.wait_for_copies(store_id, incarnation, others, count, wait_s)
+
+    def place_by(self, rules: PlacementRules) -> None:
+        """See `node.replication.Replication`."""
+        self.placement.follow(rules)
+
+    def keeps(self, incarnation: int) -> bool:
+        """See `node.replication.Replication`."""
+        return self.placement.keeps(incarnation)
+
+    def is_kept(self, copy: CopyState) -> bool:
+        """See `node.replication.Replication`."""
+        hosts = self.placement.hosts(copy.incarnation)
+        return self.placement.own not in hosts and self._peers.have_all(copy, hosts)
+
+    async def _create(self, name: str, wanted: dict[str, Any]) -> dict[str, str]:
+        end = asyncio.get_running_loop().time() + 3 * API_S
+        while True:
+            try:
+                found = await self._find_or_make(name, wanted)
+                return dict(found["config"].get("metadata", {}))
+            except Unavailable as error:  # a new leader, or another node has made it meanwhile
+                if asyncio.get_running_loop().time() > end:
+                    raise
+                logger.debug("creating the log %s: %s", name, error)
+                await asyncio.sleep(0.05)
+
+    async def _find_or_make(self, name: str, wanted: dict[str, Any]) -> dict[str, Any]:
+        try:
+            return await self._connection.ask(f"STREAM.INFO.{name}", timeout_s=_LEADER_S)
+        except StreamError as error:
+            if error.number != NO_STREAM:
+                raise
+        if "placement" in wanted:
+            if found := await self._make(wanted):
+                return found
+            # some of its nodes are down: any others will do until `moving_logs` can spread it
+            wanted = {**wanted, "placement": None}
+        return await self._make_anywhere(wanted)
+
+    async def _make_anywhere(self, wanted: dict[str, Any]) -> dict[str, Any]:
+        """Make a log with as many of its replicas as possible, and at least a majority of them.
+
+        JetStream assigns a replica to a server that is down only if its leader has seen that server
+        since it started. `moving_logs` adds the other replicas later.
+        """
+        count = wanted["num_replicas"]
+        if found := await self._make(wanted):
+            self._refused_since.pop(count, None)
+            return found
+        now = time.monotonic()
+        if now - self._refused_since.setdefault(count, now) >= _SERVERS_S:
+            for fewer in range(count - 1, count // 2, -1):
+                if found := await self._make({**wanted, "num_replicas": fewer}):
+                    logger.warning(
+                        "%s has %d of its %d replicas until the missing nodes are back",
+                        wanted["description"],
+                        fewer,
+                        count,
+                    )
+                    return found
+        raise Unavailable(
+            f"Too few nodes are available for {wanted['description']}, which needs "
+            f"{count // 2 + 1} that are not drained. Start the nodes that are down."
+        )
+
+    async def _make(self, config: dict[str, Any]) -> dict[str, Any] | None:
+        """Create a stream; returns None if JetStream has too few servers for it."""
+        try:
+            return await self._connection.ask(f"STREAM.CREATE.{config['name']}", config)
+        except StreamError as error:
+            if error.number != NO_SERVERS:
+                raise
+            logger.debug("creating the log %s: %s", config["name"], error)
+            return None
+
+    def log(self, store_id: str, incarnation: int) -> StreamLog:
+        """See `node.replication.Replication`."""
+        del store_id
+        name = self._stream_of(incarnation)
+        found = StreamLog(
+            self._connection, self._pool, name, f"{self._prefix}.log.{incarnation}", self._closed
+        )
+        self._connection.soon(self._logs.__setitem__, name, found)
+        return found
+
+    def delete(self, incarnation: int) -> None:
+        """Delete the log of an erased store, if it is still there."""
+        try:
+            self._connection.call(
+                self._connection.ask(f"STREAM.DELETE.{self._stream_of(incarnation)}"), 2 * API_S
+            )
+        except StreamError as error:
+            if error.number != NO_STREAM:
+                raise
+
+    def sizes(self, streams: Iterable[dict[str, Any]] | None = None) -> list[LogSize]:
+        """How large the logs of all stores are, as `streams` says or now; raises Unavailable."""
+        found: list[LogSize] = []
+        for stream in self.streams() if streams is None else streams:
+            config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
+            began = microseconds(state["first_ts"]) if state["messages"] else now_us()
+            # the log of a node that is alone has no group
+            leader = node_of(group.get("leader", "")) if group else self.placement.own
+            nodes, incarnation = nodes_of(stream), incarnation_of(stream)
+            size = LogSize(
+                config["metadata"]["store"],
+                incarnation,
+                state["first_seq"],
+                state["last_seq"],
+                state["bytes"],
+                began,
+                leader,
+                nodes,
+                max(0, self.placement.log_replicas(incarnation) - config["num_replicas"]),
+                self.placement.is_crowded(nodes, config["num_replicas"]),
+                is_moving(stream),
+                self.full_servers.nodes() & (nodes or {self.placement.own}),
+                late_nodes(stream),
+            )
+            found.append(size)
+        return found
+
+    def streams(self, *, whole: bool = False) -> list[dict[str, Any]]:
+        """What JetStream says of the logs of all stores; raises Unavailable.
+
+        With `whole` also if some logs do not answer at the moment. Else these are left out.
+        """
+        found = self._connection.call(self._list(whole=whole), 4 * API_S)
+        return [one for one in found if one["config"]["name"].startswith(f"{self._prefix}-")]
+
+    def truncate(self, incarnation: int, first: int) -> None:
+        """Remove the entries before number `first` from the log of a store."""
+        self._connection.call(
+            self._connection.ask(f"STREAM.PURGE.{self._stream_of(incarnation)}", {"seq": first}),
+            2 * API_S,
+        )
+
+    def numbers_from(self, incarnation: int, first: int) -> list[int]:
+        """The numbers of the next entries of a log, as one of its replicas has them."""
+        reading = self._connection.read(self._stream_of(incarnation), first)
+        return [message.number for message in self._connection.call(reading, 4 * API_S)]
+
+    def _stream_of(self, incarnation: int) -> str:
+        return f"{self._prefix}-{incarnation}"
+
+    # -- on the connection's thread
+
+    def _closed(self, log: StreamLog) -> None:
+        if self._logs.get(log.stream) is log:
+            del self._logs[log.stream]
+
+    async def _arrived(self, message: Msg) -> None:
+        """Pass an entry on. No exception may leave this, because the library ends with it."""
+        try:
+            log = self._logs.get(f"{self._prefix}-{message.subject.rpartition('.')[2]}")
+            if log is not None:
+                log.arrived(stored(message))
+        except Exception:  # noqa: BLE001
+            logger.exception("taking an entry of %s", message.subject)
+
+    async def _elected(self, message: Msg) -> None:
+        """A log has a new leader. The former one may have committed entries without notice."""
+        log = self._logs.get(message.subject.rpartition(".")[2])
+        if log is not None:
+            self._check_at = 0.0
+            log.elected()
+
+    def _check_soon(self) -> None:
+        self._connection.start(self._check())
+
+    async def _check_always(self) -> None:
+        while True:
+            await asyncio.sleep(_CHECK_S)
+            try:
+                if time.monotonic() >= self._check_at:
+                    await self._check()
+            except Unavailable as error:
+                logger.debug("the logs cannot be listed: %s", error)
+            except Exception:  # noqa: BLE001  (a lost entry would never be noticed)
+                logger.exception("comparing the logs")
+
+    async def _check(self) -> None:
+        """Let each log read what it has missed."""
+        self._check_at = time.monotonic() + len(self._logs) / _CHECKED_PER_S
+        unchecked = dict(self._logs)
+        without_majority = set(unchecked)
+        outage, began = _Outage(self._checked, time.monotonic()), now_us()
+        try:
+            for stream in await self._list():
+                name = stream["config"]["name"]
+                if has_majority(stream):
+                    without_majority.discard(name)
+                else:
+                    without_majority.add(name)
+                log = unchecked.pop(name, None)
+                if log is not None:
+                    log.seen(stream["state"]["last_seq"])
+                    if self._is_full(stream):
+                        log.out_of_space()
+                    elif "cluster" not in stream or stream["cluster"].get("leader"):
+                        log.works()
+        finally:
+            self._note(without_majority, outage)
+            self._checked = began
+            if unchecked or without_majority:
+                self._check_at = 0.0
+
+    def _is_full(self, stream: Mapping[str, Any]) -> bool:
+        """True if the servers of a log that have space are no majority."""
+        nodes = nodes_of(stream) or {self.placement.own}
+        return 2 * len(self.full_servers.nodes() & nodes) >= len(nodes)
+
+    def _note(self, without_majority: Iterable[str], new: _Outage) -> None:
+        """Go on with the outages of these logs, or begin them. All others are over."""
+        found = {name: self._outages.get(name, new) for name in without_majority}
+        self._outages = {
+            name: one._replace(is_long=one.is_long or new.noticed - one.noticed >= STALE_S)
+            for name, one in found.items()
+        }
+
+    async def _list(self, *, whole: bool = False) -> list[dict[str, Any]]:
+        """What JetStream says of all streams."""
+        streams: list[dict[str, Any]] = []
+        offset = 0
+        while True:
+            found = await self._connection.ask("STREAM.LIST", {"offset": offset})
+            streams += found["streams"] or []
+            if whole and found.get("missing"):
+                raise Unavailable("some logs do not answer at the moment")
+            offset += found["limit"]  # a page lacks the streams that have not answered
+            if offset >= found["total"]:
+                return streams
+
+
+def incarnation_of(stream: Mapping[str, Any]) -> int:
+    """The store that a log belongs to."""
+    return int(stream["config"]["name"].rpartition("-")[2])
+
+
+def is_moving(stream: Mapping[str, Any]) -> bool:
+    """Whether JetStream is adding replicas to a log, or removing some."""
+    return "desired" in stream.get("cluster", {})
+
+
+def nodes_of(stream: Mapping[str, Any]) -> frozenset[str]:
+    """The nodes whose servers have a log."""
+    group = stream.get("cluster", {})
+    others: list[dict[str, Any]] = group.get("replicas") or []
+    names = [group.get("leader"), *[each["name"] for each in others]]
+    return frozenset([node_of(name) for name in names if name])
+
+
+def late_nodes(stream: Mapping[str, Any]) -> frozenset[str]:
+    """The nodes whose replica of a log does not answer its leader, or is far behind."""
+    replicas: list[dict[str, Any]] = stream.get("cluster", {}).get("replicas") or []
+    return frozenset(
+        node_of(each["name"])
+        for each in replicas
+        if each.get("offline") or not _is_heard(each) or each.get("lag", 0) > _LAG_MAX
+    )
+
+
+def _is_heard(replica: Mapping[str, Any]) -> bool:
+    return 0 < replica.get("active", 0) < _ANSWERED_NS
+
+
+def has_majority(stream: Mapping[str, Any]) -> bool:
+    """Whether a log has a leader that hears most of its replicas.
+
+    A leader that is cut off goes on calling itself so for up to 20 s.
+    """
+    group = stream.get("cluster")
+    if group is None:  # one node alone
+        return True
+    replicas: list[dict[str, Any]] = group.get("replicas") or []
+    heard = sum(map(_is_heard, replicas))
+    return bool(group.get("leader")) and 2 * (1 + heard) > 1 + len(replicas)

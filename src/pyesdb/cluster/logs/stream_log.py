@@ -1,0 +1,482 @@
+"""The log of one store, over a stream of JetStream: a `log.contract.Log`.
+
+A batch is one message, and the message's number is that of its entry. The servers send each new
+message on as soon as it is committed. That may lose one, so a gap is filled from the stream.
+
+Everything but `deliver` happens on the connection's thread. Invariants:
+- Entries are delivered in order and without a gap.
+- An acknowledgement means nothing but that the entry will come.
+- In a cluster of several nodes, no batch is sent to a leader that is the only replica.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+import time
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from pyesdb.cluster.nats import connection as c
+from pyesdb.log.contract import Batch, Deliver, Standing, State
+from pyesdb.model.commands import Entry, decode_entry, encode_entry
+from pyesdb.model.errors import LeaderUnavailable, PyesdbError, StoreFailed, Unavailable
+from pyesdb.telemetry.clock import now_us
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from concurrent.futures import Executor
+
+_ACKNOWLEDGED_S = 1.0
+"""How long to wait for an acknowledgement before a batch is sent again."""
+_AGAIN_S, _AGAIN_MAX_S = 0.05, 0.5
+"""How soon to send a batch again; doubles up to the second value."""
+_LATE_S = 0.05
+"""How long an acknowledged entry may take to arrive before it is read from the stream."""
+_FULL_REFUSALS = 3
+"""After so many refusals in a row the log is full. A leader without space steps down, and the next
+one may have space."""
+_PAIR = 2
+_OLD_ANSWERS_S = 30.0
+_WAITING_MAX = 2048
+"""Entries kept in memory for a store that applies slower than others write."""
+_MISFITS = State.BEHIND, State.SHORT, State.DIVERGED
+
+
+class _Extent(NamedTuple):
+    """The entries of a stream, as one server knows them."""
+
+    first: int
+    last: int
+    last_time: int
+    """When the last entry was made (us); 0 if the stream is empty."""
+    has_leader: bool
+
+
+class StreamLog:
+    """The log of a store on this node. `on_closed()` is called when it is not used any more."""
+
+    def __init__(
+        self,
+        connection: c.Connection,
+        pool: Executor,
+        stream: str,
+        subject: str,
+        on_closed: Callable[[StreamLog], None],
+    ) -> None:
+        self.stream = stream
+        self._connection = connection
+        self._pool = pool
+        self._subject = subject
+        self._on_closed = on_closed
+        self._deliver: Deliver | None = None
+        """None before `start`, and after `close`."""
+        self._closed = False
+        self._applied = self._clock = 0
+        """What `start` was called with."""
+        self._next = 0
+        """The number of the first entry that is neither delivered nor in `_ready`."""
+        self._last = 0
+        """The highest number that this node knows of."""
+        self._ready: list[c.Stored] = []
+        self._early: dict[int, c.Stored] = {}
+        """Entries that came before another one that is missing."""
+        self._times: dict[int, int] = {}
+        """When the latest entries were made, by number. Another time means another entry."""
+        self._compared = False
+        """Whether the stream has what was applied here before."""
+        self._tell = False
+        """Whether `deliver` must be called although there is no new entry."""
+        self._delivering = False
+        self._deliverer = 0
+        """The thread that calls `deliver` now."""
+        self._idle = threading.Event()
+        self._idle.set()
+        self._reading: asyncio.Task[None] | None = None
+        self._sending: dict[Batch, asyncio.Task[None]] = {}
+        self._may_be_alone = True
+        """False once the stream is known to have all its replicas: see `_check_replicas`."""
+        self._full_refusals = 0
+        """How often a leader had no space since the last entry."""
+        self._standing = Standing(State.OPEN)
+
+    # -- from any thread
+
+    def start(self, applied: int, clock: int, deliver: Deliver) -> None:
+        """See `log.contract.Log`."""
+        self._connection.soon(self._start, applied, clock, deliver)
+
+    def propose(self, batch: Batch) -> None:
+        """See `log.contract.Log`."""
+        self._connection.soon(self._propose, batch)
+
+    def settled(self, batch: Batch) -> None:
+        """See `log.contract.Log`."""
+        self._connection.soon(self._settled, batch)
+
+    @property
+    def standing(self) -> Standing:
+        """See `log.contract.Log`."""
+        return self._standing
+
+    def close(self) -> None:
+        """See `log.contract.Log`."""
+        self._deliver = None  # a delivery that has not begun yet ends at once
+        self._connection.soon(self._close)
+        while not self._idle.wait(0.1):
+            if self._deliverer == threading.get_ident() or sys.is_finalizing():
+                return
+
+    # -- on the connection's thread
+
+    def _start(self, applied: int, clock: int, deliver: Deliver) -> None:
+        if self._closed:
+            return
+        self._deliver = deliver
+        self._applied, self._clock = applied, clock
+        self._next = applied + 1
+        self._ready, self._early, self._times = [], {}, {}
+        self._compared = False
+        if self._reading is not None:
+            self._reading.cancel()
+        self._reading = _task(self._begin(applied, clock))
+
+    async def _begin(self, applied: int, clock: int) -> None:
+        """Compare the stream with what is applied, then read what follows.
+
+        A server that was cut off, or whose stream has no leader, may know an older end of the
+        stream. So a stream counts as cut only when its leader has said so for half a minute.
+        """
+        pause, end = _AGAIN_S, time.monotonic() + _OLD_ANSWERS_S
+        while True:
+            state = await self._state()
+            if state is not None and state.last >= applied:
+                break
+            if state is not None and state.last_time > clock:
+                self._stand(State.DIVERGED, _other(self.stream, state.last))
+                return
+            if state is None or not state.has_leader:
+                end = time.monotonic() + _OLD_ANSWERS_S
+            elif time.monotonic() > end:
+                self._stand(State.SHORT, _lost(self.stream, applied, state.last))
+            await asyncio.sleep(pause)
+            pause = min(_AGAIN_MAX_S, 2 * pause)
+        self._last = max(self._last, state.last)
+        if state.first > applied + 1:
+            self._stand(State.BEHIND)
+            return
+        if 0 < state.first <= applied and not await self._has(applied, clock):
+            self._stand(State.DIVERGED, _other(self.stream, applied))
+            return
+        self._compared = True
+        self._stand(State.OPEN)
+        self._advance()
+        await self._read()
+
+    async def _state(self) -> _Extent | None:
+        """Which entries the stream has; None if no server answers now."""
+        try:
+            found = await self._info()
+        except c.StreamError as error:
+            if error.number == c.NO_STREAM:
+                self._stand(State.GONE)
+        except Unavailable:
+            self._stand(State.NO_LEADER)
+        else:
+            state = found["state"]
+            last_time = c.microseconds(state["last_ts"]) if state.get("messages") else 0
+            has_leader = "cluster" not in found or bool(found["cluster"].get("leader"))
+            return _Extent(state["first_seq"], state["last_seq"], last_time, has_leader)
+        return None
+
+    async def _info(self) -> dict[str, Any]:
+        """What JetStream says of the stream; raises Unavailable."""
+        found = await self._connection.ask(f"STREAM.INFO.{self.stream}")
+        is_changing = "desired" in found.get("cluster", {})
+        self._may_be_alone = is_changing or found.get("config", {}).get("num_replicas") == _PAIR
+        return found
+
+    async def _has(self, applied: int, clock: int) -> bool:
+        """Whether the stream's entry `applied` may be the one that was applied here.
+
+        If the stream was cut and went on, another entry has its number, and a later time.
+        """
+        while True:
+            try:
+                return (await self._connection.read_one(self.stream, applied)).time <= clock
+            except c.StreamError as error:
+                if error.number == c.NO_MESSAGE:  # removed meanwhile
+                    return True
+            except Unavailable:
+                pass
+            await asyncio.sleep(_AGAIN_MAX_S)
+
+    def arrived(self, message: c.Stored) -> None:
+        """Take a message that a server has sent on."""
+        self._last = max(self._last, message.number)
+        if self._deliver is None:
+            return
+        if message.number < self._next:  # it was read before it arrived
+            if self._is_other(message):
+                self._fail(_other(self.stream, message.number), State.DIVERGED)
+            return
+        if len(self._ready) + len(self._early) < _WAITING_MAX:
+            self._early[message.number] = message
+        self._advance()
+
+    def _is_other(self, message: c.Stored) -> bool:
+        """Whether this node has applied another entry of this number: the log was cut."""
+        if message.number <= self._applied:
+            return message.time > self._clock
+        return self._times.get(message.number, message.time) != message.time
+
+    def seen(self, last: int) -> None:
+        """Note the number of the stream's last entry, which may have come without notice."""
+        self._last = max(self._last, last)
+        self._read_missing()
+
+    def _advance(self) -> None:
+        """Make entries ready that follow the last one without a gap."""
+        while self._compared and (message := self._early.pop(self._next, None)) is not None:
+            self._ready.append(message)
+            self._times[self._next] = message.time
+            self._times.pop(self._next - _WAITING_MAX, None)
+            self._next += 1
+            self._full_refusals = 0
+        if self._early:
+            self._read_missing()
+        self._call()
+
+    def _read_missing(self) -> None:
+        waits = self._compared and self._deliver is not None and self._next <= self._last
+        if waits and (self._reading is None or self._reading.done()):
+            self._reading = _task(self._read())
+
+    async def _read(self) -> None:
+        """Read entries from the stream until none is missing."""
+        pause = _AGAIN_S
+        while self._compared and self._deliver is not None and self._next <= self._last:
+            if len(self._ready) >= _WAITING_MAX:
+                return  # `_called` goes on
+            before = self._next
+            for message in await self._connection.read(self.stream, before):
+                self._early.setdefault(message.number, message)
+            self._early = {n: found for n, found in self._early.items() if n >= self._next}
+            self._advance()
+            if self._next == before:  # the replica that answered may be behind, or damaged
+                if pause >= _AGAIN_MAX_S and not await self._ask_leader():
+                    return
+                await asyncio.sleep(pause)
+                pause = min(_AGAIN_MAX_S, 2 * pause)
+
+    async def _ask_leader(self) -> bool:
+        """Take the next entry from the stream's leader; False if the stream does not have it."""
+        try:
+            message = await self._connection.read_one(self.stream, self._next)
+        except c.StreamError as error:
+            if error.number != c.NO_MESSAGE:
+                return True
+            logger.error("the log %s has lost entry %d", self.stream, self._next)
+            self._stand(State.BEHIND)  # another node may have applied it
+            return False
+        except Unavailable:
+            return True
+        self._early[message.number] = message
+        self._advance()
+        return True
+
+    # -- deliveries
+
+    def _call(self) -> None:
+        """Let a thread deliver what is ready, unless one does."""
+        deliver = self._deliver
+        if self._delivering or deliver is None or not (self._ready or self._tell):
+            return
+        found, self._ready, self._tell = self._ready, [], False
+        self._delivering = True
+        self._idle.clear()
+        try:
+            self._pool.submit(self._hand_over, deliver, found)
+        except RuntimeError:  # the node is closing
+            self._delivering = False
+            self._idle.set()
+
+    def _hand_over(self, deliver: Deliver, found: list[c.Stored]) -> None:
+        """On a thread of the pool: call `deliver`."""
+        self._deliverer = threading.get_ident()
+        again: list[c.Stored] = []
+        try:
+            if self._deliver is deliver:
+                entries = [_entry(message) for message in found]
+                deliver(entries)
+        except PyesdbError as error:  # of `_entry`: what follows it cannot be applied either
+            self._connection.soon(self._fail, error)
+        except Exception:  # noqa: BLE001  (no entry may be left out)
+            logger.exception("applying entries of %s", self.stream)
+            again = found
+            time.sleep(_AGAIN_S)
+        finally:
+            self._deliverer = 0
+            self._idle.set()
+            self._connection.soon(self._called, deliver, again)
+
+    def _called(self, deliver: Deliver, again: list[c.Stored]) -> None:
+        """After a delivery. After an unexpected error, the same entries are delivered `again`."""
+        self._delivering = False
+        if self._deliver is deliver:
+            self._ready[:0] = again
+        self._call()
+        self._read_missing()
+
+    # -- batches
+
+    def _propose(self, batch: Batch) -> None:
+        if self._deliver is not None and batch not in self._sending:
+            self._sending[batch] = _task(self._send(batch))
+
+    def _settled(self, batch: Batch) -> None:
+        task = self._sending.pop(batch, None)
+        if task is not None:
+            task.cancel()
+        self.works()
+
+    def works(self) -> None:
+        """Note that the stream has a leader, so that the store sends batches again.
+
+        After an outage that is longer than the life of a batch, none is left that would find out.
+        """
+        refuses = self._standing.state in (State.NO_LEADER, State.FULL)
+        if refuses and self._compared and all(task.done() for task in self._sending.values()):
+            self._full_refusals = 0
+            self._stand(State.OPEN)
+
+    def out_of_space(self) -> None:
+        """Note that too many of the stream's servers are full. They elect no leader to say so."""
+        self._full_refusals = _FULL_REFUSALS
+        self._stand_refused()
+
+    def elected(self) -> None:
+        """Send the batches in flight to a new leader: the former one drops them silently."""
+        for batch, task in list(self._sending.items()):
+            if task.cancel():
+                self._sending[batch] = _task(self._send(batch))
+
+    async def _send(self, batch: Batch) -> None:
+        """Send a batch until it is acknowledged or has expired."""
+        body = encode_entry(Entry(0, 0, batch.commands))
+        pause = _AGAIN_S
+        while now_us() <= batch.expires:
+            try:
+                if self._may_be_alone:
+                    await self._check_replicas()
+                answer = await self._connection.request(self._subject, body, _ACKNOWLEDGED_S)
+                found = msgspec.json.decode(answer)
+            except LeaderUnavailable:
+                self._stand_refused()
+            except Unavailable as error:  # it may have become an entry: the same again does no harm
+                logger.debug("%s: %s", self.stream, error)
+            else:
+                if "error" not in found:
+                    self._stand(State.OPEN)
+                    await asyncio.sleep(_LATE_S)
+                    self.seen(found["seq"])
+                    return
+                self._refused(found["error"])
+            await asyncio.sleep(pause)
+            pause = min(_AGAIN_MAX_S, 2 * pause)
+        self._sending.pop(batch, None)
+        self._tell = True
+        self._call()
+
+    async def _check_replicas(self) -> None:
+        """Raise LeaderUnavailable if the stream's leader could commit an entry alone.
+
+        A log that was made while a node was missing has two replicas. If the server of one is
+        removed, JetStream lets the other one commit alone until it has added a new replica.
+        """
+        try:
+            group = (await self._info()).get("cluster", {})
+        except Unavailable as error:
+            raise LeaderUnavailable(str(error)) from None
+        others: list[dict[str, Any]] = group.get("replicas") or []
+        has_second = group.get("leader") and any(each.get("active") for each in others)
+        if self._may_be_alone and not has_second:
+            raise LeaderUnavailable("the log has no second replica at the moment")
+
+    def _refused(self, error: dict[str, object]) -> None:
+        if error.get("err_code") == c.LOG_FULL:
+            self._full_refusals += 1
+        else:
+            logger.warning("the log %s refuses entries: %s", self.stream, error.get("description"))
+        self._stand_refused()
+
+    def _stand_refused(self) -> None:
+        """A batch was not stored. A full log has no leader after each refusal, and stays full."""
+        self._stand(State.FULL if self._full_refusals >= _FULL_REFUSALS else State.NO_LEADER)
+
+    def _stand(self, state: State, error: PyesdbError | None = None) -> None:
+        """Take another standing, and tell the store.
+
+        An error, and a state in which this copy does not fit the log, stay until it is compared.
+        """
+        if not self._compared:
+            error, known = error or self._standing.error, self._standing.state
+            if known is State.BEHIND or (known in _MISFITS and state not in _MISFITS):
+                state = known
+        if (state, error) != (self._standing.state, self._standing.error):
+            self._standing = Standing(state, time.monotonic(), error)
+            self._tell = True
+            self._call()
+
+    def _fail(self, error: PyesdbError, state: State = State.OPEN) -> None:
+        """Deliver nothing more, unless the log is started again."""
+        self._compared = False
+        self._ready = []
+        if self._reading is not None:
+            self._reading.cancel()
+        self._stand(state, error)
+
+    def _close(self) -> None:
+        self._closed, self._deliver = True, None  # `_start` may have come in between
+        for task in [*self._sending.values(), self._reading]:
+            if task is not None:
+                task.cancel()
+        self._sending.clear()
+        self._ready, self._early = [], {}
+        self._on_closed(self)
+
+
+def _task(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    """Begin some work, and log an error that it did not expect."""
+    task = asyncio.create_task(work)
+    task.add_done_callback(_report)
+    return task
+
+
+def _report(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and (error := task.exception()) is not None:
+        logger.error("following a log: %r", error, exc_info=error)
+
+
+def _entry(message: c.Stored) -> Entry:
+    return msgspec.structs.replace(
+        decode_entry(message.body), seq=message.number, time=message.time
+    )
+
+
+def _lost(stream: str, applied: int, last: int) -> StoreFailed:
+    """Not `Corrupt`: the node would replace its copy, perhaps the only one that is whole."""
+    return StoreFailed(
+        f"the log {stream} ends with entry {last}, and this node has applied entry {applied}: the "
+        "log has lost entries"
+    )
+
+
+def _other(stream: str, applied: int) -> StoreFailed:
+    return StoreFailed(
+        f"the log {stream} has another entry {applied} than this node has applied: the log was "
+        "lost and began again. This node keeps its copy, which may have events that no other has"
+    )

@@ -1,0 +1,165 @@
+"""The configuration file of a node's nats-server."""
+
+import json
+import secrets
+from collections.abc import Iterable
+from functools import lru_cache
+from hashlib import pbkdf2_hmac, sha256
+from pathlib import Path
+
+import msgspec
+
+from pyesdb.cluster.certificates import Tls
+from pyesdb.cluster.members import Cluster, in_url, listen_host
+from pyesdb.cluster.nats.monitoring import Monitor
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.process import PID
+from pyesdb.model.access import Secret
+
+USER = "pyesdb"
+SYSTEM_USER = "system"
+"""May administer the servers, such as remove one from the cluster for good."""
+
+NO_STREAMS = "!jetstream"
+"""A server with this tag gets no new streams."""
+PAYLOAD_MAX = "8MB"
+_ROUNDS = 200_000
+"""The derived password can be read in the traffic between two nodes, so guessing the cluster secret
+from it must be slow."""
+
+
+class Kept(msgspec.Struct):
+    """What a node keeps of its server, so that it finds it again."""
+
+    server_name: str
+    """New when its streams were lost: the others would take an empty server for a complete one."""
+    port: int
+    monitor_port: int
+    password: str
+    system_password: str
+    max_file: int
+    """Bytes that all streams together may have."""
+    takes_no_logs: bool = False
+    """Whether its node is drained, so that no new streams are placed there."""
+    is_alone: bool | None = None
+    """Whether it has no others. Its streams cannot be read in the other case."""
+    generation: int = 1
+    """How often the logs of the cluster have begun, the first time included (`log_generation`)."""
+
+    @property
+    def monitor(self) -> Monitor:
+        """Its monitoring port. The path is derived, so the file needs no further field."""
+        digest = sha256(f"monitoring {self.system_password}".encode()).hexdigest()
+        return Monitor(self.monitor_port, Secret(f"/{digest}"))
+
+
+def new_server_name(node: str) -> str:
+    """A name that no server of the node has had."""
+    return f"{node}-{secrets.token_hex(4)}"
+
+
+def node_of(server_name: str) -> str:
+    """The node to which a server belongs."""
+    return server_name.rpartition("-")[0]
+
+
+def only_on(hosts: Iterable[str], nodes: Iterable[str]) -> dict[str, list[str]]:
+    """The `placement` of a stream that is to be on these of all nodes.
+
+    A server must match all tags of a stream, so they exclude the other nodes.
+    """
+    return {"tags": [f"!{_tag_of(node)}" for node in sorted(set(nodes).difference(hosts))]}
+
+
+def _tag_of(node: str) -> str:
+    return f"node:{node}"
+
+
+@lru_cache(maxsize=8)
+def route_password(name: str, secret: str) -> str:
+    """What the servers of a cluster identify with: other names and secrets have another one."""
+    salt = f"pyesdb cluster {name}: routes of logs".encode()
+    return pbkdf2_hmac("sha256", secret.encode("utf-8"), salt, _ROUNDS).hex()
+
+
+def configuration(cluster: Cluster, kept: Kept, folder: Path, streams: Path) -> str:
+    """The text of the file. It has passwords."""
+    text = f"""\
+# Written by pyesdb at each start: changes are lost.
+server_name: {_text(kept.server_name)}
+listen: "{LOOPBACK}:{kept.port}"
+http: "{LOOPBACK}:{kept.monitor_port}"
+# the monitoring port has no password, and it shows the ids of stores
+http_base_path: "{kept.monitor.base_path}"
+pid_file: {_text(folder / PID)}
+
+# three files of this size at most
+log_file: {_text(folder / "nats-server.log")}
+logfile_size_limit: 8MB
+logfile_max_num: 3
+
+max_payload: {PAYLOAD_MAX}
+ping_interval: "5s"
+ping_max: 2
+
+system_account: SYSTEM
+accounts {{
+  SYSTEM {{ users: [{{user: "{SYSTEM_USER}", password: {_text(kept.system_password)}}}] }}
+  PYESDB {{ jetstream: enabled, users: [{{user: "{USER}", password: {_text(kept.password)}}}] }}
+}}
+
+jetstream {{
+  store_dir: {_text(streams)}
+  # an entry is on the disk before it is acknowledged
+  sync_interval: always
+  max_file: {kept.max_file}
+}}
+"""
+    tags = [_tag_of(cluster.node), *([NO_STREAMS] if kept.takes_no_logs else [])]
+    text += f"\nserver_tags: {json.dumps(tags)}\n"
+    return text if len(cluster.members) == 1 else text + _routes(cluster, kept.generation)
+
+
+def _routes(cluster: Cluster, generation: int) -> str:
+    # servers of another generation would bring back their logs, so they never connect
+    name = cluster.name if generation == 1 else f"{cluster.name}.{generation}"
+    own, password = cluster.own, route_password(name, cluster.secret)
+    routes = "\n".join(
+        f'    "nats-route://{USER}:{password}@{in_url(member.host)}:{member.log_port}"'
+        for member in cluster.members
+    )
+    return f"""
+cluster {{
+  name: {_text(name)}
+  listen: "{in_url(listen_host(own.host))}:{own.log_port}"
+  advertise: "{in_url(own.host)}:{own.log_port}"
+  # clients use the server of their own node only
+  no_advertise: true
+  ping_interval: "2s"
+  ping_max: 2
+{_tls(cluster.tls)}  authorization {{ user: "{USER}", password: "{password}", timeout: 5 }}
+  routes: [
+{routes}
+  ]
+}}
+"""
+
+
+def _tls(tls: Tls | None) -> str:
+    """Both sides of a route show their certificate, as nats-server has it between servers."""
+    if tls is None:
+        return ""
+    ca = "" if tls.ca is None else f"    ca_file: {_text(tls.ca.absolute())}\n"
+    return f"""\
+  tls {{
+    cert_file: {_text(tls.cert.absolute())}
+    key_file: {_text(tls.key.absolute())}
+{ca}\
+    timeout: 5
+  }}
+"""
+
+
+def _text(value: object) -> str:
+    """A quoted string of the configuration language."""
+    return json.dumps(str(value), ensure_ascii=False)

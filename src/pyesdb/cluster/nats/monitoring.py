@@ -1,0 +1,36 @@
+"""What a nats-server says about itself, through its monitoring port on loopback.
+
+The port has no authentication, and it shows the ids of all stores. So the server answers only below
+a secret path, which other users of the machine do not know.
+"""
+
+import http.client
+import json
+from typing import Any, NamedTuple
+
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.model.access import Secret
+
+TIMEOUT_S = 5.0
+_ANSWERED = http.client.OK, http.client.SERVICE_UNAVAILABLE
+"""/healthz lists its errors with the second status."""
+
+
+class Monitor(NamedTuple):
+    """The monitoring port of a nats-server."""
+
+    port: int
+    base_path: Secret
+
+    def ask(self, path: str) -> dict[str, Any] | None:
+        """The answer at a path such as /jsz; None if this server does not answer."""
+        connection = http.client.HTTPConnection(LOOPBACK, self.port, timeout=TIMEOUT_S)
+        try:
+            connection.request("GET", self.base_path + path)
+            answer = connection.getresponse()
+            found = json.loads(answer.read()) if answer.status in _ANSWERED else None
+        except (OSError, http.client.HTTPException, ValueError):
+            return None
+        finally:
+            connection.close()
+        return found if isinstance(found, dict) else None  # pyright: ignore[reportUnknownVariableType]

@@ -1,0 +1,116 @@
+"""Decides when to restart a nats-server whose replica of a log has stopped.
+
+After a write error (a quota, an I/O error, too many open files) nats-server stops that replica
+until it is restarted. The server keeps running, and only /healthz shows the error.
+
+Invariant: a restart never takes away the majority of the servers. So the others must be a majority
+without this one, and the nodes take turns by the clock, because one cause can hit all of them.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from math import inf
+from typing import TYPE_CHECKING, Any
+
+from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.connection import microseconds
+from pyesdb.telemetry.clock import now_us
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.members import Cluster
+    from pyesdb.cluster.nats.monitoring import Monitor
+
+CHECK_S = 2.0
+"""How often to ask a server that is healthy."""
+PAUSE_S, PAUSE_MAX_S = 10.0, 900.0
+"""The time between two restarts. It doubles while the error returns."""
+LASTING_S = 30.0
+"""How long a replica may be missing or not running. Both are normal while it is created."""
+CONNECTED_S = 5.0
+"""How long another server must have been connected to count: it may just have restarted."""
+TURN_S = 3
+"""The length of each node's turn. A restart begins only in its first second."""
+_WRITE_ERROR = re.compile(r"write error")
+_NOT_RUNNING = re.compile(
+    r"not running|node missing|assignment error|stream not found|could not be recovered"
+)
+
+
+class StoppedReplicas:
+    """Watches the health of one node's server."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._check_at = -inf
+        self._since: dict[str, float] = {}
+        """When each error of the last check was first seen (monotonic seconds)."""
+        self._restart_at = -inf
+        """The earliest time for the next restart."""
+        self._pause_s = PAUSE_S
+        self._has_reported = False
+
+    def needs_restart(self, monitor: Monitor) -> bool:
+        """True if the caller must restart the server now. Call it twice a second."""
+        now = time.monotonic()
+        if now < max(self._check_at, self._restart_at):
+            return False
+        error = self._error(monitor, now)
+        if not error:
+            self._check_at, self._has_reported = now + CHECK_S, False
+            if now > self._restart_at + PAUSE_MAX_S:
+                self._pause_s = PAUSE_S
+            return False
+        if not self._may_stop(monitor, error) or not self._has_turn():
+            return False
+        logger.warning(
+            "A replica of a log has stopped, so nats-server is restarted: %s. If this happens "
+            "again, check the disk, its quota and the limit of open files.",
+            error,
+        )
+        self._restart_at = now + self._pause_s
+        self._pause_s = min(PAUSE_MAX_S, 2 * self._pause_s)
+        self._since, self._has_reported = {}, False
+        return True
+
+    def _error(self, monitor: Monitor, now: float) -> str:
+        """Why a replica has stopped; "" if none has. One that is catching up has not stopped."""
+        found: list[dict[str, Any]] = (monitor.ask("/healthz?details=true") or {}).get("errors", [])
+        errors = [str(each.get("error")) for each in found]
+        self._since = {error: self._since.get(error, now) for error in errors}
+        for error, since in self._since.items():
+            is_lasting = now - since >= LASTING_S
+            if _WRITE_ERROR.search(error) or (is_lasting and _NOT_RUNNING.search(error)):
+                return error
+        return ""
+
+    def _may_stop(self, monitor: Monitor, error: str) -> bool:
+        """True if the others are a majority without this server, or are none even with it."""
+        answer = monitor.ask("/routez") if self._cluster.others else {}
+        if answer is None:
+            return False
+        routes: list[dict[str, Any]] = answer.get("routes") or []
+        others, before = {one.name for one in self._cluster.others}, now_us() - CONNECTED_S * 1e6
+        began = [(node_of(one.get("remote_name", "")), one["start"]) for one in routes]
+        connected = others.intersection(node for node, _ in began)
+        steady = others.intersection(node for node, at in began if microseconds(at) <= before)
+        majority = len(self._cluster.members) // 2 + 1
+        if not others or len(steady) >= majority or len(connected) + 1 < majority:
+            return True
+        if len(connected) < majority and not self._has_reported:
+            self._has_reported = True
+            logger.error(
+                "A replica of a log has stopped: %s. nats-server is not restarted, because the "
+                "cluster would lose its majority. Start node %s. Or restart this node, which "
+                "interrupts all stores for some seconds.",
+                error,
+                " or ".join(sorted(others - connected)),
+            )
+        return False
+
+    def _has_turn(self) -> bool:
+        names = sorted(member.name for member in self._cluster.members)
+        second = now_us() // 1_000_000 % (TURN_S * len(names))
+        return second == TURN_S * names.index(self._cluster.node)

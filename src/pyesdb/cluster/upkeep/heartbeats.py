@@ -1,0 +1,66 @@
+"""How many nodes this one does not hear through the log servers.
+
+A node whose log server hangs, or is cut off from others, still answers its clients, but cannot
+store their events. The node reports this number to them, and they move to a node with a lower one.
+A node whose clock is wrong adds one to the number, so that its clients move, too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.nats.connection import API_S, Connection
+from pyesdb.model.errors import Unavailable
+
+if TYPE_CHECKING:
+    from nats.aio.msg import Msg
+
+    from pyesdb.cluster.members import Cluster
+
+_SUBJECT = "pyesdb.heartbeat"
+BEAT_S = 1.0
+MISSED_MAX = 3
+"""Beats are counted instead of time, because a node that was paused has heard nothing meanwhile."""
+
+
+class Heartbeats:
+    """Sends the beats of this node, and counts the missed ones of all nodes, its own too."""
+
+    def __init__(self, connection: Connection, cluster: Cluster) -> None:
+        self._connection = connection
+        self._own = cluster.node.encode()
+        self._missed = {member.name.encode(): MISSED_MAX + 1 for member in cluster.members}
+        self._tell: Callable[[int], None] = lambda _: None
+        self.is_clock_wrong = False
+        """Whether other nodes are better for clients. It counts from the next beat on."""
+
+    def start(self) -> None:
+        """Beat until the connection is closed."""
+        self._connection.call(self._connection.subscribe(_SUBJECT, self._heard), API_S)
+        self._connection.start(self._beat())
+
+    def report_to(self, tell: Callable[[int], None]) -> None:
+        """Call a function with the number of nodes that are not heard, now and at each beat."""
+        self._tell = tell
+        self._connection.soon(self._report)
+
+    def _report(self) -> None:
+        unheard = sum(missed > MISSED_MAX for missed in self._missed.values())
+        self._tell(unheard + self.is_clock_wrong)
+
+    async def _heard(self, message: Msg) -> None:
+        if message.data in self._missed:
+            self._missed[message.data] = 0
+            self._report()
+
+    async def _beat(self) -> None:
+        while True:
+            for name in self._missed:
+                self._missed[name] += 1
+            self._report()
+            with suppress(Unavailable):
+                await self._connection.publish(_SUBJECT, self._own, BEAT_S / 10)
+            await asyncio.sleep(BEAT_S)

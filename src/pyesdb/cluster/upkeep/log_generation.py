@@ -1,0 +1,64 @@
+"""Lets a node delete its logs when an operator has begun new ones on another node (`recovery`).
+
+Each generation of logs has log servers of its own, which never connect to those of another one. So
+a node that was away cannot bring back logs that were given up. Only nodes with the same database
+count: one of an earlier cluster, with the same name and secret, must not end these logs.
+"""
+
+from __future__ import annotations
+
+import threading
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.peers import ask_each
+from pyesdb.concurrency.background import in_background
+from pyesdb.model.administration import DescribeLogs
+from pyesdb.node import directory
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from pyesdb.cluster.nats.supervisor import LogServer
+    from pyesdb.cluster.peers import Peers
+
+EVERY_S = 3.0
+_ASK_S = 3.0
+
+
+class LogGeneration:
+    """Compares the generation of the logs with that of the other nodes.
+
+    `base`: the directory of this node.
+    """
+
+    def __init__(self, base: Path, server: LogServer, peers: Peers) -> None:
+        self._base = base
+        self._server = server
+        self._peers = peers
+        self._stopped = threading.Event()
+
+    def follow(self) -> bool:
+        """Begin again if another node has; returns whether this node did."""
+        known = directory.known(self._base)
+        joined = known is not None and known.format == directory.CLUSTERED
+        request = DescribeLogs(known.database if known and joined else "")
+        found = ask_each(
+            self._server.cluster.others,
+            lambda member: self._peers.ask(member, request, _ASK_S),
+            _ASK_S,
+        )
+        begun = [answer for answer in found.values() if isinstance(answer, int)]
+        return self._server.begin_again(max(begun, default=0))
+
+    def following(self) -> AbstractContextManager[None]:
+        """Do that now and then, for the duration of a block."""
+        return in_background(self._run, "pyesdb-log-generation", self._stopped)
+
+    def _run(self) -> None:
+        while not self._stopped.wait(EVERY_S):
+            try:
+                self.follow()
+            except Exception:  # noqa: BLE001  (this thread must go on)
+                logger.exception("comparing the generation of the logs")

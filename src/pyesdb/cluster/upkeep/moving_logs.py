@@ -1,0 +1,188 @@
+"""Keeps the logs on the servers that are to have them.
+
+The replicas of a log leave a node that is drained, their number follows the setting `replicas`,
+and they are spread over the zones. A log that was made while nodes were missing gets its other
+replicas when they are back. Each node does this for the logs that its server leads.
+
+Without zones JetStream chooses the servers. With zones the `placement` of a stream names them. A
+change of it makes JetStream move the log: it adds the new replicas before it removes others.
+
+Invariants: a replica leaves a drained node only if two others remain, and all have the whole log; a
+log moves and grows only to servers that are connected; its number of replicas changes only by the
+newest catalog.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+from pyesdb.cluster.logs.replication import incarnation_of, is_moving, nodes_of
+from pyesdb.cluster.nats.configuration import node_of, only_on
+from pyesdb.cluster.nats.connection import API_S, StreamError
+from pyesdb.model.errors import Unavailable
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.cluster.nats.connection import Connection
+    from pyesdb.cluster.nats.supervisor import LogServer
+    from pyesdb.cluster.placement import Placement
+    from pyesdb.node.context import Context
+    from pyesdb.node.replication import PlacementRules
+
+EVERY_S = 3.0
+SETTLED_S = 60.0
+"""How often to list the logs while none has to move: every server works for each list."""
+_REPLICAS_TO_LEAVE = 3
+
+
+class MovingLogs:
+    """What one node does for that."""
+
+    def __init__(
+        self, server: LogServer, connection: Connection, replication: Replication, node: Context
+    ) -> None:
+        self._server = server
+        self._connection = connection
+        self._replication = replication
+        self._node = node
+        self._settled_until = 0.0
+        self._settled_for: tuple[PlacementRules, set[str]] | None = None
+        """The rules and the running nodes with which no log had to move."""
+
+    def move(self) -> None:
+        """Bring the logs in line that this node's server leads."""
+        rules = self._node.catalog.placement()
+        drained = rules.drained
+        self._server.take_no_logs(yes=self._server.cluster.node in drained)
+        running = {self._server.cluster.node, *map(node_of, self._server.connected())}
+        if (rules, running) == self._settled_for and time.monotonic() < self._settled_until:
+            return
+        self._settled_until = 0.0
+        try:
+            streams, is_whole = self._streams()
+            if is_whole:
+                having = {name for stream in streams for name in nodes_of(stream)}
+                self._server.emptied = drained - having
+            own = self._server.server_name
+            led = [one for one in streams if one.get("cluster", {}).get("leader") == own]
+            if not all(self._has_its_replicas(one, running) for one in led):
+                self._node.system.catch_up(API_S)  # this node's catalog may be late
+                rules = self._node.catalog.placement()  # which the placement follows now
+            for stream in led:
+                self._fit(stream, running)
+            if is_whole and not drained and all(self._is_settled(one, running) for one in streams):
+                self._settled_for = rules, running
+                self._settled_until = time.monotonic() + SETTLED_S
+        except Unavailable as error:
+            logger.debug("the logs are not moved now: %s", error)
+
+    def step_down(self) -> None:
+        """Let other servers lead the logs that this node's server leads."""
+        try:
+            for stream in self._replication.streams():
+                group = stream.get("cluster", {})
+                if group.get("leader") == self._server.server_name and group.get("replicas"):
+                    self._ask(f"STREAM.LEADER.STEPDOWN.{stream['config']['name']}", {})
+        except Unavailable as error:
+            logger.debug("the logs get no other leader now: %s", error)
+
+    def _streams(self) -> tuple[list[dict[str, Any]], bool]:
+        """The logs that answer, and whether all do. One whose only node is down stops no other."""
+        try:
+            return self._replication.streams(whole=True), True
+        except Unavailable:
+            return self._replication.streams(), False
+
+    def _has_its_replicas(self, stream: dict[str, Any], running: Collection[str]) -> bool:
+        wanted = possible_replicas(stream, self._replication.placement, running)
+        return stream["config"]["num_replicas"] == wanted
+
+    def _is_settled(self, stream: dict[str, Any], running: Collection[str]) -> bool:
+        is_due = is_moving(stream) or is_misplaced(stream, self._replication.placement)
+        return self._has_its_replicas(stream, running) and not is_due
+
+    def _fit(self, stream: dict[str, Any], running: Collection[str]) -> None:
+        config, placement = stream["config"], self._replication.placement
+        try:
+            if change := next_change(stream, placement, running):
+                self._ask(f"STREAM.UPDATE.{config['name']}", config | change)
+                logger.info("the log %s changes: %s", config["name"], change)
+            elif not placement.has_zones and (
+                leaving := leaving_server(stream, placement.rules.drained)
+            ):
+                self._ask(f"STREAM.PEER.REMOVE.{config['name']}", {"peer": leaving})
+                logger.info("the log %s leaves the server %s", config["name"], leaving)
+        except StreamError as error:  # there is no other server for it yet
+            logger.info("the log %s stays where it is: %s", config["name"], error)
+
+    def _ask(self, what: str, body: dict[str, Any]) -> None:
+        self._connection.call(self._connection.ask(what, body), 2 * API_S)
+
+
+def is_misplaced(stream: dict[str, Any], placement: Placement) -> bool:
+    """Whether a log has to move to servers that its tags name."""
+    nodes, count = nodes_of(stream), stream["config"]["num_replicas"]
+    if len(placement.nodes) == 1:
+        return False
+    return placement.has_zones and (
+        placement.is_crowded(nodes, count)
+        or not placement.rules.drained.isdisjoint(nodes)
+        or len(nodes) < count  # a server was removed, and the stream's tags allow no other
+    )
+
+
+def possible_replicas(
+    stream: dict[str, Any], placement: Placement, running: Collection[str]
+) -> int:
+    """How many replicas a log is to have now: it gets new ones only on nodes that run."""
+    nodes = nodes_of(stream).union(set(running).intersection(placement.taking))
+    most = max(stream["config"]["num_replicas"], len(nodes))
+    return min(placement.log_replicas(incarnation_of(stream)), most)
+
+
+def next_change(
+    stream: dict[str, Any], placement: Placement, running: Collection[str]
+) -> dict[str, Any] | None:
+    """The settings of a log's stream that are to change now; None for none.
+
+    JetStream refuses to move a stream and to change its number of replicas at once.
+    """
+    config, incarnation, nodes = stream["config"], incarnation_of(stream), nodes_of(stream)
+    tags = config.get("placement", {}).get("tags")
+    replicas = possible_replicas(stream, placement, running)
+    if config["num_replicas"] != replicas:
+        return {"num_replicas": replicas, "placement": None}
+    if not placement.has_zones:
+        return {"placement": None} if tags else None
+    if is_moving(stream) or not is_misplaced(stream, placement):
+        return None
+    hosts = placement.log_hosts(
+        incarnation, replicas, lambda node: (node not in running, node not in nodes)
+    )
+    if len(hosts) < replicas or not set(hosts).issubset(running):
+        return None
+    wanted = only_on(hosts, [*placement.nodes, *placement.rules.zones])
+    return {"placement": None if wanted["tags"] == tags else wanted}  # only a change moves it
+
+
+def leaving_server(stream: dict[str, Any], drained: Collection[str]) -> str | None:
+    """The server that a log leaves next: that of a drained node, if all others have the log.
+
+    One after the other: a new replica must have the log before the next one leaves. A log with
+    fewer than three must grow first. JetStream would replace an only replica by an empty one, and
+    would let the last of two commit entries alone.
+    """
+    group = stream["cluster"]
+    replicas: list[dict[str, Any]] = group.get("replicas") or []
+    whole = [each["name"] for each in replicas if each.get("current") and not each.get("offline")]
+    names = [*[each["name"] for each in replicas], group["leader"]]
+    if min(len(names), stream["config"]["num_replicas"]) < _REPLICAS_TO_LEAVE:
+        return None
+    for name in names:
+        if node_of(name) in drained and {*whole, group["leader"]}.issuperset({*names} - {name}):
+            return str(name)
+    return None

@@ -1,0 +1,163 @@
+"""Removes entries from the logs that every node has applied.
+
+A log is only the way of entries to the copies. So it is shortened when it has grown, and once a
+day, because it may have events that were erased from the copies since. That makes them unreadable,
+but nats-server may keep their bytes. The log of the catalog stays whole while it is small, so that
+a new node can read it from the beginning.
+
+Invariant: what is removed has been applied and synced by a majority of the nodes that keep the
+store, and below STUCK_BYTES by all of them that run.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Collection, Mapping
+from contextlib import AbstractContextManager, suppress
+from typing import TYPE_CHECKING
+
+from pyesdb.concurrency.background import in_background
+from pyesdb.model.administration import ListCopies
+from pyesdb.model.errors import PyesdbError
+from pyesdb.telemetry.clock import now_us
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.api.backend import DatabaseBackend
+    from pyesdb.api.sync.database import Database
+    from pyesdb.cluster.logs.replication import LogSize, Replication
+    from pyesdb.cluster.members import Cluster
+    from pyesdb.cluster.peers import Peers
+    from pyesdb.model.results import CopyState
+
+EVERY_S = 30.0
+TURN_US = 60_000_000
+GROWN_BYTES = 16 << 20
+"""A log that is larger than this is shortened."""
+FULL_BYTES = 256 << 20
+"""Up to this size a log keeps what a node needs that does not run. Beyond it, such a node copies
+the store from another one when it is back."""
+STUCK_BYTES = 4 << 30
+"""The same for a node that runs. It may be copying a large store; but if its copy has stopped, the
+log must not fill the disks of all nodes."""
+CATALOG_BYTES = 64 << 20
+"""When the log of the catalog is shortened. Each lookup of a missing store adds an entry to it."""
+KEPT = 1_000
+"""How many applied entries a log keeps, so that a node that is a little late needs no copy."""
+PAUSE_US = 600_000_000
+"""When a smaller log is looked at again that could not be shortened, because all nodes examine all
+their copies for that. A node may be down for days, and a removed store in the trash for weeks."""
+AGE_US = 24 * 3600 * 1_000_000
+"""Entries of this age are removed, however small the log is."""
+
+
+class Truncation:
+    """A thread that shortens the logs which are this node's task."""
+
+    def __init__(
+        self, cluster: Cluster, replication: Replication, peers: Peers, database: Database
+    ) -> None:
+        self._cluster = cluster
+        self._replication = replication
+        self._peers = peers
+        self._database = database
+        self._stopped = threading.Event()
+        self._later: dict[int, int] = {}
+        """When (us) to look again at a log that could not be shortened, by incarnation."""
+
+    def running(self) -> AbstractContextManager[None]:
+        """Shorten logs now and then, for the duration of a block."""
+        return in_background(self._run, "pyesdb-truncation", self._stopped)
+
+    def _run(self) -> None:
+        while not self._stopped.wait(EVERY_S):
+            try:
+                self.truncate()
+            except PyesdbError as error:
+                logger.debug("the logs are not shortened now: %s", error)
+            except Exception:  # noqa: BLE001  (this thread must go on)
+                logger.exception("shortening the logs")
+
+    def truncate(self) -> None:
+        """Shorten all logs that are due, and that are this node's task now."""
+        now = now_us()
+        self._later = {incarnation: time for incarnation, time in self._later.items() if time > now}
+        due = [
+            log
+            for log in self._replication.sizes()
+            if (log.incarnation not in self._later or log.bytes >= FULL_BYTES)
+            and self._is_mine(log)
+            and is_due(log, now)
+        ]
+        if not due:
+            return
+        self._later |= dict.fromkeys([log.incarnation for log in due], now + PAUSE_US)
+        applied = self._applied()
+        for log in due:
+            hosts = self._replication.placement.hosts(log.incarnation)
+            kept = 0 if now_us() - log.began > AGE_US else KEPT
+            first = needed_from(log, hosts, applied) - kept
+            if first > log.first:
+                self._begin_with(log, first)
+                del self._later[log.incarnation]
+
+    def remove_up_to(self, entries: Mapping[LogSize, int]) -> list[LogSize]:
+        """Shorten each log past its entry; returns those of which a node may still need it."""
+        applied = self._applied()
+        left: list[LogSize] = []
+        for log, entry in entries.items():
+            hosts = self._replication.placement.hosts(log.incarnation)
+            if needed_from(log, hosts, applied) <= entry:
+                left.append(log)
+            else:
+                self._begin_with(log, entry + 1)
+        return left
+
+    def _begin_with(self, log: LogSize, first: int) -> None:
+        self._replication.truncate(log.incarnation, first)
+        logger.info("the log of store %s begins with entry %d now", log.store_id, first)
+
+    def _is_mine(self, log: LogSize) -> bool:
+        """Whether this node shortens a log. Nodes take turns, so none has to run for it."""
+        members = [member.name for member in self._cluster.members]
+        if log.incarnation == 0 and len(members) == 1:
+            return False  # a damaged catalog could not be copied from another node
+        turn = log.incarnation + now_us() // TURN_US
+        return members[turn % len(members)] == self._cluster.node
+
+    def _applied(self) -> dict[str, dict[int, int]]:
+        """What each node that answers has applied and synced, by incarnation."""
+        own: DatabaseBackend = self._database._backend  # pyright: ignore[reportPrivateUsage]
+        found = {self._cluster.node: _entries(own.administer(ListCopies(durable=True)))}
+        for member in self._cluster.others:
+            with suppress(PyesdbError):
+                found[member.name] = _entries(self._peers.copies(member, durable=True))
+        return found
+
+
+def _entries(copies: list[CopyState]) -> dict[int, int]:
+    return {copy.incarnation: copy.entry for copy in copies if not copy.problem}
+
+
+def needed_from(log: LogSize, hosts: Collection[str], applied: dict[str, dict[int, int]]) -> int:
+    """The first entry that a log must keep. `applied`: of the nodes that run, by incarnation."""
+    entries = {
+        node: found.get(log.incarnation, 0)
+        for node, found in applied.items()
+        if node in hosts or log.incarnation in found
+    }
+    if log.bytes >= STUCK_BYTES:
+        middle = (log.first + log.last) // 2
+        entries = {node: entry for node, entry in entries.items() if entry >= middle}
+    left_out = len(set(hosts).difference(entries))
+    if left_out and (log.bytes < FULL_BYTES or 2 * left_out >= len(hosts)):
+        return 0
+    return min(entries.values())
+
+
+def is_due(log: LogSize, now: int) -> bool:
+    """Whether a log has something to remove."""
+    if log.incarnation == 0:
+        return log.bytes > CATALOG_BYTES
+    old = log.last > log.first and now - log.began > AGE_US
+    return log.bytes > GROWN_BYTES or old

@@ -1,0 +1,1 @@
+"""This node's replicas of the stores of a cluster."""

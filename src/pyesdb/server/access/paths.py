@@ -1,0 +1,130 @@
+"""Errors and answers without the paths of the server, for clients that do not administer it.
+
+The messages of the library name files and processes, because their reader can usually reach them.
+The reader of a message that goes to another machine cannot, and need not know where the files are.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from typing import TYPE_CHECKING, Any, cast
+
+from msgspec.json import encode
+from msgspec.structs import replace
+
+from pyesdb.model.config import StoreConfig
+from pyesdb.model.errors import PyesdbError, error_for
+from pyesdb.model.queries import Page
+from pyesdb.model.results import StoreInfo, VerifyResult
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.model.events import RecordedEvent
+    from pyesdb.node.node import Node
+    from pyesdb.server.access.rights import Identity
+
+_REST = r"(?:/[^\s'\",:;()`]*)?(?![\w/])"
+_STORE = re.compile(r"/stores/([a-z][a-z0-9_-]*)(?:/|$)")
+_PROCESS = re.compile(r"(?<=\d) \(.*\) (?=hold|ha(?:s|ve) )")
+"""The command of a process that a store waits for."""
+_OTHER = "a file of the server"
+_LOGGED_MAX = 1000
+
+
+class Paths:
+    """What must not be told of one server."""
+
+    def __init__(self, node: Node) -> None:
+        self._base = str(node.layout.base)
+        self._keys = node.keys
+        self._logged: set[str] = set()
+
+    def _pattern(self) -> re.Pattern[str]:
+        places = {self._base, sys.prefix, *self._keys.places()}
+        longest_first = sorted(places - {"", "/"}, key=len, reverse=True)
+        return re.compile(f"(?:the file )?({'|'.join(map(re.escape, longest_first))}){_REST}")
+
+    def text(self, text: str, identity: Identity | None) -> str:
+        """A message as a client may read it; None: a client that is not known."""
+
+        def named(found: re.Match[str]) -> str:
+            place = found[0].removeprefix("the file ")
+            store = _STORE.match(place, len(self._base)) if found[1] == self._base else None
+            if store is None or identity is None or not identity.sees(store[1]):
+                return _OTHER
+            return f"the file of store {store[1]!r}"
+
+        if "/" not in text and "(" not in text:
+            return text
+        if sys.executable:
+            text = text.replace(sys.executable, os.path.basename(sys.executable))
+        return _PROCESS.sub(" ", self._pattern().sub(named, text))
+
+    def error(self, error: BaseException, identity: Identity | None) -> BaseException:
+        """An error as a client may read it."""
+        if _may_know(identity) or not isinstance(error, PyesdbError):
+            return error
+        text = self.text(str(error), identity)
+        if text == str(error):
+            return error
+        self._log(str(error))
+        fields = {
+            name: self.text(value, identity) if isinstance(value, str) else value
+            for name, value in error.__dict__.items()
+        }
+        return error_for(error.code, text, fields)
+
+    def _log(self, text: str) -> None:
+        """Log what a client is not told, once for many equal errors."""
+        if text in self._logged:
+            return
+        if len(self._logged) >= _LOGGED_MAX:
+            self._logged.clear()
+        self._logged.add(text)
+        logger.warning("a call of a client failed: %s", text)
+
+    def answer(self, answer: Any, identity: Identity) -> Any:
+        """The answer to a request or to long work, as a client may read it."""
+        if _may_know(identity):
+            return answer
+        match answer:
+            case StoreConfig():
+                return replace(answer, data_dir="")
+            case StoreInfo():
+                config = replace(answer.config, data_dir="")
+                return replace(answer, config=config, reason=self.text(answer.reason, identity))
+            case VerifyResult():
+                problems = [
+                    replace(
+                        problem,
+                        where=self.text(problem.where, identity),
+                        what=self.text(problem.what, identity),
+                        advice=self.text(problem.advice, identity),
+                    )
+                    for problem in answer.problems
+                ]
+                return replace(answer, problems=tuple(problems))
+            case Page():
+                return replace(
+                    answer, events=[self._event(event, identity) for event in answer.events]
+                )
+            case dict():
+                found = cast("dict[str, Any]", answer)
+                return {name: self.answer(value, identity) for name, value in found.items()}
+            case _:
+                return answer
+
+    def _event(self, event: RecordedEvent, identity: Identity) -> RecordedEvent:
+        """An event of the audit. It may say why a store could not be created."""
+        if b'"reason"' not in event.data:
+            return event
+        data: dict[str, Any] = event.json()
+        if isinstance(data.get("reason"), str):
+            data["reason"] = self.text(data["reason"], identity)
+        return replace(event, data=encode(data))
+
+
+def _may_know(identity: Identity | None) -> bool:
+    return identity is not None and "admin" in identity.rights

@@ -1,0 +1,202 @@
+"""Who sends a request: access tokens, the local token, and the headers of browsers.
+
+A token is compared by its digest, and the catalog is read for every request that brings one. So a
+token that was removed is refused at once. Requests that come together share one read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, MutableMapping
+from concurrent.futures import ThreadPoolExecutor
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Any, TypedDict, Unpack
+from urllib.parse import urlsplit
+
+from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, all_rights, digest_of
+from pyesdb.model.errors import AccessDenied, Unauthenticated, Unavailable
+from pyesdb.server.access.rights import Identity
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.node.catalog.tokens import TokenRecord
+    from pyesdb.node.node import Node
+
+Scope = MutableMapping[str, Any]
+
+
+class Access(TypedDict, total=False):
+    """How clients get in, besides the tokens of the database."""
+
+    local: str
+    """The local token."""
+    peer: str
+    """The token of the other nodes of a cluster."""
+    cluster: str
+    """The secret of the cluster, with which operators add the first token."""
+    cluster_in_clear: bool
+    """Whether other machines may send that without TLS."""
+    open_to_all: bool
+    """Whether clients need no token, as long as the database has never had one."""
+    names: Collection[str] | None
+    """The host names that requests may be for, besides addresses; None: any."""
+
+
+class Tokens:
+    """The tokens of a database, as far as one server knows them."""
+
+    def __init__(self, node: Node, **access: Unpack[Access]) -> None:
+        self._node = node
+        local = access.get("local")
+        self._local = digest_of(local) if local else b""
+        peer = access.get("peer")
+        self._peer = digest_of(peer) if peer else b""
+        cluster = access.get("cluster")
+        self._cluster = digest_of(cluster) if cluster else b""
+        self._in_clear = access.get("cluster_in_clear", False)
+        self._open = access.get("open_to_all", False) and _may_open(node)
+        self._names = access.get("names")
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="pyesdb-access")
+        """Apart from queries, so that slow ones delay no client that connects."""
+        self._known: dict[bytes, TokenRecord] = {}
+        self._reading = asyncio.Lock()
+        self._next: asyncio.Task[None] | None = None
+
+    async def identify(self, scope: Scope) -> Identity:
+        """The client that sends a request; raises Unauthenticated, AccessDenied, Unavailable."""
+        headers: dict[bytes, bytes] = dict(scope["headers"])
+        check_browser(headers, self._names)
+        kind, _, secret = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
+        digest = digest_of(secret.strip()) if kind.lower() == "bearer" and secret else b""
+        host = str((scope.get("client") or ("",))[0])
+        if digest and digest == self._peer:
+            return Identity(PEER, host=host, digest=digest, speaks_for_others=True)
+        if digest and digest == self._cluster:
+            if not (self._in_clear or is_secure(scope)):
+                raise AccessDenied(
+                    "the cluster secret came from another machine without TLS, so others may have "
+                    "read it: give all nodes a new one, and connect with TLS"
+                )
+            return Identity(CLUSTER, host=host, digest=digest)
+        if not self._node.follows_catalog:
+            raise catalog_is_stuck()
+        if digest and digest == self._local:
+            return Identity(LOCAL, host=host, digest=digest)
+        await self.refresh()
+        found = self._known.get(digest)
+        if found is not None:
+            rights = all_rights(found.may)
+            return Identity(found.name, found.stores, rights, host, digest, found.calls_per_second)
+        if self._open and not digest:
+            return Identity(ANYBODY, host=host)
+        raise Unauthenticated(
+            "the token is not known, or was removed" if digest else "a token is needed"
+        )
+
+    def accepts(self, identity: Identity) -> bool:
+        """Whether a client that was accepted still is, as of the last `refresh`."""
+        if not identity.digest:
+            return self._open
+        own = identity.digest in (self._local, self._peer, self._cluster)
+        return own or identity.digest in self._known
+
+    async def refresh(self) -> None:
+        """Read the tokens from the catalog, not before this is called."""
+        if self._next is None:
+            self._next = asyncio.create_task(self._read())
+        await asyncio.shield(self._next)
+
+    async def _read(self) -> None:
+        async with self._reading:
+            self._next = None  # whoever comes from now on needs another read
+            loop = asyncio.get_running_loop()
+            found, self._open = await loop.run_in_executor(self._thread, self._read_catalog)
+            self._known = {token.digest: token for token in found}
+
+    def _read_catalog(self) -> tuple[list[TokenRecord], bool]:
+        """The tokens, and whether clients still need none."""
+        catalog = self._node.catalog
+        return catalog.tokens(), self._open and not catalog.is_guarded()
+
+    def close(self) -> None:
+        """End the thread."""
+        self._thread.shutdown(wait=False)
+
+
+def _may_open(node: Node) -> bool:
+    """Decide at the start whether clients need no token, and log what the operator must know."""
+    if not node.catalog.is_guarded():
+        logger.warning(
+            "This server lets everybody in as an administrator, because the database has no access "
+            "token. To close it, add one: pyesdb access add NAME --may admin --data DIRECTORY"
+        )
+        return True
+    if not node.catalog.tokens():
+        logger.warning(
+            "This server refuses all clients: the database has had access tokens, and none is "
+            "left. Add one on this machine: pyesdb access add NAME --may admin --data DIRECTORY"
+        )
+    return False
+
+
+def catalog_is_stuck() -> Unavailable:
+    """The error for clients of a node whose access tokens may be out of date.
+
+    Other nodes and the cluster secret do not depend on the catalog, so they are still accepted.
+    """
+    return Unavailable(
+        "This node cannot follow the catalog of its cluster, so it serves no client. Use another "
+        "node. The log of this node says why."
+    )
+
+
+def is_secure(scope: Scope) -> bool:
+    """Whether nobody on the network can read a request: it came with TLS, or from this machine."""
+    if scope["scheme"] in ("wss", "https"):
+        return True
+    try:
+        return ip_address((scope.get("client") or ("",))[0]).is_loopback
+    except ValueError:
+        return False
+
+
+def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None) -> None:
+    """Raise AccessDenied for a request that a page of another site has sent.
+
+    A browser names the page in Origin. A page whose own name leads to this machine (DNS rebinding)
+    is recognized by Host: only `names` and addresses are accepted.
+    """
+    host = headers.get(b"host", b"").decode("latin-1").lower()
+    origin = headers.get(b"origin")
+    if origin is not None and _place(origin.decode("latin-1").lower()) != host:
+        raise AccessDenied("a page of another site may not connect to this server")
+    if names is not None and not _is_address(host) and _name(host) not in names:
+        raise AccessDenied(
+            f"this server does not answer to the name {_name(host)!r:.80}: connect to its address, "
+            "or start it with --name"
+        )
+
+
+def _place(origin: str) -> str:
+    try:
+        return urlsplit(origin).netloc
+    except ValueError:
+        return ""
+
+
+def _name(host: str) -> str:
+    try:
+        return urlsplit(f"//{host}").hostname or ""
+    except ValueError:
+        return ""
+
+
+def _is_address(host: str) -> bool:
+    name = _name(host)
+    if name == "localhost":
+        return True
+    try:
+        ip_address(name)
+    except ValueError:
+        return False
+    return True

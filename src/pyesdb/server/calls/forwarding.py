@@ -1,0 +1,416 @@
+"""Calls that this node of a cluster cannot answer itself, and another node can.
+
+It may have no copy of a store, or one that is damaged or stopped. Then the call travels on as it
+came, to one node after the other until one answers it. A command keeps its id and its expiry, so it
+is stored once, however many nodes get it.
+
+For each client there is a connection of its own to another node, which learns who the client is. So
+that node checks its rights, keeps to its limits and names it in the audit as if it were connected
+there, and its work ends with the client.
+
+Everything happens on the event loop. Invariants:
+- A call that was forwarded is not forwarded again.
+- Each call is answered once.
+- A client that does not read its answers gets a limited number of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from msgspec.structs import replace
+
+from pyesdb.client.connection import Connection
+from pyesdb.client.link import Call
+from pyesdb.concurrency.loops import Loop
+from pyesdb.model import administration as a
+from pyesdb.model.errors import (
+    ConnectionLost,
+    Corrupt,
+    DatabaseClosed,
+    DiskFull,
+    LeaderUnavailable,
+    NewerFormat,
+    OutcomeUnknown,
+    PyesdbError,
+    StoreFailed,
+    StoreStarting,
+    Unavailable,
+)
+from pyesdb.node.replication import StoreElsewhere
+from pyesdb.telemetry.log import logger
+from pyesdb.wire import codec, files
+from pyesdb.wire import messages as m
+
+if TYPE_CHECKING:
+    from pyesdb.client.address import Address
+    from pyesdb.server.access.rights import Identity
+
+CONNECT_S = 2.0
+"""How long a connection to another node may take, before the next one is asked."""
+PAUSE_S, PAUSE_MAX_S = 0.1, 1.0
+"""When the nodes are asked once more, if they could not be reached: doubles up to the second value.
+"""
+PATIENCE_S = 120.0
+"""How long they are asked at most: as long as a command lives. Long work has a deadline of days."""
+SILENT_S = 1.0
+"""How long a node that could not be reached is asked after the others."""
+
+WATCH_MS = 15_000
+"""How long to look for another copy to watch."""
+
+QUERIES_MAX = 16
+"""How many queries of a client are on their way at once. Each answer may have megabytes."""
+
+ELSEWHERE_S, ELSEWHERE_MAX = 5.0, 10_000
+"""How long a node remembers that it has no copy of a store, and of how many stores."""
+
+Nodes = Callable[[int | None], Sequence["Address"]]
+"""The other nodes, in the order in which they are asked for the store of an incarnation."""
+OnAnswer = Callable[[bytes, int, PyesdbError | None], None]
+OnStep = Callable[[int, int], None]
+
+_OF_ONE_NODE = (
+    ConnectionLost, Corrupt, DatabaseClosed, DiskFull, LeaderUnavailable, NewerFormat,
+    OutcomeUnknown, StoreFailed, StoreStarting,
+)  # fmt: skip
+
+
+def concerns_one_node(error: BaseException | None) -> bool:
+    """Whether another node may answer the same call without this error.
+
+    The outcome is unknown, too, if a copy stops while a command is in flight.
+    """
+    return isinstance(error, _OF_ONE_NODE)
+
+
+def may_be_forwarded(request: a.Request[Any]) -> bool:
+    """Whether any node can carry out a request. Some are about this node, or a file that it has."""
+    if isinstance(request, files.TransferRequest):
+        return isinstance(request, files.WriteBackup)
+    return request.CHANGES and not isinstance(request, (a.RecoverLogs, a.SetCopyAside))
+
+
+class _Identified(msgspec.Struct):
+    """The part of a command that says which one it is."""
+
+    id: bytes
+
+
+_identified = msgspec.msgpack.Decoder(_Identified)
+
+
+class Forwarding:
+    """What the clients of this node share: which other nodes there are, and which are silent."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+        self._silent: dict[Address, float] = {}
+        """Until when a node is asked last, by its address (time of the event loop)."""
+        self._elsewhere: dict[int, tuple[float, StoreElsewhere]] = {}
+        """Stores without a copy here, by incarnation, and until when that counts."""
+
+    def nodes(self, incarnation: int | None) -> list[Address]:
+        """The nodes to ask, in order."""
+        now = asyncio.get_running_loop().time()
+        return sorted(self._nodes(incarnation), key=lambda one: self._silent.get(one, 0.0) > now)
+
+    def elsewhere(self, incarnation: int | None) -> StoreElsewhere | None:
+        """The error of a store that had no copy here a moment ago."""
+        until, error = self._elsewhere.get(incarnation or 0, (0.0, None))
+        return error if until > asyncio.get_running_loop().time() else None
+
+    def is_elsewhere(self, error: StoreElsewhere) -> None:
+        """A store has no copy here."""
+        if len(self._elsewhere) >= ELSEWHERE_MAX:
+            self._elsewhere.clear()
+        until = asyncio.get_running_loop().time() + ELSEWHERE_S
+        self._elsewhere[error.incarnation] = until, error
+
+    def is_silent(self, address: Address) -> None:
+        """A node could not be reached."""
+        self._silent[address] = asyncio.get_running_loop().time() + SILENT_S
+
+
+class Forwarder:
+    """What a connection of a client needs for that: its connections to other nodes."""
+
+    def __init__(
+        self, forwarding: Forwarding, client: Identity, is_slow: Callable[[], bool]
+    ) -> None:
+        """`is_slow`: whether the client must read answers before it gets more."""
+        self.calls: dict[int, m.Call] = {}
+        """The calls that another node may answer if this one cannot, by number."""
+        self.own: dict[int, m.Call] = {}
+        """Calls that the client has not made now: to watch another copy than before."""
+        self._made = 0
+        self.all = forwarding
+        self._caller = m.Caller(
+            client.name, client.stores, tuple(client.rights), client.host, client.calls_per_second
+        )
+        self._open: dict[Address, asyncio.Task[Connection]] = {}
+        self._transfers: dict[bytes, Address] = {}
+        """Which node has the file of a transfer."""
+        self._closing: set[asyncio.Task[None]] = set()
+        self._is_slow = is_slow
+        self._queries: deque[Forwarded] = deque()
+        """Those that wait for their turn."""
+        self._asked = 0
+        """How many queries are on their way."""
+        self.closed = False
+
+    def call(
+        self,
+        call: m.Call,
+        timeout_s: float,
+        on_answer: OnAnswer,
+        on_step: OnStep,
+        *,
+        patient: bool,
+        incarnation: int | None,
+    ) -> Forwarded:
+        """A call to be sent to other nodes by `start`.
+
+        `patient`: whether it waits if no node with a copy can be reached, because this has none.
+        `incarnation`: of the store that it is about, if that is known.
+        """
+        transfer = self._transfer_of(call)
+        if transfer in self._transfers:
+            nodes = [self._transfers[transfer]]
+        else:
+            nodes = self.all.nodes(incarnation)
+        return Forwarded(self, nodes, call, timeout_s, on_answer, on_step, patient=patient)
+
+    def own_call(self, call: m.Call) -> m.Call:
+        """The same call once more, under a number that the client does not use."""
+        self._made += 1
+        self.own[-self._made] = made = replace(call, n=-self._made, left_ms=WATCH_MS)
+        return made
+
+    def has_file_of(self, request: a.Request[Any]) -> bool:
+        """Whether a request belongs to a transfer whose file another node has."""
+        return isinstance(request, files.TransferRequest) and request.transfer in self._transfers
+
+    def answered(self, call: m.Call, node: Address) -> None:
+        """A node has answered a call. If it has written a backup, it has the file."""
+        if transfer := self._transfer_of(call):
+            self._transfers[transfer] = node
+
+    def _transfer_of(self, call: m.Call) -> bytes:
+        """The transfer that a request belongs to; b"" for none."""
+        if call.kind != "request":
+            return b""
+        request = codec.decode_request(call.body)
+        return request.transfer if isinstance(request, files.TransferRequest) else b""
+
+    # -- queries
+
+    def put(self, query: Forwarded) -> None:
+        """Ask other nodes when it is the turn of this query."""
+        self._queries.append(query)
+        self.go_on()
+
+    def go_on(self) -> None:
+        """Ask for more if the client reads."""
+        while self._queries and self._asked < QUERIES_MAX and not self._is_slow():
+            self._asked += 1
+            self._queries.popleft().ask_next()
+
+    def query_ended(self) -> None:
+        """The client gets an answer, which counts from the next turn of the loop on."""
+        self._asked -= 1
+        asyncio.get_running_loop().call_soon(self.go_on)
+
+    # -- connections
+
+    def connection(self, address: Address) -> asyncio.Task[Connection]:
+        """The connection to a node, perhaps one that is being made."""
+        found = self._open.get(address)
+        if found is None or (found.done() and not _is_usable(found)):
+            found = self._open[address] = asyncio.create_task(self._connect(address))
+        return found
+
+    async def _connect(self, address: Address) -> Connection:
+        """Raises an error if the node cannot be reached, or does not know callers."""
+        loop = Loop()
+        connection = Connection(address, loop, loop.check(), self._caller)
+        try:
+            await asyncio.wait_for(connection.link.start(), CONNECT_S)
+            welcome = connection.link.welcome
+            if welcome is None or welcome.caller != self._caller.name:
+                raise Unavailable(f"{address} takes no calls of other nodes: upgrade it")
+        except BaseException as error:
+            self.all.is_silent(address)
+            logger.debug("no connection to %s for a client: %r", address, error)
+            await connection.link.close()
+            raise
+        if self.closed:
+            await connection.link.close()
+        return connection
+
+    def close(self) -> None:
+        """The client is gone."""
+        self.closed = True
+        self._queries.clear()
+        for task in self._open.values():
+            if task.done() and _is_usable(task):
+                closing = asyncio.create_task(task.result().link.close())
+                self._closing.add(closing)  # loops keep no reference to their tasks
+                closing.add_done_callback(self._closing.discard)
+
+
+def _is_usable(made: asyncio.Task[Connection]) -> bool:
+    """Whether a connection was made and still exists."""
+    if made.cancelled() or made.exception() is not None:
+        return False
+    return made.result().link.ended is None
+
+
+class Forwarded:
+    """A call on its way to other nodes."""
+
+    def __init__(
+        self,
+        forwarder: Forwarder,
+        nodes: Sequence[Address],
+        call: m.Call,
+        timeout_s: float,
+        on_answer: OnAnswer,
+        on_step: OnStep,
+        *,
+        patient: bool,
+    ) -> None:
+        self._forwarder = forwarder
+        self._nodes = nodes
+        self._left = list(nodes)
+        """Those that were not asked in this round."""
+        self._answers = 0
+        """How many nodes have answered in this round with an error that waiting does not end."""
+        self._doubtful = False
+        """Whether a node may have stored the command, whose answer was lost."""
+        self._pause_s = PAUSE_S
+        self._call = call
+        self._sent = Call(
+            call.kind,
+            call.store,
+            call.incarnation,
+            call.body,
+            0.0,
+            _id_of(call),
+            call.applied,
+            mark=call.mark,
+        )
+        self._again = call.again
+        """Whether a node may have carried it out, whose answer was lost."""
+        self._loop = asyncio.get_running_loop()
+        self._end = self._loop.time() + timeout_s
+        self._patient = patient
+        self._last_round: float | None = None
+        """After this time the nodes are not asked once more."""
+        self._on_answer = on_answer
+        self._on_step = on_step
+        self._withdraw: Callable[[], None] | None = None
+        self._cancelled = False
+        self._error: PyesdbError | None = None
+        self.node: Address | None = None
+        """The node that was asked last."""
+        self.connection: Connection | None = None
+        """The same, as it is connected."""
+
+    def start(self, error: PyesdbError | None = None) -> None:
+        """Ask the first node. `error`: why this one could not answer."""
+        self._error = error
+        if self._call.kind == "query":
+            self._forwarder.put(self)
+        else:
+            self.ask_next()
+
+    def cancel(self) -> None:
+        """Withdraw the call: a command that is still queued there is not stored."""
+        self._cancelled = True
+        if self._withdraw is not None:
+            self._withdraw()
+
+    def _end_with(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
+        self._on_answer(value, applied, error)
+        if self._call.kind == "query":
+            self._forwarder.query_ended()
+
+    def ask_next(self) -> None:
+        """Ask the next node, unless the call was withdrawn."""
+        is_gone = self._cancelled or self._forwarder.closed
+        is_late = is_gone or self._loop.time() >= self._end
+        if self._left and not is_late:
+            self.node = self._left.pop(0)
+            self._forwarder.connection(self.node).add_done_callback(self._connected)
+        elif not is_late and self._asks_again():
+            self._left, self._answers = list(self._nodes), 0
+            self._loop.call_later(self._pause_s, self.ask_next)
+            self._pause_s = min(PAUSE_MAX_S, 2 * self._pause_s)
+        else:
+            self._end_with(b"", 0, self._error or _none_answers(self._sent.store))
+
+    def _asks_again(self) -> bool:
+        """Whether another round may bring an answer that this one did not."""
+        now = self._loop.time()
+        self._last_round = self._last_round or now + PATIENCE_S
+        return now < self._last_round and (self._doubtful or (self._patient and not self._answers))
+
+    def _connected(self, made: asyncio.Task[Connection]) -> None:
+        if self._cancelled or not _is_usable(made):
+            self.ask_next()
+            return
+        self.connection = made.result()
+        sent = self._sent._replace(timeout_s=max(0.001, self._end - self._loop.time()))
+        try:
+            self._withdraw = self.connection.call(
+                sent, self._answered, self._on_step, again=self._again
+            )
+        except PyesdbError as error:  # it has ended a moment ago
+            self._answered(b"", 0, error)
+
+    def _answered(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
+        self._withdraw = None
+        if error is None and self.node is not None:
+            self._forwarder.answered(self._call, self.node)
+        if error is None or not concerns_one_node(error):
+            self._end_with(value, applied, error)
+            return
+        if isinstance(error, OutcomeUnknown):  # only another answer ends the doubt
+            self._again = self._doubtful = True
+            self._error = error
+        self._answers += not isinstance(error, (ConnectionLost, StoreStarting))
+        if not _says_elsewhere(error):
+            self._error = self._error or error
+        self.ask_next()
+
+
+def _id_of(call: m.Call) -> bytes:
+    """What identifies a call that may change something."""
+    if call.kind != "command":
+        return call.id
+    try:
+        return _identified.decode(call.body).id
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return b""  # the other node refuses it
+
+
+def _says_elsewhere(error: PyesdbError) -> bool:
+    """Whether another node has raised StoreElsewhere, which arrives as its base class."""
+    return isinstance(error, StoreStarting) and hasattr(error, "incarnation")
+
+
+def _none_answers(store_id: str) -> LeaderUnavailable:
+    """The error for a store without any node that can be reached.
+
+    The field tells followers and consumers to wait.
+    """
+    return LeaderUnavailable(
+        f"no node that has a copy of store {store_id!r} can be reached. Nothing was stored. Try "
+        "again later.",
+        unanswered=True,
+    )

@@ -1,0 +1,338 @@
+"""Backups that clients fetch, or send to be restored, as files of the server's own.
+
+A client never names a path here. A transfer has a draft directory (`node.recovery.drafts`). It is
+deleted at the end, after an error, when its client is gone, and after a crash.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable, Generator, Iterable
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from msgspec.structs import replace
+
+from pyesdb.concurrency.timer import timer
+from pyesdb.model import administration as a
+from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError, Unavailable, error_for
+from pyesdb.node.copies.backup import write_backup
+from pyesdb.node.recovery import drafts
+from pyesdb.server.access.templates import check_template
+from pyesdb.server.calls.space import Claim, Space
+from pyesdb.sqlite.archive import read_manifest
+from pyesdb.sqlite.errors import typed_errors
+from pyesdb.wire import files
+
+if TYPE_CHECKING:
+    from pyesdb.embedded.database import EmbeddedDatabase
+    from pyesdb.model.results import BackupInfo
+    from pyesdb.node.node import Node
+    from pyesdb.server.access.rights import Identity, Need
+
+MOST, MOST_OF_ONE = 32, 8
+"""Transfers at once, of all clients and of one token."""
+UNUSED_S = 600.0
+"""After this time without a call of its client a transfer is given up."""
+AWAY_S = 60.0
+"""How long a client whose connection was lost may take to go on."""
+CHECK_S = 10.0
+"""How often transfers are checked for that."""
+PARTS_AHEAD = 16
+"""How many parts a client may send before the answer to an earlier one."""
+COPIES = 2
+"""How often a backup is on the disk: it and its store; or a copy, and one without removed data."""
+Told = Callable[[int, int], None]
+
+
+class Connection(Protocol):
+    """That of the client which uses a transfer."""
+
+    closed: bool
+    gone: bool
+    """Whether the client will not connect again."""
+
+
+class Client(NamedTuple):
+    """Who makes a call. `guard` raises AccessDenied unless the client has these rights."""
+
+    identity: Identity
+    connection: Connection
+    guard: Callable[[list[Need]], None]
+
+
+class Transfer:
+    """One file on its way."""
+
+    def __init__(self, node: Node, client: Client) -> None:
+        self.mutex = threading.Lock()
+        self.used = time.monotonic()
+        """When its client made a call last, or was lost."""
+        self.connection = client.connection
+        self.over = False
+        """Whether the file is deleted, or will be when nothing uses it."""
+        self.restoring = False
+        """Whether a store is made of it, which goes on without the client."""
+        limited = "admin" not in client.identity.rights
+        self.claim = Claim(client.identity.name, is_limited=limited)
+        self._stack = ExitStack()
+        folder = self._stack.enter_context(drafts.new_draft(node)).folder
+        self.path = Path(os.path.abspath(folder / "backup"))
+        self.written: BackupInfo | None = None
+        """The backup in the file, once it is complete."""
+        self.size = 0
+        """How many bytes the client has sent, without a gap."""
+        self._later: dict[int, int] = {}
+        """The ends of parts that came before an earlier one, by offset."""
+
+    def is_unused(self, now: float) -> bool:
+        """Whether its client will probably not go on."""
+        if self.restoring:
+            return False
+        if self.connection.closed:
+            return self.connection.gone or now >= self.used + AWAY_S
+        return now >= self.used + UNUSED_S and not self.mutex.locked()
+
+    def read(self, offset: int) -> files.Part:
+        """The bytes at an offset."""
+        with typed_errors(self.path), self.path.open("rb") as file:
+            file.seek(offset)
+            return files.part(offset, file.read(files.PART_BYTES))
+
+    def write(self, part: files.Part, total: int, space: Space) -> int:
+        """Add a part; one that was sent before changes nothing. Returns the size.
+
+        `total`: what the client says that the file will have.
+        """
+        data = files.check_part(part)
+        end = part.offset + len(data)
+        if part.offset > self.size and len(self._later) >= PARTS_AHEAD:
+            raise RequestError(f"a part begins at {part.offset:,}, after {self.size:,} bytes")
+        if part.offset >= self.size and part.offset not in self._later:
+            if (least := max(total, end)) > self.claim.size:
+                space.claim(self.claim, least, COPIES * least)
+            space.check(len(data))
+            with (
+                typed_errors(self.path),
+                self.path.open("r+b" if self.claim.used else "wb") as file,
+            ):
+                file.seek(part.offset)
+                file.write(data)
+            self.claim.used += len(data)
+            self._later[part.offset] = end
+        while self.size in self._later:
+            self.size = self._later.pop(self.size)
+        return self.size
+
+    def close(self) -> None:
+        """Delete the file."""
+        self._stack.close()
+
+
+class Transfers:
+    """The transfers of all clients, by client and id."""
+
+    def __init__(self, database: EmbeddedDatabase) -> None:
+        self._database = database
+        self.space = Space(database.node.layout.base)
+        self._mutex = threading.Lock()
+        self._known: dict[tuple[str, bytes], Transfer] = {}
+        self._failed: dict[tuple[str, bytes], PyesdbError] = {}
+        """Why the last transfers failed. Their other parts, which travel together, get that too."""
+        self._timed = False
+        """Whether the timer will call `_on_time`."""
+
+    def answer(self, client: Client, request: files.TransferRequest, told: Told) -> Any:
+        """Carry out one step of a transfer. After an error its file is deleted."""
+        key = client.identity.name, request.transfer
+        try:
+            match request:
+                case files.WriteBackup():
+                    return self._write_backup(client, request, told)
+                case files.FetchPart():
+                    with self._using(client, request) as transfer:
+                        return transfer.read(request.offset)
+                case files.SendPart():
+                    return self._send(client, request)
+                case files.RestoreSent():
+                    return self._restore(client, request, told)
+                case files.EndTransfer():
+                    return self._end(key)
+        except BaseException as error:
+            if isinstance(error, PyesdbError):
+                self._note_failure(key, error)
+            self._end(key)
+            raise
+
+    def _note_failure(self, key: tuple[str, bytes], error: PyesdbError) -> None:
+        with self._mutex:
+            if key in self._known:
+                self._failed.setdefault(key, _copy_of(error))
+            if len(self._failed) > MOST:
+                del self._failed[next(iter(self._failed))]
+
+    def _write_backup(self, client: Client, request: files.WriteBackup, told: Told) -> BackupInfo:
+        self._begin(client, request)
+        node = self._database.node
+        with self._using(client, request) as transfer, _named(transfer.path, request.name):
+
+            def step(done: int, total: int) -> None:
+                if transfer.over:
+                    raise _given_up()
+                transfer.claim.used = done
+                self.space.check()
+                told(done, total)
+
+            if transfer.written is None:  # else the client has asked again
+                size = _size(node, request.store_id)
+                self.space.claim(transfer.claim, size, COPIES * size)
+                transfer.written = write_backup(node, request.store_id, transfer.path, step)
+                size = transfer.written.bytes
+                transfer.claim.size = transfer.claim.needed = transfer.claim.used = size
+            return replace(transfer.written, path=request.name)
+
+    def _send(self, client: Client, request: files.SendPart) -> int:
+        if "manage" not in client.identity.rights:
+            raise AccessDenied(f"{client.identity.name} may not restore backups")
+        if not request.part.offset:
+            self._begin(client, request)
+        with self._using(client, request) as transfer:
+            return transfer.write(request.part, request.total, self.space)
+
+    def _restore(self, client: Client, request: files.RestoreSent, told: Told) -> str:
+        node = self._database.node
+        with self._using(client, request) as transfer, _named(transfer.path, request.name):
+            transfer.restoring = True
+            manifest = read_manifest(transfer.path)
+            store_id = request.as_ or manifest.store_id
+            client.guard([("manage", store_id)])
+            if manifest.template is not None and manifest.database == self._database.identity:
+                check_template(node, client.identity, manifest.template)
+            if node.keys.for_new(store_id) is not None:  # it may be encrypted, in one more copy
+                size = transfer.size
+                self.space.claim(transfer.claim, size, (COPIES + 1) * size)
+
+            def step(done: int, total: int) -> None:
+                transfer.claim.used = transfer.size + min(done, manifest.bytes)
+                self.space.check()
+                told(done, total)
+
+            wanted = a.RestoreBackup(str(transfer.path), request.as_)
+            restored = self._database.administer(wanted, step)
+        self._end((client.identity.name, request.transfer))
+        return restored
+
+    # -- their life
+
+    def _begin(self, client: Client, request: files.TransferRequest) -> None:
+        """Make a transfer, unless its client has begun it before."""
+        key = client.identity.name, request.transfer
+        with self._mutex:
+            if key in self._known:
+                return
+            own = sum(name == key[0] for name, _ in self._known)
+            if len(self._known) >= MOST or own >= MOST_OF_ONE:
+                raise Unavailable("too many backups are on their way: try again later")
+            self._failed.pop(key, None)
+            self._known[key] = Transfer(self._database.node, client)
+            if not self._timed:
+                self._timed = timer().at(time.monotonic() + CHECK_S, self._on_time)
+
+    @contextmanager
+    def _using(self, client: Client, request: files.TransferRequest) -> Generator[Transfer]:
+        key = client.identity.name, request.transfer
+        found = self._known.get(key)
+        if found is None:
+            raise self._why_over(key)
+        found.connection, found.used = client.connection, time.monotonic()
+        with found.mutex:
+            if found.over:
+                raise self._why_over(key)
+            try:
+                yield found
+            finally:
+                found.used = time.monotonic()
+
+    def _why_over(self, key: tuple[str, bytes]) -> PyesdbError:
+        failed = self._failed.get(key)
+        return _given_up() if failed is None else _copy_of(failed)
+
+    def _end(self, key: tuple[str, bytes]) -> None:
+        """Delete the file of a transfer, when nothing uses it any more."""
+        found = self._known.get(key)
+        if found is None:
+            return
+        found.over = True
+        with found.mutex:
+            found.close()
+        self.space.release(found.claim)
+        with self._mutex:
+            if self._known.get(key) is found:
+                del self._known[key]
+
+    def left(self, connection: Connection) -> None:
+        """A connection has ended. Called on the event loop."""
+        now = time.monotonic()
+        for transfer in list(self._known.values()):
+            if transfer.connection is connection:
+                transfer.used = now
+        if connection.gone:
+            self._end_unused()
+
+    def _end_unused(self) -> None:
+        now = time.monotonic()
+        old = [key for key, found in list(self._known.items()) if found.is_unused(now)]
+        if old:
+            with suppress(RuntimeError):  # without a thread now, the timer tries again
+                threading.Thread(target=self._end_all, args=(old,), daemon=True).start()
+
+    def _end_all(self, keys: Iterable[tuple[str, bytes]]) -> None:
+        """On a thread: it takes a while to delete a large file."""
+        for key in keys:
+            self._end(key)
+
+    def _on_time(self) -> float | None:
+        """On the timer's thread. Returns when to be called again."""
+        self._end_unused()
+        with self._mutex:
+            self._timed = bool(self._known)
+            return time.monotonic() + CHECK_S if self._timed else None
+
+    def close(self) -> None:
+        """Delete all files."""
+        timer().drop(self._on_time)
+        self._end_all(list(self._known))
+
+
+def _size(node: Node, store_id: str) -> int:
+    """Bytes of a store's file and its log; 0 if there is no such store."""
+    path = node.layout.file(store_id)
+    found = 0
+    for name in (path, f"{path}-wal"):
+        with suppress(OSError):
+            found += os.stat(name).st_size
+    return found
+
+
+def _copy_of(error: PyesdbError) -> PyesdbError:
+    """Without the traceback, which holds a part of the file."""
+    return error_for(error.code, str(error), error.__dict__)
+
+
+def _given_up() -> Unavailable:
+    return Unavailable("the server has given up this transfer, or was restarted: call again")
+
+
+@contextmanager
+def _named(path: Path, name: str) -> Generator[None]:
+    """Let errors name the file of the client instead of the server's."""
+    try:
+        yield
+    except PyesdbError as error:
+        if str(path) not in str(error):
+            raise
+        text = str(error).replace(str(path), name)
+        raise error_for(error.code, text, error.__dict__) from error

@@ -1,0 +1,130 @@
+"""Requests of a client that may not know all stores: lists, audit and errors without the others.
+
+What a list leaves out is left out before anything is read of it, so the time of an answer does not
+tell of it either.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from pyesdb.model import administration as a
+from pyesdb.model.access import RIGHTS
+from pyesdb.model.catalog_summary import CatalogSummary
+from pyesdb.model.errors import LimitExceeded, PyesdbError, StoreNotFound, StoreRemoved
+from pyesdb.node.catalog.catalog import PREFIX
+from pyesdb.node.lifecycle import listing
+from pyesdb.server.access.templates import check_template, hidden_templates
+
+if TYPE_CHECKING:
+    from pyesdb.embedded.database import EmbeddedDatabase
+    from pyesdb.model.events import RecordedEvent
+    from pyesdb.model.queries import Page
+    from pyesdb.node.node import Node
+    from pyesdb.server.access.rights import Identity
+    from pyesdb.server.calls.service import Service
+
+DEFAULT = "default"
+"""The default store of a client that may not know which one the server has."""
+_RECOVERED_AS = re.compile(r"recovered as '([^']*)'")
+_OTHER_ID = ("as", "from")
+"""Fields of StoreRecovered with the id that the store has now, or had before."""
+
+
+def administer(
+    service: Service,
+    identity: Identity,
+    request: a.Request[Any],
+    told: Callable[[int, int], None] | None,
+) -> Any:
+    """The answer to a request, as far as it concerns stores that the client may see."""
+    if isinstance(request, a.ListFigures) and not identity.speaks_for_others:
+        return service.figures(identity.sees)
+    if "admin" in identity.rights:
+        return service.administer(request, told)
+    node = service.database.node
+    match request:
+        case a.ListStores():
+            return listing.list_stores(
+                node, request.prefix, request.tags, system=False, visible=identity.sees
+            )
+        case a.ListTrash():
+            return listing.trash(node, identity.sees)
+        case a.ListTemplates():
+            return _templates(node, identity)
+        case a.SummarizeCatalog():
+            return _summary(node, identity)
+        case a.ListClients():
+            return [found for found in service.meter.clients() if found.name == identity.name]
+        case a.Audit():
+            return _audit(node, identity, request)
+        case a.CreateStore(template=str(name)) | a.UpdateStore(settings={"template": str(name)}):
+            check_template(node, identity, name)
+        case _:
+            pass
+    return service.administer(request, told)
+
+
+def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
+    """The default store of a client: the only one that its token is for, else the server's."""
+    stores = identity.stores
+    if len(stores) == 1 and not set(stores[0]).intersection("*?"):
+        return stores[0]
+    usable = any(identity.may(right, database.default) for right in RIGHTS)
+    return database.default if usable else DEFAULT
+
+
+def _templates(node: Node, identity: Identity) -> dict[str, dict[str, Any]]:
+    hidden = hidden_templates(node, identity)
+    found = listing.templates(node)
+    return {name: dict(settings) for name, settings in found.items() if name not in hidden}
+
+
+def _summary(node: Node, identity: Identity) -> CatalogSummary:
+    """The summary of the catalog without tokens, and without the stores of other clients."""
+    erased = {
+        id_: found for id_, found in node.catalog.purged_by_id().items() if identity.sees(id_)
+    }
+    return CatalogSummary(node.catalog.is_guarded(), None, _templates(node, identity), erased)
+
+
+def _audit(node: Node, identity: Identity, request: a.Audit) -> Page:
+    """The next events, without those of stores that the client does not see."""
+    page = listing.audit(node, request)
+    events = [_without_others(event, identity) for event in page.events if _sees(identity, event)]
+    return msgspec.structs.replace(page, events=events)
+
+
+def _sees(identity: Identity, event: RecordedEvent) -> bool:
+    return event.stream.startswith(PREFIX) and identity.sees(event.stream.removeprefix(PREFIX))
+
+
+def _without_others(event: RecordedEvent, identity: Identity) -> RecordedEvent:
+    data: dict[str, Any] = event.json()
+    hidden = [key for key in _OTHER_ID if key in data and not identity.sees(data[key])]
+    if not hidden:
+        return event
+    kept = {key: value for key, value in data.items() if key not in hidden}
+    return msgspec.structs.replace(event, data=msgspec.json.encode(kept))
+
+
+def without_others(error: BaseException, identity: Identity) -> BaseException:
+    """An error as a client may read it: without ids and the number of stores that it cannot see."""
+    if "admin" in identity.rights or not isinstance(error, PyesdbError):
+        return error
+    if isinstance(error, LimitExceeded) and error.setting == "max_stores":
+        return LimitExceeded(
+            "the server has as many stores as it may have: ask an administrator",
+            limit=error.limit,
+            value=error.limit + 1,
+            setting="max_stores",
+        )
+    if isinstance(error, (StoreNotFound, StoreRemoved)):
+        other = _RECOVERED_AS.search(str(error))
+        if other is not None and not identity.sees(other[1]):
+            return type(error)(str(error).replace(other[0], "recovered under another id"))
+    return error

@@ -1,0 +1,294 @@
+"""What a server counts, and the metrics that Prometheus reads at /metrics.
+
+Invariants:
+- Counting is cheap and needs no lock: calls are counted on the event loop, and readers take copies.
+- The number of series is bounded, whatever clients do.
+- A client gets the metrics of the stores that it may read, and those of the server only if it may
+  read all stores.
+"""
+
+from __future__ import annotations
+
+import os
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from itertools import accumulate
+from typing import TYPE_CHECKING, Any, Literal, Protocol
+
+from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
+from pyesdb.server.monitoring.spans import record, tracer
+from pyesdb.wire.messages import package_version
+
+if TYPE_CHECKING:
+    from prometheus_client import Metric
+
+    from pyesdb.embedded.database import EmbeddedDatabase
+    from pyesdb.server.access.rights import Identity
+
+Operation = Literal["append", "command", "query", "request", "job", "find"]
+"""Appends, other commands, reads, requests about stores, long work, looking for a store."""
+
+STORES_MAX = 1000
+"""Stores with series of their own: those that were used first, then by id."""
+SUBSCRIPTIONS_MAX = 2000
+"""Subscriptions with series of their own."""
+_BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
+"""The buckets of the latency, in seconds."""
+
+_GAUGES: dict[str, tuple[str, Callable[[StoreFigures], float]]] = {
+    "events": ("Visible events.", lambda f: f.events),
+    "streams": ("Streams.", lambda f: f.streams),
+    "event_bytes": ("Bytes of the events, which max_bytes limits.", lambda f: f.bytes),
+    "file_bytes": ("Bytes of the files.", lambda f: f.file_bytes),
+    "failed": ("1: the store cannot be used.", lambda f: f.status == StoreStatus.FAILED),
+}
+"""What is shown of each store."""
+
+
+class _Calls:
+    """Calls of one kind: how many, how long they took together, and how many failed."""
+
+    __slots__ = ("count", "failed", "seconds")
+
+    def __init__(self) -> None:
+        self.count = self.failed = 0
+        self.seconds = 0.0
+
+
+class Client(Protocol):
+    """A connection."""
+
+    def figures(self) -> ClientFigures:
+        """What is shown of it."""
+        ...
+
+
+class Meter:
+    """Counts the calls of all clients. `stores`: the ids of the stores that clients have found."""
+
+    def __init__(self, stores: Collection[str]) -> None:
+        self._found = stores
+        self._tracer = tracer()
+        self.connected: set[Client] = set()
+        self.connections = 0
+        """How many there were since the start."""
+        self.stores: dict[str, dict[str, _Calls]] = {}
+        self.latency: dict[str, list[int]] = {}
+        self.calls: dict[str, _Calls] = {}
+        self.backups: Mapping[str, float] | None = None
+        """When the newest backup of each store was begun; None: this server makes none."""
+        self.unheard: int | None = None
+        """How many nodes of its cluster this one does not hear; None: it has no cluster."""
+        self.certificate: Callable[[], CertificateState | None] = lambda: None
+        """The certificate in use; None: this server has no TLS."""
+        self.errors: Counter[str] = Counter()
+        """By code: refusals by the rules of a store, too."""
+
+    def connect(self, client: Client) -> None:
+        """Count a new connection."""
+        self.connected.add(client)
+        self.connections += 1
+
+    def count(
+        self, operation: str, store_id: str, seconds: float, code: str, traceparent: str = ""
+    ) -> None:
+        """Count a call that was answered; `code` is that of its error, or ""."""
+        if self._tracer is not None:
+            record(self._tracer, operation, store_id, traceparent, seconds, code)
+        calls = self.calls.get(operation)
+        if calls is None:
+            calls = self.calls[operation] = _Calls()
+            self.latency[operation] = [0] * (len(_BOUNDS) + 1)
+        self.latency[operation][bisect_left(_BOUNDS, seconds)] += 1
+        self._add(calls, seconds, code)
+        if code:
+            self.errors[code] += 1
+        own = self.stores.get(store_id)
+        if own is None:
+            if store_id not in self._found or len(self.stores) >= STORES_MAX:
+                return
+            own = self.stores[store_id] = {}
+        calls = own.get(operation)
+        if calls is None:
+            calls = own[operation] = _Calls()
+        self._add(calls, seconds, code)
+
+    @staticmethod
+    def _add(calls: _Calls, seconds: float, code: str) -> None:
+        calls.count += 1
+        calls.seconds += seconds
+        if code:
+            calls.failed += 1
+
+    def clients(self) -> list[ClientFigures]:
+        """The clients that are connected. Any thread may ask."""
+        return [client.figures() for client in list(self.connected)]
+
+    def forget(self, existing: Collection[str]) -> None:
+        """Drop the counts of stores that were removed."""
+        for store_id in set(self.stores).difference(existing):
+            self.stores.pop(store_id, None)
+
+
+def answer(
+    database: EmbeddedDatabase, meter: Meter, identity: Identity, accept: str
+) -> tuple[bytes, str]:
+    """What a client gets at /metrics, and its content type. It may take seconds."""
+    from prometheus_client.exposition import choose_encoder
+
+    own = database.figures(identity.sees)
+    clients = None
+    if identity.sees_all:
+        meter.forget({store.store_id for store in own})
+        clients = len(meter.connected)
+    encode, content_type = choose_encoder(accept)
+    found: Any = Metrics(meter, own, str(database), clients=clients)
+    return encode(found), content_type
+
+
+class Metrics:
+    """One answer at /metrics; a collector of prometheus_client."""
+
+    def __init__(
+        self, meter: Meter, figures: Iterable[StoreFigures], base: str, *, clients: int | None
+    ) -> None:
+        """`clients`: how many are connected; None: the reader may not know what is of all."""
+        self._meter = meter
+        self._figures = list(figures)
+        self._base = base
+        self._clients = clients
+
+    def collect(self) -> Iterator[Metric]:
+        """All metrics that the reader may have."""
+        shown = _shown(self._figures, self._meter)
+        yield from _of_stores(shown)
+        if self._meter.backups is not None:
+            yield _of_backups(shown, self._meter.backups)
+        yield from _of_calls(shown, self._meter)
+        yield from _of_subscriptions(shown)
+        if self._clients is not None:
+            yield from _of_server(self._figures, self._meter, self._base, self._clients)
+
+
+def _shown(figures: list[StoreFigures], meter: Meter) -> list[StoreFigures]:
+    """The stores with series of their own."""
+    if len(figures) <= STORES_MAX:
+        return figures
+    return sorted(figures, key=lambda f: (f.store_id not in meter.stores, f.store_id))[:STORES_MAX]
+
+
+def _of_stores(shown: list[StoreFigures]) -> Iterator[Metric]:
+    from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
+    stored = CounterMetricFamily(
+        "pyesdb_store_events_stored", "Events ever stored, by any process.", labels=["store"]
+    )
+    for store in shown:
+        stored.add_metric([store.store_id], store.position)
+    yield stored
+    for name, (about, value) in _GAUGES.items():
+        gauge = GaugeMetricFamily(f"pyesdb_store_{name}", about, labels=["store"])
+        for store in shown:
+            gauge.add_metric([store.store_id], value(store))
+        yield gauge
+
+
+def _of_backups(shown: list[StoreFigures], backups: Mapping[str, float]) -> Metric:
+    from prometheus_client.core import GaugeMetricFamily
+
+    newest = GaugeMetricFamily(
+        "pyesdb_store_backup_timestamp_seconds",
+        "When the newest backup was begun; 0: there is none.",
+        labels=["store"],
+    )
+    for store in shown:
+        newest.add_metric([store.store_id], backups.get(store.store_id, 0.0))
+    return newest
+
+
+def _of_calls(shown: list[StoreFigures], meter: Meter) -> Iterator[Metric]:
+    from prometheus_client.core import CounterMetricFamily, SummaryMetricFamily
+
+    labels = ["store", "operation"]
+    seconds = SummaryMetricFamily(
+        "pyesdb_store_call_seconds", "Calls of clients, and how long they took.", labels=labels
+    )
+    failed = CounterMetricFamily(
+        "pyesdb_store_calls_failed", "Calls of clients that ended with an error.", labels=labels
+    )
+    for store in shown:
+        for operation, calls in sorted(meter.stores.get(store.store_id, {}).items()):
+            seconds.add_metric([store.store_id, operation], calls.count, calls.seconds)
+            failed.add_metric([store.store_id, operation], calls.failed)
+    yield seconds
+    yield failed
+
+
+def _of_subscriptions(shown: list[StoreFigures]) -> Iterator[Metric]:
+    from prometheus_client.core import GaugeMetricFamily
+
+    labels = ["store", "subscription"]
+    names = {
+        "lag": "Events and positions that are not delivered yet.",
+        "in_flight": "Events that consumers have.",
+        "parked": "Events that could not be handled.",
+        "consumers": "Consumers that have events.",
+    }
+    pairs = [(store.store_id, found) for store in shown for found in store.subscriptions]
+    for name, about in names.items():
+        gauge = GaugeMetricFamily(f"pyesdb_subscription_{name}", about, labels=labels)
+        for store_id, found in pairs[:SUBSCRIPTIONS_MAX]:
+            gauge.add_metric([store_id, found.name], getattr(found, name))
+        yield gauge
+
+
+def _of_server(
+    figures: list[StoreFigures], meter: Meter, base: str, clients: int
+) -> Iterator[Metric]:
+    from prometheus_client import ProcessCollector
+    from prometheus_client.core import (
+        CounterMetricFamily,
+        GaugeMetricFamily,
+        HistogramMetricFamily,
+        InfoMetricFamily,
+    )
+
+    yield InfoMetricFamily("pyesdb", "The server.", {"version": package_version()})
+    stores = GaugeMetricFamily("pyesdb_stores", "Stores by status.", labels=["status"])
+    counts = Counter(str(store.status) for store in figures)
+    for status in StoreStatus:
+        stores.add_metric([status], counts[status])
+    yield stores
+    yield GaugeMetricFamily("pyesdb_connections", "Clients that are connected.", clients)
+    yield CounterMetricFamily(
+        "pyesdb_connections_opened", "Connections of clients.", meter.connections
+    )
+    if meter.unheard is not None:
+        about = "Nodes of the cluster that this one does not hear; one more if its clock is wrong."
+        yield GaugeMetricFamily("pyesdb_nodes_unheard", about, meter.unheard)
+    if (certificate := meter.certificate()) is not None:
+        yield GaugeMetricFamily(
+            "pyesdb_certificate_expiry_timestamp_seconds",
+            "When the certificate in use expires, or an authority in its chain if that is earlier.",
+            certificate.expires.timestamp(),
+        )
+    latency = HistogramMetricFamily(
+        "pyesdb_call_seconds", "How long calls of clients took.", labels=["operation"]
+    )
+    bounds = [*map(str, _BOUNDS), "+Inf"]
+    for operation, calls in sorted(meter.calls.items()):
+        buckets = list(zip(bounds, accumulate(meter.latency[operation]), strict=True))
+        latency.add_metric([operation], buckets, calls.seconds)
+    yield latency
+    errors = CounterMetricFamily(
+        "pyesdb_errors", "Calls that ended with an error or a refusal.", labels=["code"]
+    )
+    for code, count in sorted(meter.errors.items()):
+        errors.add_metric([code], count)
+    yield errors
+    disk = os.statvfs(base)
+    free, size = disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
+    yield GaugeMetricFamily("pyesdb_disk_free_bytes", "Free on the disk of the stores.", free)
+    yield GaugeMetricFamily("pyesdb_disk_size_bytes", "Size of that disk.", size)
+    yield from ProcessCollector(registry=None).collect()

@@ -1,0 +1,1 @@
+"""The protocol of `pyesdb://` addresses: MessagePack over a WebSocket."""

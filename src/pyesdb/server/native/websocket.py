@@ -1,0 +1,135 @@
+"""The WebSockets of `pyesdb serve`: those of uvicorn, without a task for each direction.
+
+An ASGI application gets each message from a queue, and awaits each one that it sends. That costs
+three turns of the event loop for a call. So a `Session` may take small messages as they arrive, and
+send small answers at once. Everything else goes through the application, as with other servers.
+"""
+
+import fcntl
+import sys
+import termios
+from asyncio import AbstractEventLoop, TimerHandle
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, cast
+
+from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIOProtocol
+from websockets.frames import CloseCode, Frame
+from websockets.protocol import State
+
+from pyesdb.server.listening import Listener
+from pyesdb.server.native.session import DIRECT
+from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, binary
+
+FRAGMENTS_MAX = 4096
+"""How many parts a message may have."""
+_LINGER_S = 10.0
+"""How long a client may take to read the last message."""
+_ALIVE_S = 1.0
+"""How often a client gets a sign of life while its long message arrives: its pings wait behind."""
+
+
+class WebSocket(WebSocketsSansIOProtocol):
+    """A connection of a client."""
+
+    listener: Listener
+    """It is told when a token was accepted."""
+    loop: AbstractEventLoop
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.conn.debug = False  # its log of the handshake would have the token
+        self._incoming = Frames(masked=True)
+        self._take: Callable[[bytes], bool] | None = None
+        self._heard = False
+        """Whether something was received since the last ping of the keepalive."""
+        self._alive: TimerHandle | None = None
+
+    def take_with(self, take: Callable[[bytes], bool]) -> None:
+        """See `session.Direct`."""
+        self._take = take
+
+    def send_now(self, data: bytes) -> bool:
+        """See `session.Direct`."""
+        if self.conn.state is not State.OPEN or self.transport.get_write_buffer_size():
+            return False
+        self.transport.write(binary(data, masked=False))
+        return True
+
+    def unsent_bytes(self) -> int:
+        """See `session.Direct`."""
+        if self.transport.is_closing():
+            return 0
+        queued = 0
+        with suppress(OSError):  # Linux reports the queue of a socket, other systems do not
+            number = fcntl.ioctl(self.transport.get_extra_info("socket"), termios.TIOCOUTQ, b"0000")
+            queued = int.from_bytes(number, sys.byteorder)
+        return self.transport.get_write_buffer_size() + queued
+
+    def data_received(self, data: bytes) -> None:
+        """Take what the client sends."""
+        self._heard = True
+        for whole, part in self._incoming.split(data):
+            if not whole:
+                if self._alive is None and self._take and len(part) > CONTROL_BYTES_MAX:
+                    self._alive = self.loop.call_later(_ALIVE_S, self._show_life)
+                super().data_received(part)
+            elif self.conn.state in (State.CLOSING, State.CLOSED):
+                return
+            elif self._take is None or not self.queue.empty() or not self._take(part):
+                self.curr_msg_data_type, self.frames = "bytes", [part]
+                self.send_receive_event_to_app()
+
+    def start_keepalive(self) -> None:
+        """Called after the handshake."""
+        self.listener.admit(self.transport)
+        super().start_keepalive()
+
+    def _show_life(self) -> None:
+        self._alive = None
+        is_open = self.conn.state is State.OPEN and not self.transport.is_closing()
+        if is_open and not self.transport.get_write_buffer_size():
+            self.conn.send_ping(b"")
+            self.transport.write(b"".join(self.conn.data_to_send()))
+
+    def send_keepalive_ping(self) -> None:
+        """Called by the keepalive."""
+        self._heard = False
+        super().send_keepalive_ping()
+
+    def keepalive_timeout(self) -> None:
+        """Called if a pong is late. It may wait behind a long message, so any byte counts instead.
+
+        While the server does not read, `Session.check_progress` decides.
+        """
+        if self._heard or self.read_paused:
+            self.stop_keepalive()
+            super().start_keepalive()
+        else:
+            super().keepalive_timeout()
+
+    def handle_cont(self, event: Frame) -> None:
+        """Take the next part of a message. Each needs memory, even an empty one."""
+        if len(self.frames) >= FRAGMENTS_MAX:
+            self.conn.fail(CloseCode.MESSAGE_TOO_BIG, "too many fragments")
+            self.handle_parser_exception()
+        else:
+            super().handle_cont(event)
+
+    async def run_asgi(self) -> None:
+        """Serve the connection. A client that does not read would keep it open for ever."""
+        cast("dict[str, Any]", self.scope)["state"][DIRECT] = self
+        try:
+            await super().run_asgi()
+        finally:
+            self.loop.call_later(_LINGER_S, self.transport.abort)
+
+
+def websockets_of(listener: Listener) -> type[WebSocketsSansIOProtocol]:
+    """The WebSockets of one port."""
+
+    class Accepted(WebSocket):
+        pass
+
+    Accepted.listener = listener
+    return Accepted
