@@ -16,10 +16,9 @@ HOWTO = Path(__file__).parents[2] / "docs" / "howto"
 PAGE = HOWTO / "command-line.md"
 PAGES = {
     "command-line": "",
-    "personal-data": """
+    "retention": """
 export PYESDB_DATA_DIR=shop
 pyesdb store create shop > /dev/null
-pyesdb store create acme --description "Acme Ltd" > /dev/null
 pyesdb append customer-7 Moved '{"name": "Ada"}' --store shop > /dev/null
 """,
 }

@@ -61,7 +61,7 @@ def test_an_authority_that_is_made_again_keeps_its_certificates(
 
 
 def test_the_nodes_of_the_example_for_kubernetes_are_its_pods() -> None:
-    text = (HOWTO / "cluster-operating.md").read_text("utf-8")
+    text = (HOWTO / "deploy.md").read_text("utf-8").partition("### Three nodes")[2]
     (nodes,) = re.findall(r"--nodes=(\S+)", text)
     (replicas,) = re.findall(r"replicas: (\d+)", text)
     members = parse_members(nodes)

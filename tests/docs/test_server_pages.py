@@ -25,7 +25,7 @@ from pyesdb.server.app import app
 from tests.server.test_operating import get, samples
 
 HOWTO = Path(__file__).parents[2] / "docs" / "howto"
-PAGES = sorted([*HOWTO.glob("server*.md"), *HOWTO.glob("cluster*.md")])
+PAGES = sorted([*HOWTO.glob("server*.md"), *HOWTO.glob("cluster*.md"), HOWTO / "deploy.md"])
 BLOCK = re.compile(r"^```(?:text|ini)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COMMAND = re.compile(
     r"^(?:.*[ =/])?pyesdb ((?:serve|store|access|append|tail|top|cluster)\b.*)$", re.MULTILINE
@@ -53,7 +53,7 @@ def parse(command: click.Command, words: list[str], parent: click.Context | None
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_every_command_line_is_one(page: Path, tmp_path: Path) -> None:
     lines = typed(page)
-    assert lines or page.stem == "server-kubernetes"
+    assert lines
     for words in lines:  # a directory of backups must exist
         parse(main, [str(tmp_path) if word.startswith("/backups/") else word for word in words])
 
@@ -77,7 +77,7 @@ def test_every_metric_exists(tmp_path: Path) -> None:
 
 
 def test_settings_for_backups_are_ones(tmp_path: Path) -> None:
-    text = (HOWTO / "scheduled.md").read_text("utf-8")
+    text = (HOWTO / "backup.md").read_text("utf-8")
     (settings,) = re.findall(r"^```toml\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
     (tmp_path / "pyesdb.toml").write_text(settings)
     known = {setting.name for setting in SERVER if setting.name.startswith("backup_")}
@@ -86,7 +86,7 @@ def test_settings_for_backups_are_ones(tmp_path: Path) -> None:
 
 def test_a_first_start_that_was_interrupted_goes_on(tmp_path: Path) -> None:
     """It had added the token, and not moved the file yet."""
-    text = (HOWTO / "server-kubernetes.md").read_text("utf-8")
+    text = (HOWTO / "deploy.md").read_text("utf-8")
     (script,) = re.findall(r"args:\n +- \|\n(.*?)\n +volumeMounts", text, re.DOTALL)
     environment = {
         "PATH": f"{Path(sys.executable).parent}:{os.defpath}",

@@ -18,7 +18,7 @@ OFTEN = ("decisions", "projections", "transfer", "typed-events")
 """What is built on the public names alone."""
 RARELY = (
     "appending", "async", "backup", "consolidating", "consuming", "dcb", "following", "many-stores",
-    "moving-in", "personal-data", "reading", "retention", "snapshots", "testing",
+    "moving-in", "reading", "retention", "scheduled", "snapshots", "testing",
 )  # fmt: skip
 
 
