@@ -19,7 +19,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
 from pyesdb.node import scavenging
 from pyesdb.node.recovery import reconcile
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas.copies import renew
 from pyesdb.node.scavenging import clean_copies
 from tests.cluster.nodes import NAMES, Nodes
 
@@ -53,7 +53,7 @@ def last_entry(nodes: Nodes, store_id: str) -> int:
 
     A node adds an entry to the log after it has made its copy, so equal copies may still go on.
     """
-    followers: list[Any] = [node_of(database).follower for database in nodes.databases]
+    followers: list[Any] = [node_of(database).reconciler for database in nodes.databases]
     wait_until(lambda: all(store_id in follower._kept for follower in followers))
     wait_until(lambda: are_equal(nodes, store_id))
     return int(copies(nodes, store_id)[0][0])
@@ -233,7 +233,7 @@ def test_a_copy_is_not_replaced_by_one_that_lacks_entries(
     monkeypatch.setattr(nodes, "fetch", lambda _, __, path: shutil.copy(tmp_path / "old", path))
     node = node_of(nodes.databases[1])
     with pytest.raises(Unavailable, match="start the other nodes"):
-        replicas.renew(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
+        renew(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
     assert len(list(nodes.databases[1].store("shop").read("s"))) == 25
 
 
@@ -352,7 +352,7 @@ def test_a_late_copy_does_not_replace_another_store_of_its_id(
         nodes.databases[1].create_store("shop").append("s", NewEvent("E", "second"))
 
     monkeypatch.setattr(nodes, "fetch", fetch)
-    replicas.renew(node, record, time.monotonic() + LONGEST_S)
+    renew(node, record, time.monotonic() + LONGEST_S)
     assert [event.json() for event in nodes.databases[1].store("shop").read("s")] == ["second"]
 
 
@@ -370,7 +370,7 @@ def test_a_call_during_the_exchange_of_a_copy_does_not_keep_the_old_one(
         real(*args)
 
     monkeypatch.setattr(reconcile, "place_copy", place_copy)
-    replicas.renew(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
+    renew(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
     fill(nodes, 1)
     wait_until(lambda: are_equal(nodes, "shop"))
     assert len(list(database.store("shop").read("s"))) == 4

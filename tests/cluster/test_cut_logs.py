@@ -52,5 +52,5 @@ def test_the_only_copy_of_an_event_that_the_log_has_lost_is_kept(
     wait_until(lambda: node.runtime("shop").queue._log.standing.error is not None)
     with pytest.raises(StoreFailed, match="log"):
         third.store("shop").append("s", NewEvent("E"))
-    node.follower.follow()
+    node.reconciler.reconcile_all()
     assert [event.version for event in third.store("shop").read("s")] == [0, 1, 2, 3]

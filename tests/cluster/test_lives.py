@@ -100,7 +100,7 @@ def test_a_node_without_its_copy_removes_a_store_for_all(nodes: Nodes) -> None:
     """It has not copied it yet. When the call returns, no node stores more events."""
     first, second, _ = nodes.databases
     for database in nodes.databases:
-        follower = node_of(database).follower
+        follower = node_of(database).reconciler
         assert follower is not None
         follower.stop()
     store = first.create_store("shop")
@@ -155,8 +155,8 @@ def test_a_store_that_is_recovered_while_another_node_removes_it_stays_open(
     wait_until(lambda: are_equal(nodes, "shop"))  # a node without a copy has nothing to seal
     node = node_of(second)
     opened: list[Any] = []
-    assert node.follower is not None
-    node.follower.stop()
+    assert node.reconciler is not None
+    node.reconciler.stop()
     real = node.seal_shared
 
     def seal_shared(record: Any, deadline: float) -> None:
@@ -211,7 +211,7 @@ def test_a_store_that_no_node_has_unsealed_yet_takes_the_events_of_a_client(
 ) -> None:
     first, second, _ = nodes.databases
     for database in nodes.databases:
-        follower = node_of(database).follower
+        follower = node_of(database).reconciler
         assert follower is not None
         follower.stop()
     first.create_store("shop").append("s", NewEvent("E"))

@@ -15,7 +15,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, RequestError, Unavailable
 from pyesdb.cli.output.answers import ANSWERS
-from pyesdb.cluster.admin import status as overview
+from pyesdb.cluster.admin import status
 from pyesdb.cluster.logs.comparison import compared
 from pyesdb.cluster.logs.replication import LogSize
 from pyesdb.cluster.members import Member, cluster_of
@@ -35,15 +35,15 @@ LONGEST_S = 60
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node is silent here only if a test says so, not because this process was paused."""
-    monkeypatch.setattr(overview, "ASK_S", LONGEST_S)
+    monkeypatch.setattr(status, "ASK_S", LONGEST_S)
 
 
-def of(nodes: Nodes, name: str = "a") -> overview.Overview:
+def of(nodes: Nodes, name: str = "a") -> status.Overview:
     """The cluster as one of the nodes sees it."""
     cluster = cluster_of("shop", name, MEMBERS, "a secret of tests")
     peers: Any = nodes
     at = NAMES.index(name)
-    return overview.Overview(cluster, nodes.replications[at], peers, nodes.databases[at])
+    return status.Overview(cluster, nodes.replications[at], peers, nodes.databases[at])
 
 
 # -- comparing copies
@@ -178,7 +178,7 @@ def test_a_node_that_does_not_answer_is_named(
     after = seen.describe("shop")
     away = after.nodes[2]
     assert away.silent_since is not None
-    assert (away.problem, away.version) == (overview.SILENT, before.nodes[2].version)
+    assert (away.problem, away.version) == (status.SILENT, before.nodes[2].version)
     assert [found.node for found in after.stores[0].copies] == ["a", "b"]
 
 
@@ -233,7 +233,7 @@ def test_a_damaged_copy_is_found_and_replaced(nodes: Nodes, data_dir: Path) -> N
     settled(nodes)
     seen = of(nodes)
     assert seen.verify("c", "shop", None).ok
-    follower: Any = node_of(nodes.databases[2]).follower
+    follower: Any = node_of(nodes.databases[2]).reconciler
     damaged = follower._kept["shop"]
     damage(data_dir / "c" / "stores" / "shop" / "store.db")
     assert not seen.verify("c", "shop", None).ok
@@ -294,8 +294,8 @@ def test_the_commands_say_whether_all_is_well(
 
         monkeypatch.setattr(nodes, "ask", ask)
         answer = run_here("cluster", "status", "--url", url, "--json")
-        status: Any = msgspec.convert(answer.documents[0], ANSWERS["cluster status"])
-        assert (answer.code, status.ok, status.stores[0].store) == (1, False, "shop")
+        found: Any = msgspec.convert(answer.documents[0], ANSWERS["cluster status"])
+        assert (answer.code, found.ok, found.stores[0].store) == (1, False, "shop")
         answer = run_here("cluster", "status", "--url", url, "--store", "shop*")
         assert answer.lines[-1] == "NOT WELL: 1 store with a problem"
         assert f"what to do: {replacing('shop', 'c')}" in answer.out
@@ -311,7 +311,7 @@ def test_the_commands_say_whether_all_is_well(
         monkeypatch.setattr(nodes, "ask", silent)
         answer = run_here("cluster", "verify", "--store", "shop", "--url", url)
         assert (answer.code, len(answer.lines)) == (1, 3)
-        assert answer.lines[-1] == f"node b was not verified: {overview.SILENT}"
+        assert answer.lines[-1] == f"node b was not verified: {status.SILENT}"
 
 
 def test_a_store_that_is_created_meanwhile_is_not_said_to_have_lost_its_log(
@@ -325,5 +325,5 @@ def test_a_store_that_is_created_meanwhile_is_not_said_to_have_lost_its_log(
         return found
 
     monkeypatch.setattr(nodes.replications[0], "sizes", sizes)
-    monkeypatch.setattr(overview, "AGAIN_S", 0.0)
+    monkeypatch.setattr(status, "AGAIN_S", 0.0)
     assert [store.store_id for store in of(nodes).describe("*").stores] == ["$system", "default"]

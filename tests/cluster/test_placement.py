@@ -52,7 +52,7 @@ def wait_for_followers(nodes: Nodes, *store_ids: str) -> None:
 
     A node appends an empty entry to the log of a store after it has made the file.
     """
-    followers: list[Any] = [node_of(database).follower for database in nodes.databases]
+    followers: list[Any] = [node_of(database).reconciler for database in nodes.databases]
     wait_until(
         lambda: all(
             getattr(follower._known.get(store_id), "ready", False)
@@ -248,7 +248,7 @@ def test_a_call_finds_a_copy_whose_file_is_replaced_at_that_moment(
     nodes.databases[0].create_store("shop").append("s", NewEvent("E", 0))
     wait_for_followers(nodes, "shop")
     node: Any = node_of(nodes.databases[2])
-    node.follower.stop()
+    node.reconciler.stop()
     node.close_removed(node.catalog.get("shop"), pyesdb.StoreStarting("it is replaced"))
     real = reconcile.check_present
 

@@ -18,7 +18,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.admin import lost_logs as recovery_module
+from pyesdb.cluster.admin import lost_logs
 from pyesdb.cluster.admin.lost_logs import Recovery, chosen
 from pyesdb.cluster.logs.replication import LogSize, Replication
 from pyesdb.cluster.members import cluster_of
@@ -35,8 +35,8 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState
 from pyesdb.node import directory
 from pyesdb.node.recovery import reconcile
-from pyesdb.node.replicas import catalog as catalog_copy
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas.catalog import renew_catalog
+from pyesdb.node.replicas.copies import list_copies, set_aside
 from pyesdb.store.offline.commit import commit_into, last_entry
 from tests.cluster.conftest import SECRET, Make, three
 from tests.cluster.monitoring import monitor_of
@@ -84,7 +84,7 @@ def test_a_copy_with_another_history_goes_to_the_trash(nodes: Nodes, data_dir: P
     fill(nodes, 3)
     wait_until(lambda: are_equal(nodes, "shop"))
     node = node_of(nodes.databases[2])
-    replicas.set_aside(node, "shop", node.catalog.records()["shop"].incarnation)
+    set_aside(node, "shop", node.catalog.records()["shop"].incarnation)
     (aside,) = (data_dir / "c" / "trash").iterdir()
     assert aside.name.startswith("shop.unknown.")
     fill(nodes, 1)
@@ -98,7 +98,7 @@ def test_a_catalog_is_set_aside_once(data_dir: Path) -> None:
         pass
     node: Any = SimpleNamespace(layout=directory.Layout(data_dir))
     for _ in range(2):
-        replicas.set_aside(node, "$system", 0)
+        set_aside(node, "$system", 0)
     assert len(list((data_dir / "trash").glob("$system.unknown.*"))) == 1
 
 
@@ -143,7 +143,7 @@ def test_a_node_without_a_catalog_copies_it_also_while_the_logs_are_lost(
 
     monkeypatch.setattr(replication, "first_entry", lost)
     node: Any = SimpleNamespace(layout=layout, replication=replication)
-    assert not catalog_copy.renew_catalog(node, 10)  # there is no log to catch up with
+    assert not renew_catalog(node, 10)  # there is no log to catch up with
     assert last_entry(layout.file("$system"), None) >= last
 
 
@@ -256,7 +256,7 @@ class Logs:
 @pytest.fixture
 def recovery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     """That of a node of which all logs are there, whatever the log servers say."""
-    monkeypatch.setattr(recovery_module, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(lost_logs, "PATIENCE_S", 0.0)
     rest: Any = None
     with pyesdb.open(tmp_path / "a") as db:
         db.create_store("shop")
@@ -266,7 +266,7 @@ def recovery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         server: Any = Servers(cluster)
         logs: Any = Logs({0, *known})
         found: Any = Recovery(cluster, server, rest, logs, rest, db)
-        found._copies = lambda: {"a": replicas.copies(node, ListCopies())}
+        found._copies = lambda: {"a": list_copies(node, ListCopies())}
         yield found
 
 

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown
-from pyesdb.cluster.admin import status as overview_module
+from pyesdb.cluster.admin import status
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.logs.comparison import compared
 from pyesdb.cluster.logs.replication import Replication
@@ -32,7 +32,7 @@ from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState
 from pyesdb.node.lifecycle.nodes import set_drained, set_zone
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas import copies, reconciler
 from pyesdb.operations import backups_in
 from pyesdb.store.offline.commit import commit_into
 from tests.cli.conftest import run_here
@@ -181,9 +181,9 @@ def test_a_copy_is_given_up_only_for_a_better_one(
 
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(overview_module, "AGAIN_S", 0.05)
+    monkeypatch.setattr(status, "AGAIN_S", 0.05)
     monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", 0.0)
-    monkeypatch.setattr(replicas, "_AGAIN_S", 0.1)
+    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.1)
 
 
 def status_when(url: str, wanted: str) -> str:
@@ -303,7 +303,7 @@ def test_a_damaged_copy_needs_no_backup_if_another_is_whole(nodes: Nodes) -> Non
     fill(nodes, 3, size=20_000)
     last_entry(nodes, "shop")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(replicas, "renew", lambda *_: None)
+        patch.setattr(copies, "renew", lambda *_: None)
         damage_copies(nodes, "c")
         assert "backup" not in advised(nodes, Remedy.AWAIT_COPY)
     check_well(nodes, 3)

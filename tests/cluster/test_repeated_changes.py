@@ -10,7 +10,7 @@ import pytest
 from pyesdb.embedded.database import node_of
 from pyesdb.model import administration as a
 from pyesdb.node.node import Node
-from pyesdb.node.replicas.copies import Follower
+from pyesdb.node.replicas.reconciler import Reconciler
 from pyesdb.node.replication import StoreElsewhere
 from tests.cluster.nodes import Nodes
 from tests.cluster.test_repeated_restore import shop
@@ -20,7 +20,7 @@ from tests.server.test_repeated_requests import answer, begin, carrying_out
 @pytest.fixture(autouse=True)
 def late_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     """No node acts on the catalog by itself."""
-    monkeypatch.setattr(Follower, "follow", lambda _: None)
+    monkeypatch.setattr(Reconciler, "reconcile_all", lambda _: None)
     monkeypatch.setattr(Node, "refresh", lambda _: None)
 
 

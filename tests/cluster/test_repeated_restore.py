@@ -14,8 +14,7 @@ import pytest
 from pyesdb import Database, NewEvent, Unavailable
 from pyesdb.embedded.database import node_of
 from pyesdb.model import administration as a
-from pyesdb.node.lifecycle import stores
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas import copies, waiting
 from pyesdb.store.reading import answers
 from tests.cluster.nodes import Nodes
 from tests.cluster.test_placement import having, hosts, wait_until
@@ -33,7 +32,7 @@ class SlowCopies:
         self.go = threading.Event()
         self.pool = ThreadPoolExecutor(2)
         self._polls: Counter[int] = Counter()
-        fetch, is_here = nodes.fetch, replicas.is_here
+        fetch, is_here = nodes.fetch, copies.is_here
 
         def slow(*args: Any) -> None:
             assert self.go.wait(60)
@@ -44,7 +43,7 @@ class SlowCopies:
             return is_here(*args)
 
         patch.setattr(nodes, "fetch", slow)
-        patch.setattr(replicas, "is_here", counted)
+        patch.setattr(copies, "is_here", counted)
 
     def send_twice(self, request: a.Request[Any]) -> Future[set[str]]:
         """Send a request to the two nodes that would not keep the only copy of its store.
@@ -107,7 +106,7 @@ def test_a_node_that_does_not_keep_a_restored_store_waits_for_those_that_do(
 def test_a_copy_that_stays_on_one_node_is_not_answered_as_done(
     nodes: Nodes, slow: SlowCopies, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stores, "_COPIES_S", 0.0)
+    monkeypatch.setattr(waiting, "_COPIES_S", 0.0)
     shop(nodes, 3)
     with pytest.raises(Unavailable, match="too few nodes have a copy"):
         slow.send_twice(a.CopyStore("shop", "new", None, None)).result(60)

@@ -21,7 +21,7 @@ from pyesdb.cluster.upkeep.moving_logs import MovingLogs, leaving_server, next_c
 from pyesdb.embedded.database import node_of
 from pyesdb.node.lifecycle.nodes import set_drained
 from pyesdb.node.lifecycle.stores import create_store
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas import copies, reconciler
 from pyesdb.sqlite import archive
 from tests.cli.conftest import run_here
 from tests.cluster.nodes import Nodes
@@ -118,7 +118,7 @@ def test_two_nodes_do_not_delete_their_copies_because_of_each_other(
     wait_until(lambda: having(nodes, "shop") == set("abc"))
     by_name: dict[str, Any] = dict(zip("abc", map(node_of, nodes.databases), strict=True))
     for node in by_name.values():
-        node.follower.stop()
+        node.reconciler.stop()
 
     def agree() -> None:
         nodes.catch_up()
@@ -129,18 +129,18 @@ def test_two_nodes_do_not_delete_their_copies_because_of_each_other(
     agree()
     record, end = by_name["a"].catalog.get("shop"), time.monotonic() + 120
     home, second, third = nodes.replications[0].placement._ranked(record.incarnation)
-    wait_until(lambda: replicas.release(by_name[third], record, end))
+    wait_until(lambda: copies.release(by_name[third], record, end))
     real = by_name[second].replication.is_kept
 
     def is_kept(copy: Any) -> bool:
         wait_until(lambda: real(copy))
         set_drained(by_name[third], home, drained=True)
         agree()
-        replicas.release(by_name[home], record, end)
+        copies.release(by_name[home], record, end)
         return True
 
     monkeypatch.setattr(by_name[second].replication, "is_kept", is_kept)
-    assert replicas.release(by_name[second], record, end)
+    assert copies.release(by_name[second], record, end)
     assert having(nodes, "shop") == {home}
 
 
@@ -165,7 +165,7 @@ def test_three_nodes(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Too many copies are refused, a template changes them, and backups keep the setting."""
-    monkeypatch.setattr(replicas, "_AGAIN_S", 0.1)
+    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.1)
     db = nodes.databases[0]
     config = db.get_store_config("default")
     assert (config.replicas, config.origin("replicas")) == (3, "default")

@@ -24,7 +24,7 @@ from pyesdb.cluster.upkeep.zones import Zones
 from pyesdb.embedded.database import node_of
 from pyesdb.node.lifecycle.nodes import set_drained, set_zone
 from pyesdb.node.lifecycle.stores import create_store
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas import reconciler
 from pyesdb.node.replication import PlacementRules
 from tests.cli.conftest import run_here
 from tests.cluster.nodes import Nodes, start_log_servers
@@ -233,7 +233,7 @@ class Five:
 def five(
     data_dir: Path, servers: list[LogServer], monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Five]:
-    monkeypatch.setattr(replicas, "_AGAIN_S", 0.1)
+    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.1)
     nodes = Nodes(data_dir, FIVE, servers)
     nodes.open()
     yield Five(nodes, servers)

@@ -50,7 +50,7 @@ def test_an_error_of_one_store_does_not_end_the_thread(
 
     monkeypatch.setattr(Node, "runtime", runtime)
     database.create_store("shop")
-    wait_until(lambda: bool(raised) and "shop" in node.follower._kept)
+    wait_until(lambda: bool(raised) and "shop" in node.reconciler._kept)
 
 
 def test_a_creation_that_was_cut_short_makes_the_log(
@@ -95,7 +95,7 @@ def test_the_log_of_an_erased_store_is_deleted_once_it_has_a_leader(
     incarnation = store.append("s", NewEvent("E")).token.incarnation
     node: Any = node_of(database)
     logs: Any = node.replication
-    node.follower.stop()  # this test does its work
+    node.reconciler.stop()  # this test does its work
 
     def delete(incarnation: int) -> None:
         raise Unavailable("no leader")

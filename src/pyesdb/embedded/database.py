@@ -21,7 +21,7 @@ from pyesdb.node.lifecycle import settings as tuning
 from pyesdb.node.node import Node
 from pyesdb.node.recovery.system_store import verify_system
 from pyesdb.node.registry import release
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas.copies import list_copies
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
@@ -177,7 +177,7 @@ class EmbeddedDatabase:
             case a.ListClients():
                 return []
             case a.ListCopies():
-                return replicas.copies(node, request)
+                return list_copies(node, request)
             case a.DescribeServer():
                 from pyesdb.wire.messages import package_version  # programs without a server do not
 

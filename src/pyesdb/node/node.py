@@ -39,8 +39,9 @@ from pyesdb.node.keyring import Keyring
 from pyesdb.node.recovery import purging, reconcile, upgrade
 from pyesdb.node.recovery.startup import settle
 from pyesdb.node.recovery.system_store import lost, make_system
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas import copies
 from pyesdb.node.replicas.catalog import renew_catalog
+from pyesdb.node.replicas.reconciler import Reconciler
 from pyesdb.node.replication import Replication
 from pyesdb.node.upkeep.open_stores import default_most
 from pyesdb.node.upkeep.poller import Poller
@@ -93,7 +94,7 @@ class Node(Context):
         self.ended: PyesdbError | None = None
         self.duties = Duties()
         self.poller = Poller(needed=not exclusive)
-        self.follower: replicas.Follower | None = None
+        self.reconciler: Reconciler | None = None
         self.has_removed_tokens = False
         """Whether its catalog is stuck with access tokens that other nodes no longer have."""
         self._missing: set[int] = set()
@@ -125,8 +126,8 @@ class Node(Context):
             if not read_only:
                 settle(self)
             if replication:
-                self.follower = replicas.Follower(self)
-                self.follower.start()
+                self.reconciler = Reconciler(self)
+                self.reconciler.start()
         except BaseException:
             self.shut(DatabaseClosed(), unlock=shared is None)
             raise
@@ -257,7 +258,7 @@ class Node(Context):
         record = self._newest_record(store_id, wait_s)
         if found is not None and found.ended is None:
             if record is not None and record.ready and record.incarnation == found.incarnation:
-                replicas.unseal(self, found, record)
+                copies.unseal(self, found, record)
                 return found
             self._moved(found)  # another process removed it
         if record is not None and record.exists and not reconcile.matches(self, record):
@@ -269,16 +270,16 @@ class Node(Context):
             )
         if not record.ready:
             raise StoreNotFound(record.gone())
-        made = self.replication is not None and not replicas.is_here(self, record)
+        made = self.replication is not None and not copies.is_here(self, record)
         if made:
-            replicas.check_here(self, record)
-            replicas.make_copy(self, record, time.monotonic() + _COPY_S)
+            copies.check_here(self, record)
+            copies.make_copy(self, record, time.monotonic() + _COPY_S)
         try:
             reconcile.check_present(self, record)
         except StoreFailed as error:
-            replicas.check_here(self, record)  # it may have left this node a moment ago
+            copies.check_here(self, record)  # it may have left this node a moment ago
             # it was here a moment ago, so the copy of another node is taking its place
-            is_replaced = self.replication and not made and not replicas.is_here(self, record)
+            is_replaced = self.replication and not made and not copies.is_here(self, record)
             if not is_replaced and self._is_file_missing(record):
                 if record.incarnation not in self._missing:
                     self._missing.add(record.incarnation)
@@ -292,7 +293,7 @@ class Node(Context):
                 found = self._runtime(store_id, record.incarnation, *self.wanted(record))
                 self._runtimes[store_id] = found
         found.follow()
-        replicas.unseal(self, found, record)  # first: a sealed store refuses a barrier
+        copies.unseal(self, found, record)  # first: a sealed store refuses a barrier
         if made:  # else the first reads would find an empty store
             found.catch_up(found.config.timeout if wait_s is None else wait_s)
         return found
@@ -308,7 +309,7 @@ class Node(Context):
             if found is None:
                 found = self._runtime(record.store_id, record.incarnation, *self.wanted(record))
                 self._runtimes[record.store_id] = found
-        replicas.seal(self, found, record, deadline)
+        copies.seal(self, found, record, deadline)
 
     def _newest_record(self, store_id: str, wait_s: float | None) -> Record | None:
         """The record of an id. One that does not exist here may exist on another node."""
@@ -408,8 +409,8 @@ class Node(Context):
         self.ended = error
         self.duties.stop()
         self.poller.stop()
-        if self.follower:
-            self.follower.stop()
+        if self.reconciler:
+            self.reconciler.stop()
         system = getattr(self, "system", None)
         for runtime in [*self.runtimes(), *([system] if system else [])]:
             runtime.close(error)

@@ -34,7 +34,7 @@ from pyesdb.model.administration import (
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState, LogRecovery, NewLog
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas.copies import list_copies, set_aside
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ class Recovery:
                 return self.recover()
             case SetCopyAside():
                 node = node_of(self._database)
-                replicas.set_aside(node, request.store_id, request.incarnation)
+                set_aside(node, request.store_id, request.incarnation)
                 return None
 
     def plan(self) -> LogRecovery:
@@ -200,7 +200,7 @@ class Recovery:
             lambda member: self._peers.ask(member, wanted, _COPIES_S),
             _COPIES_S,
         )
-        found = {self._cluster.node: replicas.copies(node_of(self._database), wanted)}
+        found = {self._cluster.node: list_copies(node_of(self._database), wanted)}
         for name, answer in answers.items():
             if isinstance(answer, PyesdbError):
                 raise Unavailable(f"the copies of node {name} are not known: {answer}")

@@ -20,7 +20,7 @@ from pyesdb.node.full_disk import append_event
 from pyesdb.node.lifecycle.listing import existing
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import reconcile
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas import copies
 from pyesdb.node.replication import Replication
 
 
@@ -66,7 +66,7 @@ def _change(
         raise RequestError("store '$system' is the catalog: its settings are fixed")
     while True:
         record = existing(node, store_id)
-        replicas.check_here(node, record)
+        copies.check_here(node, record)
         found = change(record)
         if found is None:
             break

@@ -17,7 +17,6 @@ from pyesdb.model.errors import (
     StoreNotFound,
     StoreRemoved,
     StoreStarting,
-    Unavailable,
     WrongExpectedVersion,
 )
 from pyesdb.model.names import SYSTEM, check_store_id
@@ -30,15 +29,12 @@ from pyesdb.node.lifecycle.quota import append_new_store
 from pyesdb.node.lifecycle.settings import check_cluster_settings, check_template
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import purging, reconcile
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas import copies
+from pyesdb.node.replicas.waiting import catch_up, wait_for_copies
 from pyesdb.sqlite import replace_directory
 from pyesdb.telemetry.clock import now_us
 
 _TIMEOUT_S = 15.0
-_COPIES_S = 600.0
-_ROUND_S = 60.0
-"""How long to wait for other nodes before checking again where a store is to be, if anywhere."""
-_POLL_S = 0.05
 
 
 def create_store(
@@ -88,31 +84,6 @@ def create_from_draft(
     wait_for_copies(node, store_id, made)
 
 
-def wait_for_copies(node: Node, store_id: str, incarnation: int) -> None:
-    """Wait until a majority of a store's nodes has it, if it was made from a draft on any node.
-
-    Its log lacks that content, so until then the loss of one node would lose it. The wait ends if
-    the store is removed. Raises Unavailable.
-    """
-    end = time.monotonic() + _COPIES_S
-    while node.replication is not None:
-        record = node.catalog.get(store_id)
-        if record is None or record.incarnation != incarnation:
-            return
-        if not record.exists or not record.draft:
-            return
-        if not node.replication.keeps(incarnation) or replicas.is_here(node, record):
-            with suppress(Unavailable):
-                node.replication.wait_for_copies(store_id, incarnation, _ROUND_S)
-                return
-        if time.monotonic() >= end:
-            raise Unavailable(
-                f"store {store_id!r} exists, but too few nodes have a copy of it yet. They make it "
-                "when they run: check `pyesdb cluster status`"
-            )
-        time.sleep(_POLL_S)
-
-
 def check_free(node: Node, store_id: str, default: str) -> None:
     """Raise StoreAlreadyExists before long work starts, if the id is taken."""
     node.writable()
@@ -132,22 +103,12 @@ def _is_replaceable(node: Node, record: c.Record, default: str) -> bool:
         now = node.catalog.get(default)
         if now is None or now.incarnation != record.incarnation or not now.ready:
             return True  # it was replaced meanwhile, so changes for this record are refused
-        _take_all(node, now)
+        catch_up(node, now)
     if not used(node, record):
         return True
-    if node.follower is not None:  # perhaps the copy was only made for this
-        node.follower.look_again(default)
+    if node.reconciler is not None:  # perhaps the copy was only made for this
+        node.reconciler.check_again(default)
     return False
-
-
-def _take_all(node: Node, record: c.Record) -> None:
-    """Let this node have everything that was stored on any node: whether a store is used shows in
-    its content.
-    """
-    if not replicas.is_here(node, record):
-        replicas.make_copy(node, record, time.monotonic() + _COPIES_S)
-    with suppress(StoreNotFound, StoreRemoved):  # as above
-        node.runtime(record.store_id).catch_up(_TIMEOUT_S)
 
 
 def _note_created(
@@ -263,7 +224,7 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
         _, seen = node.catalog.count()
         if record is None or not record.exists:
             return False, seen
-        replicas.check_here(node, record)  # it is sealed through its log before this returns
+        copies.check_here(node, record)  # it is sealed through its log before this returns
         _make_short_copy(node, record)
         if not reconcile.matches(node, record):  # a later rename could bring its directory back
             try:
@@ -298,10 +259,10 @@ def _make_short_copy(node: Node, record: c.Record) -> None:
 
     A longer copy takes too long, and there may be none any more of a store that is removed.
     """
-    if node.replication is None or not record.ready or replicas.is_here(node, record):
+    if node.replication is None or not record.ready or copies.is_here(node, record):
         return
     with suppress(StoreNotFound, StoreRemoved, StoreStarting):  # removed meanwhile, or long
-        replicas.check_copy(node, record.store_id)
+        copies.check_copy(node, record.store_id)
         node.runtime(record.store_id, _TIMEOUT_S)
 
 

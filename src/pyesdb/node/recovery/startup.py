@@ -14,7 +14,7 @@ from pyesdb.telemetry.log import logger
 
 def settle(node: Context) -> None:
     """Reconcile every store id, and delete drafts that are no longer needed."""
-    if not node.replication:  # else the follower does it: it may have to wait for the other nodes
+    if not node.replication:  # else the reconciler does it: it may have to wait for the other nodes
         reconcile.sweep(node)
     purging.expire(node)
     for store_id in _unsettled(node):

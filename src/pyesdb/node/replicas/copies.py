@@ -7,24 +7,20 @@ copy has at the same place, and a copy is moved only when that entry has been ap
 
 from __future__ import annotations
 
-import threading
 import time
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from pyesdb.concurrency.signals import SyncWaiter
 from pyesdb.log.contract import State
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.commands import Seal, required
 from pyesdb.model.errors import (
     Corrupt,
-    DatabaseClosed,
     NewerFormat,
     OutcomeUnknown,
     PyesdbError,
     StoreFailed,
-    StoreNotFound,
     StoreRemoved,
     StoreStarting,
     Unavailable,
@@ -34,10 +30,9 @@ from pyesdb.model.results import CopyState
 from pyesdb.node.catalog import catalog as c
 from pyesdb.node.locking import locked
 from pyesdb.node.recovery import drafts, reconcile, unpacking
-from pyesdb.node.replication import PlacementRules, StoreElsewhere
+from pyesdb.node.replication import StoreElsewhere
 from pyesdb.store.offline import commit
 from pyesdb.store.reading import answers, progress
-from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
@@ -45,13 +40,10 @@ if TYPE_CHECKING:
     from pyesdb.node.replication import Replication
     from pyesdb.store.runtime import StoreRuntime
 
-_STEP_S = 15.0
-_AGAIN_S = 5.0
-"""How soon to try again what has failed."""
+STEP_S = 15.0
+"""The timeout of one step on one store."""
 _MOVED_S = 0.01
 """How long to wait for a file that is being moved."""
-_ABANDONED_S = 30.0
-"""After this time another node finishes the creation of a store."""
 
 
 def check_here(node: Context, record: c.Record) -> None:
@@ -121,7 +113,7 @@ def is_here(node: Context, record: c.Record) -> bool:
     return path.exists() and commit.incarnation_of(path, keys) in (record.incarnation, None)
 
 
-def _make_room(node: Context, record: c.Record) -> None:
+def make_room(node: Context, record: c.Record) -> None:
     """Under the lock: move away the files of a former store with the same id."""
     if _exists(node, record) and not is_here(node, record):
         reconcile.make_room(node, record.store_id)
@@ -163,7 +155,7 @@ def release(node: Context, record: c.Record, deadline: float) -> bool:
 
 
 def _release(node: Context, replication: Replication, record: c.Record, deadline: float) -> bool:
-    found = copies(node, ListCopies(record.store_id, durable=True, marks=True))
+    found = list_copies(node, ListCopies(record.store_id, durable=True, marks=True))
     if not found or not replication.is_kept(found[0]):
         return False
     error = StoreStarting(f"store {record.store_id!r} has moved to other nodes: try again")
@@ -267,7 +259,7 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
     runtime.unsealed = record.recovered
 
 
-def copies(node: Context, wanted: ListCopies) -> list[CopyState]:
+def list_copies(node: Context, wanted: ListCopies) -> list[CopyState]:
     """The copies that this node has, of one store or of all. None is made for this."""
     found: list[CopyState] = []
     if wanted.store_id in (None, SYSTEM):
@@ -316,7 +308,7 @@ def set_aside(node: Context, store_id: str, incarnation: int) -> None:
         return
     error = StoreStarting(f"store {store_id!r} is copied from another node: try again")
     node.close_removed(record, error)
-    deadline = time.monotonic() + _STEP_S
+    deadline = time.monotonic() + STEP_S
     locked(node, store_id, deadline, lambda: reconcile.set_aside(node.layout, store_id))
     node.close_removed(record, error)  # a call may have opened it meanwhile
 
@@ -348,138 +340,3 @@ def _cause(runtime: StoreRuntime) -> str:
     if runtime.log_state in (State.SHORT, State.DIVERGED):
         return CopyState.MISFIT
     return problem.code if (problem := runtime.problem) else ""
-
-
-class Follower:
-    """A thread that brings this node's copies in line with the catalog when that changes."""
-
-    def __init__(self, node: Context) -> None:
-        self._node = node
-        self._known: dict[str, c.Record] = {}
-        self._rules = PlacementRules()
-        """Those by which the known records were followed."""
-        self._kept: dict[str, StoreRuntime] = {}
-        """The stores that follow their logs. The node has only weak references to them."""
-        self._waiter = SyncWaiter()
-        self._stopped = False
-        self._thread = threading.Thread(target=self._run, name="pyesdb-follower", daemon=True)
-
-    def start(self) -> None:
-        """Begin to follow the catalog."""
-        self._thread.start()
-
-    def stop(self) -> None:
-        """End the thread, after the store that it works on."""
-        self._stopped = True
-        self._waiter.wake()
-        self._thread.join(_STEP_S)
-
-    def _run(self) -> None:
-        head = self._node.system.changes.head
-        while not self._stopped:
-            head.add(self._waiter)
-            try:
-                self.follow()
-            except DatabaseClosed:
-                return
-            except Exception as error:  # noqa: BLE001  (this thread must go on)
-                logger.warning("the catalog cannot be followed: %r", error)
-            self._waiter.wait(_AGAIN_S)
-        head.discard(self._waiter)
-
-    def look_again(self, store_id: str) -> None:
-        """A copy was made that this node is perhaps not to have. Any thread may call this."""
-        self._known.pop(store_id, None)
-        self._waiter.wake()
-
-    def follow(self) -> None:
-        """Bring the copies of all stores in line whose records have changed."""
-        self._forget_moved()
-        reconcile.sweep(self._node)
-        for store_id, record in self._node.catalog.records().items():
-            if self._stopped:
-                return
-            if self._known.get(store_id) is record or _is_being_made(record):
-                continue
-            try:
-                self._follow(record)
-            except (StoreNotFound, StoreRemoved):  # its record has changed meanwhile
-                continue
-            except DatabaseClosed:
-                raise
-            except Exception as error:  # noqa: BLE001  (the other stores must be followed)
-                logger.warning("the copy of store %s: %r", store_id, error)
-                continue
-            self._known[store_id] = record
-        for store_id, runtime in list(self._kept.items()):
-            if runtime.ended is not None:  # it was set aside
-                self._known.pop(store_id, None)
-            elif runtime.problem and not runtime.halted:  # its file could not be opened
-                runtime.follow()
-            record = self._known.get(store_id)
-            if runtime.needs_copy and record and not self._stopped:
-                try:
-                    renew(self._node, record, time.monotonic() + _STEP_S)
-                    self._kept[store_id] = self._node.runtime(store_id, _STEP_S)
-                except Exception as error:  # noqa: BLE001  (as above)
-                    logger.warning("store %s cannot be copied yet: %r", store_id, error)
-        self._release()
-
-    def _forget_moved(self) -> None:
-        """Follow the stores again that new rules may put on other nodes.
-
-        Their records are the same if a template has changed the number of their copies.
-        """
-        old, new = self._rules, self._node.catalog.placement()
-        self._rules = new
-        if (old.drained, old.zones) != (new.drained, new.zones):
-            self._known.clear()
-        elif changed := dict(old.replicas.items() ^ new.replicas.items()):
-            for store_id, record in self._known.copy().items():
-                if record.incarnation in changed:
-                    self._known.pop(store_id, None)
-
-    def _release(self) -> None:
-        """Delete the copies that this node is not to have, as far as the others have them."""
-        for store_id in list(self._kept):
-            record = self._known.get(store_id)
-            if record is None or self._stopped or self._keeps(record):
-                continue
-            try:
-                if release(self._node, record, time.monotonic() + _STEP_S):
-                    del self._kept[store_id]
-            except DatabaseClosed:
-                raise
-            except Exception as error:  # noqa: BLE001  (as above)
-                logger.warning("store %s cannot leave this node yet: %r", store_id, error)
-
-    def _keeps(self, record: c.Record) -> bool:
-        replication = self._node.replication
-        return replication is None or replication.keeps(record.incarnation)
-
-    def _follow(self, record: c.Record) -> None:
-        node = self._node
-        if record.exists:
-            settled = reconcile.matches(node, record)  # else it is in the trash here
-            if settled and not self._keeps(record) and not is_here(node, record):
-                if node.layout.folder(record.store_id).exists():  # of a former store
-                    deadline = time.monotonic() + _STEP_S
-                    locked(node, record.store_id, deadline, lambda: _make_room(node, record))
-                return
-            try:
-                found = node.runtime(record.store_id, _STEP_S)
-            except PyesdbError as error:
-                running = node.running(record.store_id)
-                if not isinstance(error, Corrupt) and not (running and running.needs_copy):
-                    raise
-                renew(node, record, time.monotonic() + _STEP_S)
-                found = node.runtime(record.store_id, _STEP_S)
-            self._kept[record.store_id] = found
-            return
-        self._kept.pop(record.store_id, None)
-        reconcile.reconcile(node, record.store_id, time.monotonic() + _STEP_S)
-
-
-def _is_being_made(record: c.Record) -> bool:
-    """Whether another node, or this one, is creating a store now."""
-    return record.last == c.CREATED and now_us() - record.created < _ABANDONED_S * 1e6

@@ -21,10 +21,10 @@ from pyesdb.model.errors import StoreNotFound, StoreRemoved, StoreStarting, Unav
 from pyesdb.node.catalog import first_event
 from pyesdb.node.catalog.catalog import CREATE_FAILED, CREATED, ERASED, PREFIX, REMOVED
 from pyesdb.node.lifecycle.settings import apply_to_store
-from pyesdb.node.lifecycle.stores import wait_for_copies
 from pyesdb.node.recovery import purging
 from pyesdb.node.recovery.reconcile import reconcile
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas import copies
+from pyesdb.node.replicas.waiting import wait_for_copies
 from pyesdb.server.calls.forwarding import may_be_forwarded
 from pyesdb.store.reading import answers
 from pyesdb.store.reading.read import AllRead
@@ -134,9 +134,9 @@ def _reach_log(node: Node, request: a.Request[Any], event: _Event) -> None:
     if record is None or record.incarnation > event.position:  # the id is used again
         return
     if record.in_trash and record.removal == event.position:
-        replicas.check_here(node, record)
+        copies.check_here(node, record)
     elif record.ready and isinstance(request, (a.UpdateStore, a.SetFrozen)):
-        replicas.check_here(node, record)
+        copies.check_here(node, record)
         with suppress(StoreNotFound, StoreRemoved):  # it was removed meanwhile
             apply_to_store(node, event.store_id)
 

@@ -17,7 +17,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.names import SYSTEM
 from pyesdb.node import full_disk
-from pyesdb.node.replicas import copies as replicas
+from pyesdb.node.replicas import copies
 from pyesdb.server.access.audit import Refusals
 from pyesdb.server.access.paths import Paths
 from pyesdb.server.calls.quick_queries import QuickQueries
@@ -109,7 +109,7 @@ class Service:
         found = self._stores.get(store_id)
         if found is None or found.ended is not None:
             if not copying:
-                replicas.check_copy(self.database.node, store_id)
+                copies.check_copy(self.database.node, store_id)
             found = self._stores[store_id] = self.database.find(store_id, None, timeout_s)
             if len(self._stores) > self._forget_at:
                 self._forget()
@@ -123,7 +123,7 @@ class Service:
         node = self.database.node
         if node.replication is not None and store_id in self._stores and store_id != SYSTEM:
             if not copying:
-                replicas.check_copy(node, store_id)
+                copies.check_copy(node, store_id)
             node.runtime(store_id, timeout_s)
         return self.find(store_id, timeout_s, copying=copying)
 

@@ -1,0 +1,161 @@
+"""The thread that keeps this node's replicas in line with the catalog."""
+
+from __future__ import annotations
+
+import threading
+import time
+from typing import TYPE_CHECKING
+
+from pyesdb.concurrency.signals import SyncWaiter
+from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, StoreNotFound, StoreRemoved
+from pyesdb.node.catalog import catalog as c
+from pyesdb.node.locking import locked
+from pyesdb.node.recovery import reconcile
+from pyesdb.node.replicas import copies
+from pyesdb.node.replication import PlacementRules
+from pyesdb.telemetry.clock import now_us
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.node.context import Context
+    from pyesdb.store.runtime import StoreRuntime
+
+_AGAIN_S = 5.0
+"""The pause before a failed step is retried."""
+_ABANDONED_S = 30.0
+"""After this time another node finishes the creation of a store."""
+
+
+class Reconciler:
+    """A thread that brings this node's copies in line with the catalog when that changes."""
+
+    def __init__(self, node: Context) -> None:
+        self._node = node
+        self._known: dict[str, c.Record] = {}
+        self._rules = PlacementRules()
+        """Those by which the known records were followed."""
+        self._kept: dict[str, StoreRuntime] = {}
+        """The stores that follow their logs. The node has only weak references to them."""
+        self._waiter = SyncWaiter()
+        self._stopped = False
+        self._thread = threading.Thread(target=self._run, name="pyesdb-reconciler", daemon=True)
+
+    def start(self) -> None:
+        """Begin to follow the catalog."""
+        self._thread.start()
+
+    def stop(self) -> None:
+        """End the thread, after the store that it works on."""
+        self._stopped = True
+        self._waiter.wake()
+        self._thread.join(copies.STEP_S)
+
+    def _run(self) -> None:
+        head = self._node.system.changes.head
+        while not self._stopped:
+            head.add(self._waiter)
+            try:
+                self.reconcile_all()
+            except DatabaseClosed:
+                return
+            except Exception as error:  # noqa: BLE001  (this thread must go on)
+                logger.warning("the catalog cannot be followed: %r", error)
+            self._waiter.wait(_AGAIN_S)
+        head.discard(self._waiter)
+
+    def check_again(self, store_id: str) -> None:
+        """A copy was made that this node is perhaps not to have. Any thread may call this."""
+        self._known.pop(store_id, None)
+        self._waiter.wake()
+
+    def reconcile_all(self) -> None:
+        """Bring the copies of all stores in line whose records have changed."""
+        self._forget_moved()
+        reconcile.sweep(self._node)
+        for store_id, record in self._node.catalog.records().items():
+            if self._stopped:
+                return
+            if self._known.get(store_id) is record or _is_being_made(record):
+                continue
+            try:
+                self._reconcile(record)
+            except (StoreNotFound, StoreRemoved):  # its record has changed meanwhile
+                continue
+            except DatabaseClosed:
+                raise
+            except Exception as error:  # noqa: BLE001  (the other stores must be followed)
+                logger.warning("the copy of store %s: %r", store_id, error)
+                continue
+            self._known[store_id] = record
+        for store_id, runtime in list(self._kept.items()):
+            if runtime.ended is not None:  # it was set aside
+                self._known.pop(store_id, None)
+            elif runtime.problem and not runtime.halted:  # its file could not be opened
+                runtime.follow()
+            record = self._known.get(store_id)
+            if runtime.needs_copy and record and not self._stopped:
+                try:
+                    copies.renew(self._node, record, time.monotonic() + copies.STEP_S)
+                    self._kept[store_id] = self._node.runtime(store_id, copies.STEP_S)
+                except Exception as error:  # noqa: BLE001  (as above)
+                    logger.warning("store %s cannot be copied yet: %r", store_id, error)
+        self._release()
+
+    def _forget_moved(self) -> None:
+        """Follow the stores again that new rules may put on other nodes.
+
+        Their records are the same if a template has changed the number of their copies.
+        """
+        old, new = self._rules, self._node.catalog.placement()
+        self._rules = new
+        if (old.drained, old.zones) != (new.drained, new.zones):
+            self._known.clear()
+        elif changed := dict(old.replicas.items() ^ new.replicas.items()):
+            for store_id, record in self._known.copy().items():
+                if record.incarnation in changed:
+                    self._known.pop(store_id, None)
+
+    def _release(self) -> None:
+        """Delete the copies that this node is not to have, as far as the others have them."""
+        for store_id in list(self._kept):
+            record = self._known.get(store_id)
+            if record is None or self._stopped or self._keeps(record):
+                continue
+            try:
+                if copies.release(self._node, record, time.monotonic() + copies.STEP_S):
+                    del self._kept[store_id]
+            except DatabaseClosed:
+                raise
+            except Exception as error:  # noqa: BLE001  (as above)
+                logger.warning("store %s cannot leave this node yet: %r", store_id, error)
+
+    def _keeps(self, record: c.Record) -> bool:
+        replication = self._node.replication
+        return replication is None or replication.keeps(record.incarnation)
+
+    def _reconcile(self, record: c.Record) -> None:
+        node = self._node
+        if record.exists:
+            settled = reconcile.matches(node, record)  # else it is in the trash here
+            if settled and not self._keeps(record) and not copies.is_here(node, record):
+                if node.layout.folder(record.store_id).exists():  # of a former store
+                    deadline = time.monotonic() + copies.STEP_S
+                    locked(node, record.store_id, deadline, lambda: copies.make_room(node, record))
+                return
+            try:
+                found = node.runtime(record.store_id, copies.STEP_S)
+            except PyesdbError as error:
+                running = node.running(record.store_id)
+                if not isinstance(error, Corrupt) and not (running and running.needs_copy):
+                    raise
+                copies.renew(node, record, time.monotonic() + copies.STEP_S)
+                found = node.runtime(record.store_id, copies.STEP_S)
+            self._kept[record.store_id] = found
+            return
+        self._kept.pop(record.store_id, None)
+        reconcile.reconcile(node, record.store_id, time.monotonic() + copies.STEP_S)
+
+
+def _is_being_made(record: c.Record) -> bool:
+    """Whether another node, or this one, is creating a store now."""
+    return record.last == c.CREATED and now_us() - record.created < _ABANDONED_S * 1e6

@@ -1,0 +1,55 @@
+"""Waits until a store's replicas have its content, on other nodes or on this one."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pyesdb.model.errors import StoreNotFound, StoreRemoved, Unavailable
+from pyesdb.node.replicas import copies
+
+if TYPE_CHECKING:
+    from pyesdb.node.catalog import catalog as c
+    from pyesdb.node.context import Context
+
+_CATCH_UP_S = 15.0
+_COPIES_S = 600.0
+_ROUND_S = 60.0
+"""How long to wait for other nodes before checking again where a store is to be, if anywhere."""
+_POLL_S = 0.05
+
+
+def wait_for_copies(node: Context, store_id: str, incarnation: int) -> None:
+    """Wait until a majority of a store's nodes has it, if it was made from a draft on any node.
+
+    Its log lacks that content, so until then the loss of one node would lose it. The wait ends if
+    the store is removed. Raises Unavailable.
+    """
+    end = time.monotonic() + _COPIES_S
+    while node.replication is not None:
+        record = node.catalog.get(store_id)
+        if record is None or record.incarnation != incarnation:
+            return
+        if not record.exists or not record.draft:
+            return
+        if not node.replication.keeps(incarnation) or copies.is_here(node, record):
+            with suppress(Unavailable):
+                node.replication.wait_for_copies(store_id, incarnation, _ROUND_S)
+                return
+        if time.monotonic() >= end:
+            raise Unavailable(
+                f"store {store_id!r} exists, but too few nodes have a copy of it yet. They make it "
+                "when they run: check `pyesdb cluster status`"
+            )
+        time.sleep(_POLL_S)
+
+
+def catch_up(node: Context, record: c.Record) -> None:
+    """Let this node have everything that was stored on any node: whether a store is used shows in
+    its content.
+    """
+    if not copies.is_here(node, record):
+        copies.make_copy(node, record, time.monotonic() + _COPIES_S)
+    with suppress(StoreNotFound, StoreRemoved):  # as above
+        node.runtime(record.store_id).catch_up(_CATCH_UP_S)
