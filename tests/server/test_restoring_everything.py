@@ -12,6 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.client.database import SyncRemoteDatabase
 from pyesdb.model import administration as a
 from pyesdb.operations import back_up, backup_schedule, catalog_record, restoring
 from pyesdb.operations.backup_schedule import BackupSchedule
@@ -82,6 +83,27 @@ def test_templates_and_tokens_come_back(database: Any, new: Any, folder: Path, w
     info = new.store("acme").info()
     assert (info.template, info.config.timeout, info.config.max_events) == ("tenant", 8.0, 60)
     assert info.status == "frozen"
+
+
+@pytest.mark.parametrize("is_applied", [True, False])
+def test_an_open_server_may_close_before_it_answers(
+    database: Any, new: Any, folder: Path, monkeypatch: pytest.MonkeyPatch, is_applied: bool
+) -> None:
+    administer = SyncRemoteDatabase.administer
+
+    def lose_the_answer(self: Any, request: Any, *args: Any) -> Any:
+        if not isinstance(request, a.RestoreCatalog):
+            return administer(self, request, *args)
+        if is_applied:
+            new._backend.administer(request)
+        raise pyesdb.OutcomeUnknown("the connection has ended")
+
+    add(database, "shop")
+    back_up(database, folder)
+    monkeypatch.setattr(SyncRemoteDatabase, "administer", lose_the_answer)
+    with serving(new, open_to_all=True) as server:
+        answer = restore(folder, "--url", server.url(""), code=0 if is_applied else 7)
+    assert ("access token shop is restored" in answer.out) == is_applied
 
 
 def test_under_json_stdout_has_only_stores(database: Any, folder: Path) -> None:

@@ -153,7 +153,7 @@ class Restore:
         batches = list(_batches(missing))
         try:
             for batch in batches:
-                self._backend.administer(RestoreCatalog(tokens=batch, guarded=True))
+                self._send_tokens(batch)
             found = catalog_record.summarize(self._db)
             after = set(found.tokens or ()) if found else before
         except pyesdb.Unauthenticated:
@@ -180,6 +180,15 @@ class Restore:
                 "The database has had access tokens, and none is left. A server refuses clients "
                 "without one, also with --insecure. Add one: pyesdb access add"
             )
+
+    def _send_tokens(self, batch: tuple[TokenDigest, ...]) -> None:
+        """Raises Unauthenticated if the tokens have closed a server that let everybody in."""
+        try:
+            self._backend.administer(RestoreCatalog(tokens=batch, guarded=True))
+        except pyesdb.OutcomeUnknown:  # such a server may end the connection before it answers
+            found = catalog_record.summarize(self._db) if self._tokens_last else None
+            if found is None or not (found.guarded and set(batch) <= set(found.tokens or ())):
+                raise
 
     def _warn_of_name(self, kind: str, name: str) -> None:
         self.outcome.warnings.append(
