@@ -63,10 +63,13 @@ class Recorder:
     def applied(
         self, before: bytes, after: bytes, entry: Any, begins: dict[str, Any] | None
     ) -> None:
-        """An entry led from one chain to the next (perhaps to be rolled back: it does no harm)."""
+        """An entry led from one chain to the next (perhaps to be rolled back: it does no harm).
+
+        `begins`: the table meta, if this is the first entry that is applied to its file.
+        """
         from pyesdb.model.commands import Adopt, encode_entry
 
-        if self.paused or (before != ROOT and before not in self._nodes):
+        if self.paused or (begins is None and before not in self._nodes):
             return  # another process wrote what is before it
         if any(isinstance(command, Adopt) for command in entry.commands):
             return  # the file is a copy, which may have been cut
@@ -77,7 +80,7 @@ class Recorder:
             self.dropped += 1
             return
         self._size += len(encoded)
-        self._nodes[after] = Node(None if before == ROOT else before, encoded)
+        self._nodes[after] = Node(before if begins is None else None, encoded)
 
     def closing(self, connection: Any) -> None:
         """A file is closed: how does it end?"""
@@ -171,8 +174,12 @@ def recording(recorder: Recorder, patch: pytest.MonkeyPatch) -> None:
     def apply(tx: Any, entry: Any) -> Any:
         before = tx.state.chain
         begins = None
-        if before == ROOT:
+        # Entry 1 of a catalog is not applied: it only sets the first position and the clock.
+        is_catalog = tx.state.seq == 1 and "begins" in tx.meta and tx.meta["store"] == "$system"
+        if before == ROOT or is_catalog:
             begins = {k: v for k, v in tx.meta.items() if k not in ("format", "machine")}
+            if is_catalog:
+                begins["clock"] = tx.state.clock
         outcomes = real_apply(tx, entry)
         recorder.applied(before, tx.state.chain, entry, begins)
         return outcomes

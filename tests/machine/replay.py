@@ -26,6 +26,7 @@ from pyesdb.model.admission import admit
 from pyesdb.model.commands import decode_entry
 from pyesdb.model.errors import PyesdbError
 from pyesdb.sqlite import files, statements
+from pyesdb.store.offline.identity import begin_after
 from pyesdb.store.writing.applier import Applier
 from tests.machine.digest import dump, logical_digest
 
@@ -72,7 +73,13 @@ def otherwise() -> dict[int, bytes]:
 
 def apply_all(path: Path, identity: dict[str, Any], entries: Sequence[bytes]) -> Applier:
     """A new file with these entries; the applier is still open."""
-    files.create(path, identity)
+    identity = dict(identity)
+    begins, clock = identity.pop("begins", None), identity.pop("clock", 0)
+    connection = files.draft(path, identity)
+    if begins is not None:
+        begin_after(connection, begins, clock)
+    files.finish_draft(connection)
+    connection.close()
     applier = Applier(path, "os")
     for number, encoded in enumerate(entries):
         applier.deliver(decode_entry(encoded))

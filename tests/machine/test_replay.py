@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+import pyesdb
 from pyesdb.model import commands as c
 from tests.machine.lab import Lab, event
 from tests.machine.plugin import Recorder, other_pythons, recording, replay
@@ -74,6 +75,18 @@ def test_chains_are_equal_on_other_versions_of_python(
         done = replay(folder, python)
         assert done.returncode == 0, done.stdout + done.stderr
         assert "1 runs replayed, 0 differ" in done.stdout
+
+
+def test_a_catalog_is_replayed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    recorder = Recorder(tmp_path)
+    with monkeypatch.context() as patch:
+        recording(recorder, patch)
+        pyesdb.open(tmp_path / "data", durability="os").close()
+    recorder.write()
+    runs = msgspec.msgpack.decode((tmp_path / "runs").read_bytes())
+    assert "$system" in [run["identity"]["store"] for run in runs]
+    done = replay(tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_another_chain_is_noticed(recorded: Path) -> None:
