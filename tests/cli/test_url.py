@@ -17,8 +17,11 @@ from pyesdb.cli.commands import serve as serving
 from pyesdb.cli.output.answers import ANSWERS
 from tests.cli.conftest import Answer, run_here
 from tests.contract.remote import Serving
+from tests.earlier_catalogs import catalogs_beginning_after
 
 EXPORT = "export.jsonl"
+BEGINS = 2**48
+"""Both catalogs begin here, so that their incarnations can be compared."""
 LINES = (
     "store create acme --max-events 500 --tags eu",
     "store create acme",
@@ -129,7 +132,8 @@ server are open, so they have a log), the clients of the server, and who made a 
 
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[Serving]:
-    running = Serving(pyesdb.open(tmp_path / "served"))
+    with catalogs_beginning_after(BEGINS):
+        running = Serving(pyesdb.open(tmp_path / "served"))
     yield running
     running.close()
 
@@ -143,7 +147,8 @@ def test_answers_are_those_of_a_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, server: Serving
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    pyesdb.open("here").close()
+    with catalogs_beginning_after(BEGINS):
+        pyesdb.open("here").close()
     for line in LINES:
         here = run_here(*line.replace("SIDE", "ours").split(), "--data", "here")
         there = run_here(*line.replace("SIDE", "servers").split(), "--url", server.url)

@@ -18,6 +18,7 @@ from pyesdb.transfer import (
     export_events,
     import_events,
 )
+from tests.earlier_catalogs import catalogs_beginning_after
 from tests.transfer.conftest import counted, fill, kept, lines
 
 Two = tuple[pyesdb.Store, pyesdb.Store]
@@ -89,7 +90,8 @@ def test_equal_store_ids_of_two_databases_are_two_sources(two: Two, tmp_path: Pa
     a, b = two
     a.append("s", NewEvent("T", {"from": "here"}))
     import_events(b, export(a, tmp_path / "a.jsonl"))
-    with pyesdb.open(tmp_path / "other", durability="os") as other:
+    alike = catalogs_beginning_after(a.info().incarnation - 3)  # after the default store's events
+    with alike, pyesdb.open(tmp_path / "other", durability="os") as other:
         twin = other.create_store("a")
         assert twin.info().incarnation == a.info().incarnation
         twin.append("s", NewEvent("T", {"from": "there"}))
