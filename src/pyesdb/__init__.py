@@ -1,4 +1,6 @@
-"""PyESDB: many independent event stores in one place, embedded in a Python process.
+"""PyESDB: many independent event stores, embedded, on a server or in a cluster.
+
+`open` takes a directory or a `pyesdb://` address, and returns the same interface for both:
 
 import pyesdb
 from pyesdb import NewEvent
