@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
@@ -42,6 +42,10 @@ class Model(pydantic.BaseModel, extra="allow"):
     value: Any = None
 
 
+class Queue(pydantic.BaseModel):
+    value: deque[Any]
+
+
 KEYS = [
     (1, "1"),
     (1.5, "1.5"),
@@ -62,6 +66,7 @@ PLACES: dict[str, Any] = {
     "a pydantic model": lambda pairs: Model(value=pairs),
     "an extra field of a model": lambda pairs: Model.model_validate({"more": pairs}),
     "a model in a dict": lambda pairs: {"model": Model(value=[pairs])},
+    "a deque in a model": lambda pairs: Queue(value=deque([pairs])),
 }
 
 

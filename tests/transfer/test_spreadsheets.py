@@ -50,7 +50,10 @@ def test_positions_with_a_fraction_keep_their_order(store: pyesdb.Store) -> None
         imported(store, row.format(2**53 + 1), row.format(2**53))
 
 
-@pytest.mark.parametrize("position", ["1.5", "1.000", "--1", "1e3", "one"])
+@pytest.mark.parametrize(
+    "position",
+    ["1.5", "1.000", "--1", "1e3", "one", pytest.param("9" * 5000, id="too many digits")],
+)
 def test_a_position_that_may_not_be_an_integer_is_refused(
     store: pyesdb.Store, position: str
 ) -> None:
@@ -95,6 +98,7 @@ def test_a_date_with_dots_begins_with_the_day() -> None:
         ("31 Jan 2024 13:00 PM Z", "is not a time"),
         ("31 Jan 2024 12:00 CST", "is not a time"),
         ("31 Jan 2024 12:00:00", "has no zone"),
+        pytest.param("9" * 5000, "is not a time", id="too many digits"),
     ],
 )
 def test_uncertain_times_are_refused(text: str, reason: str) -> None:

@@ -5,7 +5,7 @@ as keys, so that case is recognised without a loop in Python.
 """
 
 import json
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Mapping
 from typing import Any, cast
 
@@ -34,6 +34,8 @@ def _refuse_repeated(pairs: list[tuple[str, Any]]) -> None:
 def _members(value: object) -> object:
     if isinstance(value, Mapping):
         return dict(cast("Mapping[Any, Any]", value))
+    if isinstance(value, deque):  # pydantic encodes it, msgspec does not
+        return list(cast("deque[Any]", value))
     return field_values(value) if is_model(value.__class__) else None
 
 

@@ -22,7 +22,7 @@ _decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _any = msgspec.json.Decoder().decode
 _WORD = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
 _BETWEEN_WORDS = re.compile(r"[-_\s]*[-\s][-_\s]*")
-_INTEGER = re.compile(r"(-?\d+)(?:\.(?:0|00|0{4,}))?")
+_INTEGER = re.compile(r"(-?\d{1,100})(?:\.(?:0|00|0{4,}))?")
 """pandas writes 1.0 in a column that has gaps. 1.000 is left out, because it may be a thousand."""
 
 

@@ -31,6 +31,7 @@ _CLOCK = (
 )
 _FORMS = [re.compile(date + _CLOCK, re.ASCII) for date in _DATES]
 _DAY_OR_MONTH_FIRST = re.compile(r"\d\d?[-/]\d\d?[-/]\d{2,4}(?!\d)")
+_NUMBER = re.compile(r"\d{1,100}(?:\.\d*)?")
 
 
 def moment(value: object, name: str, *, utc: bool = False) -> datetime:
@@ -39,7 +40,7 @@ def moment(value: object, name: str, *, utc: bool = False) -> datetime:
     Between 1973 and 2100, the size of a number determines its unit. A time without a zone is an
     error unless `utc` is set. Raises InvalidEvent.
     """
-    if isinstance(value, str) and value.strip().replace(".", "", 1).isdecimal():
+    if isinstance(value, str) and _NUMBER.fullmatch(value.strip()):
         value = float(value) if "." in value else int(value)
     if isinstance(value, int | float) and not isinstance(value, bool):
         for per_second in (1, 1_000, 1_000_000, 1_000_000_000):
