@@ -25,7 +25,7 @@ from pyesdb.wire import messages as m
 from pyesdb.wire.frames import binary
 
 if TYPE_CHECKING:
-    from pyesdb.client.link import Call, Link
+    from pyesdb.client.link import Link, OutgoingCall
 
 OPEN_AFTER = 50
 """A lane is opened after so many calls in a row that could have used one."""
@@ -81,11 +81,11 @@ class Lane:
         self._deadline = 0.0
         """Of the current call, or of opening (monotonic seconds)."""
         self._follows = False
-        """See `Call.follows`."""
+        """See `OutgoingCall.follows`."""
         self._half_sent = False
         """Whether only the beginning of a frame was sent."""
 
-    def call(self, sent: Call) -> Value | None:
+    def call(self, sent: OutgoingCall) -> Value | None:
         """Make a call; None if the link must make it. Raises the server's error, or LostError."""
         if self._link.busy or not self._mutex.acquire(blocking=False):
             self._alone = 0
@@ -106,7 +106,7 @@ class Lane:
         """Whether the link still has the connection beside which this one was opened."""
         return self._link.connected and self._welcome is self._link.welcome
 
-    def _ask(self, sent: Call, end: float) -> Value:
+    def _ask(self, sent: OutgoingCall, end: float) -> Value:
         self._n += 1
         left = max(1, int(sent.timeout_s * 1000))
         place = sent.kind, sent.store, sent.incarnation, left, sent.body

@@ -18,8 +18,8 @@ from pyesdb.model.errors import Unavailable
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
-    from pyesdb.client.connection import Connection
-    from pyesdb.client.link import Call
+    from pyesdb.client.connection import RemoteConnection
+    from pyesdb.client.link import OutgoingCall
     from pyesdb.client.read_ahead import ReadAhead
     from pyesdb.model.errors import PyesdbError
 
@@ -74,8 +74,8 @@ class Reply:
 
 
 def call(
-    connection: Connection,
-    sent: Call,
+    connection: RemoteConnection,
+    sent: OutgoingCall,
     on_progress: OnProgress | None = None,
     ahead: ReadAhead | None = None,
 ) -> Value:
@@ -113,8 +113,8 @@ def call(
 
 
 async def call_async(
-    connection: Connection,
-    sent: Call,
+    connection: RemoteConnection,
+    sent: OutgoingCall,
     on_progress: OnProgress | None = None,
     ahead: ReadAhead | None = None,
 ) -> Value:
@@ -144,7 +144,7 @@ async def call_async(
 
 
 async def on_worker(
-    connection: Connection, work: Callable[[OnProgress], T], on_progress: OnProgress | None
+    connection: RemoteConnection, work: Callable[[OnProgress], T], on_progress: OnProgress | None
 ) -> T:
     """Run `work(told)` on another thread. If this call is cancelled, `told` raises an error."""
     check_progress(on_progress)

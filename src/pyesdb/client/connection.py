@@ -13,7 +13,7 @@ from weakref import WeakSet, WeakValueDictionary
 import msgspec
 
 from pyesdb.client.homes import Homes
-from pyesdb.client.link import Call, Link, PendingCall
+from pyesdb.client.link import Link, OutgoingCall, PendingCall
 from pyesdb.concurrency.changes import Changes
 from pyesdb.concurrency.groups import close_members
 from pyesdb.model.errors import AccessDenied, HistoryChanged, PyesdbError
@@ -110,10 +110,10 @@ class Known:
         self.changes.notify_all()
 
 
-_open: WeakSet[Connection] = WeakSet()
+_open: WeakSet[RemoteConnection] = WeakSet()
 
 
-class Connection:
+class RemoteConnection:
     """One client of a server or a cluster. `caller`: see `Link`."""
 
     def __init__(
@@ -151,7 +151,7 @@ class Connection:
 
     def call(
         self,
-        sent: Call,
+        sent: OutgoingCall,
         done: OnDone,
         on_progress: OnProgress | None = None,
         *,
@@ -226,7 +226,7 @@ class Connection:
 
         known.link = self.homes.of(known.store_id)
         body = _encode(m.Watch(on=True, subscriptions=known.reported))
-        sent = Call("watch", known.store_id, known.incarnation, body, _WATCH_S, known=known)
+        sent = OutgoingCall("watch", known.store_id, known.incarnation, body, _WATCH_S, known=known)
         self.call(sent, done)
 
     def _connected(self, link: Link) -> None:

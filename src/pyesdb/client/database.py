@@ -16,8 +16,8 @@ import msgspec
 
 from pyesdb.client.blocking import Lane
 from pyesdb.client.calls import Reply, Value, call, call_async, on_worker
-from pyesdb.client.connection import Connection, Known
-from pyesdb.client.link import Call
+from pyesdb.client.connection import Known, RemoteConnection
+from pyesdb.client.link import OutgoingCall
 from pyesdb.client.loop_thread import LoopThread
 from pyesdb.client.store import AsyncRemoteStore, SyncRemoteStore
 from pyesdb.concurrency.loops import Loop, on_thread
@@ -62,7 +62,9 @@ _READS = Audit, DescribeStore, ListStores, ListTemplates, ListTokens, ListTrash
 class RemoteDatabase:
     """The part that both halves share; see `api.backend.OpenDatabase`."""
 
-    def __init__(self, connection: Connection, timeout_s: float | None, *, read_only: bool) -> None:
+    def __init__(
+        self, connection: RemoteConnection, timeout_s: float | None, *, read_only: bool
+    ) -> None:
         """`timeout_s` None: calls on a store have its setting, and others the default."""
         self.connection = connection
         welcome = connection.link.welcome
@@ -92,7 +94,7 @@ class RemoteDatabase:
         self.check()
         self.connection.check_writable()
 
-    def _request(self, request: Request[Any], timeout_s: float | None = None) -> Call:
+    def _request(self, request: Request[Any], timeout_s: float | None = None) -> OutgoingCall:
         if request.CHANGES:
             self.check_writable()
         limit = timeout_s or (_LONG_S if request.LONG else self._timeout_s)
@@ -101,7 +103,7 @@ class RemoteDatabase:
         latest = self.connection.reads_latest() and isinstance(request, _READS)
         applied = m.LATEST if latest else self.connection.catalog
         about = request.store_id if isinstance(request, DescribeStore) else ""  # for `stale_since`
-        return Call("request", "", None, body, limit, id_, applied, about)
+        return OutgoingCall("request", "", None, body, limit, id_, applied, about)
 
     def _administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """The answer to a request, for a thread that waits."""
@@ -130,7 +132,9 @@ class RemoteDatabase:
         self.connection.call(self._request(request), reply.done)
         return lambda: self._answer(request, reply.wait(None))
 
-    def _finding(self, store_id: str, timeout_s: float | None) -> Generator[Call, Value, Known]:
+    def _finding(
+        self, store_id: str, timeout_s: float | None
+    ) -> Generator[OutgoingCall, Value, Known]:
         """The calls that find a store for a new handle. Usually one is enough.
 
         A new handle shares what older ones have seen, so that is checked after a reconnect. If a
@@ -141,17 +145,19 @@ class RemoteDatabase:
         welcome = self.connection.homes.of(store_id).welcome
         if known.welcome is not welcome:
             left = max(0.001, end - time.monotonic())
-            yield Call("find", store_id, known.incarnation, b"", left, known=known)
+            yield OutgoingCall("find", store_id, known.incarnation, b"", left, known=known)
             known.welcome = welcome
         return known
 
-    def _finding_at_home(self, store_id: str, end: float) -> Generator[Call, Value, Known]:
+    def _finding_at_home(self, store_id: str, end: float) -> Generator[OutgoingCall, Value, Known]:
         """The calls that find a store at its home. `end`: monotonic seconds."""
         connection, homes = self.connection, self.connection.homes
 
-        def find(body: bytes = b"") -> Generator[Call, Value, m.Found]:
+        def find(body: bytes = b"") -> Generator[OutgoingCall, Value, m.Found]:
             left = max(0.001, end - time.monotonic())
-            value = yield Call("find", store_id, None, body, left, applied=connection.catalog)
+            value = yield OutgoingCall(
+                "find", store_id, None, body, left, applied=connection.catalog
+            )
             return _found.decode(value.body)
 
         if homes.is_due(store_id) and not connection.known_of(store_id):
@@ -179,7 +185,7 @@ class SyncRemoteDatabase(RemoteDatabase):
     def __init__(
         self,
         thread: LoopThread,
-        connection: Connection,
+        connection: RemoteConnection,
         timeout_s: float | None,
         *,
         read_only: bool,
@@ -312,10 +318,10 @@ def _warn(database: RemoteDatabase) -> None:
     )
 
 
-async def _connected(address: Address, timeout_s: float | None) -> Connection:
+async def _connected(address: Address, timeout_s: float | None) -> RemoteConnection:
     import_module("pyesdb.client.websocket")  # the time for this is not the server's
     loop = Loop()
-    connection = Connection(address, loop, loop.check())
+    connection = RemoteConnection(address, loop, loop.check())
     try:
         await connection.link.start(max(_OPEN_MIN_S, timeout_s or _DEFAULT_S))
     except BaseException:

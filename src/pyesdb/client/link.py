@@ -83,7 +83,7 @@ class History(Protocol):
         ...
 
 
-class Call(NamedTuple):
+class OutgoingCall(NamedTuple):
     """What is sent. `id`: of the command or the request."""
 
     kind: m.Kind
@@ -122,7 +122,7 @@ class PendingCall:
 
     def __init__(
         self,
-        sent: Call,
+        sent: OutgoingCall,
         end: float,
         on_done: Callable[[bytes, int, PyesdbError | None], None],
         on_progress: Callable[[int, int], None] | None = None,
@@ -804,7 +804,7 @@ def _log(level: int, text: str, *values: object) -> None:
     start_thread(logger.log, level, text, *map(str, values))
 
 
-def late(sent: Call) -> PyesdbError:
+def late(sent: OutgoingCall) -> PyesdbError:
     """The error of a call that was sent and not answered in time."""
     return _unknown(sent, "the server did not answer in time") if sent.id else _unanswered()
 
@@ -814,7 +814,7 @@ def _unanswered() -> DeadlineExceeded:
     return DeadlineExceeded("the server did not answer in time", unanswered=True)
 
 
-def _unknown(sent: Call, why: str) -> OutcomeUnknown:
+def _unknown(sent: OutgoingCall, why: str) -> OutcomeUnknown:
     command_id = UUID(bytes=sent.id)
     if sent.kind == "request":
         return OutcomeUnknown(

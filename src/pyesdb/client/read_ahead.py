@@ -20,8 +20,8 @@ from pyesdb.model.mutexes import new_lock
 from pyesdb.wire import codec
 
 if TYPE_CHECKING:
-    from pyesdb.client.connection import Connection, OnDone
-    from pyesdb.client.link import Call
+    from pyesdb.client.connection import OnDone, RemoteConnection
+    from pyesdb.client.link import OutgoingCall
     from pyesdb.model.queries import ReadState
 
 AFTER_PAGES = 3
@@ -31,7 +31,7 @@ AFTER_PAGES = 3
 class _Asked:
     """A call for a page. Its answer may come before or after the caller wants it."""
 
-    def __init__(self, connection: Connection, sent: Call) -> None:
+    def __init__(self, connection: RemoteConnection, sent: OutgoingCall) -> None:
         self.body = sent.body
         self._mutex = new_lock()
         self._answer: tuple[bytes, int, PyesdbError | None] | None = None
@@ -57,13 +57,15 @@ class _Asked:
 class ReadAhead:
     """The pages of one read. `call_for(state)` makes the call for a page."""
 
-    def __init__(self, connection: Connection, call_for: Callable[[ReadState], Call]) -> None:
+    def __init__(
+        self, connection: RemoteConnection, call_for: Callable[[ReadState], OutgoingCall]
+    ) -> None:
         self._connection = connection
         self._call_for = call_for
         self._next: _Asked | None = None
 
-    def call(self, sent: Call, done: OnDone) -> Callable[[], None]:
-        """Like `Connection.call`, for a page."""
+    def call(self, sent: OutgoingCall, done: OnDone) -> Callable[[], None]:
+        """Like `RemoteConnection.call`, for a page."""
         self._connection.link.check()
         early, self._next = self._next, None
         give = partial(self._give, done)

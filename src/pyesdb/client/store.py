@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from msgspec.structs import replace
 
 from pyesdb.client.calls import Value, call, call_async
-from pyesdb.client.link import Call
+from pyesdb.client.link import OutgoingCall
 from pyesdb.client.read_ahead import AFTER_PAGES, ReadAhead
 from pyesdb.concurrency.changes import notify_consumers
 from pyesdb.model import queries as q
@@ -26,7 +26,7 @@ from pyesdb.wire import messages as m
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnAnswer, OnProgress
     from pyesdb.api.typed import Types
-    from pyesdb.client.connection import Connection, Known
+    from pyesdb.client.connection import Known, RemoteConnection
     from pyesdb.model.administration import Job
 
 T = TypeVar("T")
@@ -38,13 +38,13 @@ _FROM_ANY_COPY = q.ContinueRead, q.Progress, q.Head, q.Examine, q.EventsAt, q.Po
 """Queries that need not be linearizable. The end of a read is fixed by its first page; followers
 and consumers get every event in order, however late their node is."""
 _FOLLOWING = frozenset((q.Examine, q.EventsAt, q.Poll))
-"""Queries that followers and consumers repeat until they are answered; see `Call.follows`."""
+"""Queries that followers and consumers repeat until answered; see `OutgoingCall.follows`."""
 
 
 class RemoteStore:
     """The part that both halves share; see `api.backend.RunningStore`."""
 
-    def __init__(self, connection: Connection, known: Known, types: Types | None) -> None:
+    def __init__(self, connection: RemoteConnection, known: Known, types: Types | None) -> None:
         self.connection = connection
         self.known = known
         self.store_id = known.store_id
@@ -82,17 +82,17 @@ class RemoteStore:
 
         self.connection.call(self._command(command, self.timeout_s), done)
 
-    def _command(self, command: Command, timeout_s: float | None) -> Call:
+    def _command(self, command: Command, timeout_s: float | None) -> OutgoingCall:
         self.connection.check_writable()
         limit = self.timeout_s if timeout_s is None else timeout_s
         return self._call("command", codec.encode_command(command), limit, command.id)
 
-    def _query(self, query: q.Query[Any], timeout_s: float | None) -> Call:
+    def _query(self, query: q.Query[Any], timeout_s: float | None) -> OutgoingCall:
         limit = self.timeout_s if timeout_s is None else timeout_s
         latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_COPY)
         applied = m.LATEST if latest else self.known.seen.entry
         body, follows = codec.encode_query(query), type(query) in _FOLLOWING
-        return Call(
+        return OutgoingCall(
             "query",
             self.store_id,
             self.incarnation,
@@ -109,19 +109,19 @@ class RemoteStore:
         """What asks for the pages of a long read."""
         return ReadAhead(self.connection, lambda at: self._query(q.ContinueRead(read, at), None))
 
-    def _job(self, job: Job[Any]) -> Call:
+    def _job(self, job: Job[Any]) -> OutgoingCall:
         if job.CHANGES:
             self.connection.check_writable()
         return self._call("job", codec.encode_job(job), JOB_S)
 
     def _call(
         self, kind: m.Kind, body: bytes, timeout_s: float, id_: bytes = b"", applied: int = 0
-    ) -> Call:
-        return Call(
+    ) -> OutgoingCall:
+        return OutgoingCall(
             kind, self.store_id, self.incarnation, body, timeout_s, id_, applied, known=self.known
         )
 
-    def _latest(self, timeout_s: float) -> Call | None:
+    def _latest(self, timeout_s: float) -> OutgoingCall | None:
         """A call that is answered when its node has all that was committed before it.
 
         None for a single server, which always has that.

@@ -24,8 +24,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec.structs import replace
 
-from pyesdb.client.connection import Connection
-from pyesdb.client.link import Call
+from pyesdb.client.connection import RemoteConnection
+from pyesdb.client.link import OutgoingCall
 from pyesdb.concurrency.loops import Loop
 from pyesdb.model import administration as a
 from pyesdb.model.errors import (
@@ -152,7 +152,7 @@ class Forwarder:
         self._caller = m.Caller(
             client.name, client.stores, tuple(client.rights), client.host, client.calls_per_second
         )
-        self._open: dict[Address, asyncio.Task[Connection]] = {}
+        self._open: dict[Address, asyncio.Task[RemoteConnection]] = {}
         self._transfers: dict[bytes, Address] = {}
         """Which node has the file of a transfer."""
         self._closing: set[asyncio.Task[None]] = set()
@@ -227,17 +227,17 @@ class Forwarder:
 
     # -- connections
 
-    def connection(self, address: Address) -> asyncio.Task[Connection]:
+    def connection(self, address: Address) -> asyncio.Task[RemoteConnection]:
         """The connection to a node, perhaps one that is being made."""
         found = self._open.get(address)
         if found is None or (found.done() and not _is_usable(found)):
             found = self._open[address] = asyncio.create_task(self._connect(address))
         return found
 
-    async def _connect(self, address: Address) -> Connection:
+    async def _connect(self, address: Address) -> RemoteConnection:
         """Raises an error if the node cannot be reached, or does not know callers."""
         loop = Loop()
-        connection = Connection(address, loop, loop.check(), self._caller)
+        connection = RemoteConnection(address, loop, loop.check(), self._caller)
         try:
             await asyncio.wait_for(connection.link.start(), CONNECT_S)
             welcome = connection.link.welcome
@@ -263,7 +263,7 @@ class Forwarder:
                 closing.add_done_callback(self._closing.discard)
 
 
-def _is_usable(made: asyncio.Task[Connection]) -> bool:
+def _is_usable(made: asyncio.Task[RemoteConnection]) -> bool:
     """Whether a connection was made and still exists."""
     if made.cancelled() or made.exception() is not None:
         return False
@@ -294,7 +294,7 @@ class Forwarded:
         """Whether a node may have stored the command, whose answer was lost."""
         self._pause_s = PAUSE_S
         self._call = call
-        self._sent = Call(
+        self._sent = OutgoingCall(
             call.kind,
             call.store,
             call.incarnation,
@@ -318,7 +318,7 @@ class Forwarded:
         self._error: PyesdbError | None = None
         self.node: Address | None = None
         """The node that was asked last."""
-        self.connection: Connection | None = None
+        self.connection: RemoteConnection | None = None
         """The same, as it is connected."""
 
     def start(self, error: PyesdbError | None = None) -> None:
@@ -360,7 +360,7 @@ class Forwarded:
         self._last_round = self._last_round or now + PATIENCE_S
         return now < self._last_round and (self._doubtful or (self._patient and not self._answers))
 
-    def _connected(self, made: asyncio.Task[Connection]) -> None:
+    def _connected(self, made: asyncio.Task[RemoteConnection]) -> None:
         if self._cancelled or not _is_usable(made):
             self.ask_next()
             return
