@@ -17,14 +17,14 @@ from weakref import WeakSet
 
 import pyesdb
 
-_opened: WeakSet["Connection"] = WeakSet()
+_opened: WeakSet["OwnConnection"] = WeakSet()
 _lost: set[tuple[int, int]] = set()
 """Files by device and inode."""
 _hooks: list[Callable[[], None]] = []
 _process = os.getpid()
 
 
-class Connection(sqlite3.Connection):
+class OwnConnection(sqlite3.Connection):
     """A connection that this package opened, not the caller."""
 
     file: tuple[int, int] = (0, 0)
@@ -35,7 +35,7 @@ class Connection(sqlite3.Connection):
         _opened.discard(self)
 
 
-def connect(path: str, **named: Any) -> Connection:
+def connect(path: str, **named: Any) -> OwnConnection:
     """`sqlite3.connect`. Raises Forked if the parent had the file open."""
     notice()
     if _file(path) in _lost:
@@ -43,7 +43,7 @@ def connect(path: str, **named: Any) -> Connection:
             f"the read model {path!r} was open in the parent when this process was forked: fork "
             "before you project into it, or use multiprocessing with 'spawn'"
         )
-    connection = sqlite3.connect(path, factory=Connection, **named)
+    connection = sqlite3.connect(path, factory=OwnConnection, **named)
     connection.file = _file(path)
     _opened.add(connection)
     return connection

@@ -75,7 +75,7 @@ class _StoppedError(Exception):
 
 
 @dataclass(frozen=True)
-class Batch:
+class ProjectionBatch:
     """Selected events, and the last examined position."""
 
     events: list[pyesdb.RecordedEvent]
@@ -357,7 +357,9 @@ class Work:
             finally:
                 self._feed = None
 
-    async def _next_batch(self, feed: Feed, timeout: float, *, waits: bool = False) -> Batch:
+    async def _next_batch(
+        self, feed: Feed, timeout: float, *, waits: bool = False
+    ) -> ProjectionBatch:
         """Wait for a selected event, then add the events that are available already.
 
         With `waits`, a server that is away ends the batch instead of raising an error.
@@ -374,7 +376,7 @@ class Work:
         except pyesdb.PyesdbError as error:
             if not (waits and _is_away(error)):
                 raise
-        return Batch(events, feed.position)
+        return ProjectionBatch(events, feed.position)
 
     async def _catch_up(self, on_progress: OnProgress | None) -> ProjectionStatus:
         head = await self._origin.head()
@@ -413,12 +415,12 @@ class Work:
 
     # -- steps in the read model
 
-    async def _store(self, batch: Batch) -> None:
+    async def _store(self, batch: ProjectionBatch) -> None:
         """Store a batch in one transaction, unless it has neither events nor a new position."""
         if batch.events or batch.upto > self._at:
             await self._do(self._transact(batch))
 
-    async def _transact(self, batch: Batch) -> None:
+    async def _transact(self, batch: ProjectionBatch) -> None:
         for more in reversed(range(TRIES)):
             try:
                 await self._try(batch)
@@ -429,7 +431,7 @@ class Work:
             else:
                 return
 
-    async def _try(self, batch: Batch) -> None:
+    async def _try(self, batch: ProjectionBatch) -> None:
         model = self._model
         if not await self._whole(model.begin(lambda: self.stopped)):
             return
