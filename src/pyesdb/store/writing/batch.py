@@ -21,7 +21,7 @@ class LockBusyError(Exception):
     """Another process or store holds the lock file, or waits for it."""
 
 
-class Batch:
+class WriteBatch:
     """The calls that the leader took from the queue and has not answered yet."""
 
     def __init__(

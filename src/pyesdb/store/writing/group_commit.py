@@ -31,7 +31,7 @@ from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Outcome
 from pyesdb.sqlite.locks import LockFile, command_of
 from pyesdb.store.writing.applier import Applier
-from pyesdb.store.writing.batch import Batch, internal
+from pyesdb.store.writing.batch import WriteBatch, internal
 from pyesdb.store.writing.pending import (
     DONE,
     GRACE_S,
@@ -197,7 +197,7 @@ class WriteQueue(WaitingCalls):
         self._lock = lock
         """Which process may write. The applier is its owner."""
         self._run_in_pool = run_in_pool
-        self._batch = Batch(applier, lock, on_moved, on_applied)
+        self._batch = WriteBatch(applier, lock, on_moved, on_applied)
         self.pace: Callable[[], int] = lambda: limits.BATCH_EVENTS_MAX
         """Called on a thread of the pool before each batch: how many events it may have. It may
         wait for a moment."""
