@@ -23,7 +23,7 @@ EVENTS_MAX = 2_000
 """Events in one append: about 0.6 MiB, far below the limits of a call (10,000 events, 4 MiB)."""
 
 
-class Batch(NamedTuple):
+class FlightBatch(NamedTuple):
     """The events of one append_many; `last` is the number of the airline's events up to its end."""
 
     streams: dict[str, list[pyesdb.NewEvent]]
@@ -31,7 +31,7 @@ class Batch(NamedTuple):
     last: int
 
 
-def batches(planned: list[flights.Flight], after: int, days: int = 1) -> Iterator[Batch]:
+def batches(planned: list[flights.Flight], after: int, days: int = 1) -> Iterator[FlightBatch]:
     """The events after number `after`, in batches of a day, as if the airline reported every night.
 
     `days`: or of several days.
@@ -44,13 +44,13 @@ def batches(planned: list[flights.Flight], after: int, days: int = 1) -> Iterato
     for occurrence in flights.in_order(planned)[after:]:
         now = flights.day(occurrence.minute) // days
         if batch and (now != period or size >= EVENTS_MAX):
-            yield Batch(batch, size, last)
+            yield FlightBatch(batch, size, last)
             batch, size = {}, 0
         event = flights.event(planned[occurrence.row], occurrence)
         batch.setdefault(occurrence.stream, []).append(event)
         period, size, last = now, size + 1, last + 1
     if batch:
-        yield Batch(batch, size, last)
+        yield FlightBatch(batch, size, last)
 
 
 def part_of(planned: dict[str, list[flights.Flight]], part: int, parts: int) -> list[str]:
@@ -64,7 +64,7 @@ def _work(
     planned: dict[str, list[flights.Flight]],
     codes: list[str],
     days: int,
-) -> Iterator[tuple[pyesdb.Store, Batch]]:
+) -> Iterator[tuple[pyesdb.Store, FlightBatch]]:
     for code in codes:
         store = db.store(store_id(code))
         for batch in batches(planned[code], store.tracked(source) or 0, days):
@@ -94,7 +94,7 @@ def main() -> None:
         _run(work, source.name, hold_last=options.hold_last)
 
 
-def _run(work: Iterator[tuple[pyesdb.Store, Batch]], source: str, *, hold_last: bool) -> None:
+def _run(work: Iterator[tuple[pyesdb.Store, FlightBatch]], source: str, *, hold_last: bool) -> None:
     stored = 0
     pending = next(work, None)
     while pending is not None:
