@@ -257,7 +257,7 @@ def between(monkeypatch: pytest.MonkeyPatch, act: Any) -> None:
     """Act before every append of an import, once it has read its cursor."""
     original = engine.Writer._append
 
-    def append(self: engine.Writer, batch: engine.Batch) -> Any:
+    def append(self: engine.Writer, batch: engine.ImportBatch) -> Any:
         act()
         return original(self, batch)
 

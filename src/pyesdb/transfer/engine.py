@@ -18,7 +18,7 @@ BATCH = 2_000
 BATCH_BYTES = 1 << 20
 
 
-class Batch:
+class ImportBatch:
     """Events that one append_many stores in their order, stream by stream.
 
     A stream appears once in it, with all its events in a row. So a batch ends where a stream occurs
@@ -75,7 +75,7 @@ class Writer:
         self.source, self.recorded = _cursor(store, names, after)
         self.events = self.duplicates = 0
 
-    def store(self, batch: Batch) -> None:
+    def store(self, batch: ImportBatch) -> None:
         """Store a batch after the last one.
 
         Tracked positions must increase but may skip numbers, and a second import of the same source
@@ -91,7 +91,7 @@ class Writer:
         self.recorded = batch.position
         self._head = done.position or self._head
 
-    def _append(self, batch: Batch) -> pyesdb.AppendManyResult:
+    def _append(self, batch: ImportBatch) -> pyesdb.AppendManyResult:
         stream = pyesdb.select.stream(batch.first_stream)
         while True:  # it repeats only if another writer has appended to that stream
             try:
@@ -129,13 +129,13 @@ def run(
     events_max = min(batch_events, limits.max_append_events)
     bytes_max = min(BATCH_BYTES, limits.max_append_bytes)
     writer = Writer(store, supply.names if source is None else (source,), supply.after)
-    batch = Batch(events_max, bytes_max)
+    batch = ImportBatch(events_max, bytes_max)
     arrivals = supply.events(writer.recorded, writer.source)
     try:
         for arrival in _compared(store, writer.source, supply, arrivals):
             if not batch.fits(arrival):
                 writer.store(batch)
-                batch = Batch(events_max, bytes_max)
+                batch = ImportBatch(events_max, bytes_max)
                 if on_progress is not None:
                     on_progress(*supply.progress())
             batch.add(arrival)

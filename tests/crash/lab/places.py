@@ -149,7 +149,7 @@ def _watch_calls(passed: Passed) -> None:
     store, put, run_steps = engine.Writer.store, new_file.put, pages.run_steps
     scavenge = runtime.StoreRuntime.scavenge
 
-    def stored(self: engine.Writer, batch: engine.Batch) -> None:
+    def stored(self: engine.Writer, batch: engine.ImportBatch) -> None:
         store(self, batch)
         passed("import: between two batches")
 
