@@ -1,7 +1,8 @@
 """Builds the wheel and tries it as a stranger would: in an empty environment, outside the tree.
 
 The wheel and its locked dependencies alone (no extras), in a temporary folder: the demo and every
-README block, twice in a row, from the same folder; then `pyesdb bench`.
+README block, twice in a row, from the same folder; then the tutorial, the page on asyncio and
+`pyesdb bench`.
 """
 
 import os
@@ -60,6 +61,15 @@ def readme(folder: Path) -> tuple[Path, Path]:
     return python, shell
 
 
+def page(name: str, folder: Path) -> Path:
+    """The Python blocks of a page under docs/, as one script."""
+    from tests.docs.test_examples import program
+
+    script = folder / f"page-{Path(name).stem}.py"
+    script.write_text(program(ROOT / "docs" / name), "utf-8")
+    return script
+
+
 def main() -> int:
     """0 when all of it works twice."""
     with tempfile.TemporaryDirectory(prefix="pyesdb-wheel-") as name:
@@ -72,6 +82,8 @@ def main() -> int:
             run(str(python.parent / "pyesdb"), "demo", cwd=folder)
             run(str(python), "-W", "error", str(blocks), cwd=folder)
             run("sh", str(shell), cwd=folder)
+        for each in ("tutorial.md", "howto/async.md"):
+            run(str(python), "-W", "error", str(page(each, folder)), cwd=folder)
         run(str(python.parent / "pyesdb"), "bench", "--seconds", "0.05", cwd=folder)
     print("wheel: demo and README ran twice from an empty environment")
     return 0

@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 HOWTO = Path(__file__).parents[2] / "docs" / "howto"
-PAGE = HOWTO / "command-line.md"
+SESSION = Path(__file__).parent / "session.md"
 PAGES = {
+    "session": "",
     "command-line": "",
     "retention": """
 export PYESDB_DATA_DIR=shop
@@ -42,7 +43,7 @@ def short() -> Iterator[str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES)
 def test_the_blocks_of_a_page_print_what_it_says(tmp_path: Path, short: str, page: str) -> None:
-    text = (HOWTO / f"{page}.md").read_text("utf-8")
+    text = (SESSION if page == "session" else HOWTO / f"{page}.md").read_text("utf-8")
     pairs = PAIR.findall(text)
     assert len(BLOCK.findall(text)) == 2 * len(pairs), "a block without its output"
     commands = tmp_path / "bin"
@@ -75,7 +76,7 @@ def test_every_command_is_shown(tmp_path: Path) -> None:
     from pyesdb.cli import main
     from tests.cli.test_answers import commands
 
-    shown = "\n".join(block for block, _ in PAIR.findall(PAGE.read_text("utf-8")))
+    shown = "\n".join(block for block, _ in PAIR.findall(SESSION.read_text("utf-8")))
     names = [name for name, _ in commands(main)]
     missing = [name for name in names if not re.search(rf"pyesdb {name}\b", shown)]
     # each has a page of its own; one takes a minute, two have no end, and the others need a cluster

@@ -1,8 +1,13 @@
-"""Every ```python block of the README and of docs/ runs: page by page, in order, one namespace."""
+"""Every ```python block of the README and of docs/ runs: page by page, in order, one namespace.
+
+`programs/` has the checks that would make the pages too long. `check_PAGE.py` imports the blocks of
+its page as the module `shop`.
+"""
 
 import importlib.util
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -15,6 +20,7 @@ from pyesdb import encryption
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
+PROGRAMS = Path(__file__).parent / "programs"
 BLOCK = re.compile(r"^```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 ADDRESS = "pyesdb://127.0.0.1:2115"
 """The README's block with this address needs a server, so test_readme_server.py runs it."""
@@ -56,7 +62,7 @@ def packages(page: Path) -> Any:
     return pytest.mark.skipif(bool(missing), reason=why)
 
 
-QUICK = "README", "tutorial"
+QUICK = "README", "tutorial", "async"
 """Pages that every run of the tests runs; `make docs` runs all."""
 
 
@@ -93,9 +99,28 @@ WITH_CODE = [page for page in PAGES if BLOCK.search(page.read_text("utf-8"))]
 def test_the_examples_of_a_page_run(page: Path, tmp_path: Path) -> None:
     """The README twice in one folder: the second time it meets what the first has left there."""
     script = tmp_path / f"page-{page.stem}.py"  # no name of a module that it imports
-    script.write_text(program(page), "utf-8")
+    if (check := PROGRAMS / f"check_{page.stem}.py").exists():
+        (tmp_path / "shop.py").write_text(program(page), "utf-8")
+        shutil.copy(PROGRAMS / "waiting.py", tmp_path)
+        script = Path(shutil.copy(check, tmp_path))
+    else:
+        script.write_text(program(page), "utf-8")
     for _ in range(2 if page.name == "README.md" else 1):
         run(script)
+
+
+def test_every_check_has_its_page() -> None:
+    checked = {path.stem.removeprefix("check_") for path in PROGRAMS.glob("check_*.py")}
+    assert set(NEEDS) - {"pandas-duckdb"} <= checked <= {page.stem for page in WITH_CODE}
+
+
+WITHOUT_A_PAGE = "statements.py", "other_stores.py"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", WITHOUT_A_PAGE)
+def test_what_the_pages_say_without_an_example(name: str, tmp_path: Path) -> None:
+    run(Path(shutil.copy(PROGRAMS / name, tmp_path)))
 
 
 FENCES = {

@@ -12,13 +12,13 @@ import pytest
 
 import pyesdb
 from pyesdb.server import app
-from tests.docs.test_examples import ROOT, program
+from tests.docs.test_examples import PROGRAMS, ROOT, WITHOUT_A_PAGE, program
 
 OFTEN = ("decisions", "projections", "transfer", "typed-events")
 """What is built on the public names alone."""
 RARELY = (
-    "appending", "async", "backup", "consolidating", "consuming", "dcb", "following", "many-stores",
-    "moving-in", "reading", "retention", "scheduled", "snapshots", "testing",
+    "appending", "async", "backup", "consuming", "dcb", "following", "many-stores",
+    "reading", "retention", "scheduled", "snapshots", "testing",
 )  # fmt: skip
 
 
@@ -27,9 +27,19 @@ RARELY = (
 )
 def test_the_examples_of_a_page(page: str, tmp_path: Path) -> None:
     (tmp_path / "page.py").write_text(program(ROOT / "docs" / "howto" / f"{page}.md"), "utf-8")
+    run_through_a_server(tmp_path / "page.py", tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", WITHOUT_A_PAGE)
+def test_what_the_pages_say_without_an_example(name: str, tmp_path: Path) -> None:
+    run_through_a_server(PROGRAMS / name, tmp_path)
+
+
+def run_through_a_server(script: Path, folder: Path) -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "tests.server.through_a_server", "page.py"],
-        cwd=tmp_path,
+        [sys.executable, "-m", "tests.server.through_a_server", str(script)],
+        cwd=folder,
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,

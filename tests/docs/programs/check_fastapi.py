@@ -1,0 +1,106 @@
+"""Checks the application of docs/howto/fastapi.md, imported as `shop`."""
+
+import re
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from uuid import uuid4
+
+import httpx2
+from fastapi.testclient import TestClient
+from shop import app, sent
+from waiting import wait_until
+
+import pyesdb
+
+
+def test_orders():
+    with TestClient(app) as client:  # `with` runs the lifespan
+        assert client.post("/nobody/orders/1", json={"total": 30}).status_code == 404
+        assert client.post("/No-Body", json={}).status_code == 422
+        assert client.post("/acme").status_code == 201
+
+        key = {"Idempotency-Key": str(uuid4())}
+        first = client.post("/acme/orders/1", json={"total": 30}, headers=key)
+        again = client.post("/acme/orders/1", json={"total": 30}, headers=key)
+        assert (first.status_code, again.status_code) == (201, 201)
+        assert first.json() == again.json()
+        assert client.post("/acme/orders/1", json={"total": 31}, headers=key).status_code == 422
+        assert client.post("/acme/orders/1", json={"total": 30}).status_code == 409  # another order
+
+        seen = client.get("/acme/orders/1").json()["version"]
+        hers = client.post("/acme/orders/1/notes", json={"text": "gift", "seen": seen})
+        his = client.post("/acme/orders/1/notes", json={"text": "red", "seen": seen})
+        assert (hers.status_code, his.status_code) == (201, 409)
+        assert his.json()["code"] == "wrong_expected_version"
+
+        history = client.get("/acme/orders/1").json()["events"]
+        assert [event["type"] for event in history] == ["OrderPlaced", "NoteTaken"]
+        assert client.get("/acme/orders/2").status_code == 404
+
+
+def test_background_work():
+    with TestClient(app) as client:
+        client.post("/globex")
+        for number in range(10):
+            client.post(f"/globex/orders/{number}", json={"total": 5})
+        wait_until(lambda: client.get("/globex/totals").json() == {"orders": 10, "amount": 50})
+        wait_until(lambda: len({mail for mail in sent if mail[0] == "tenant-globex"}) == 10)
+
+
+def test_two_workers():
+
+    server = subprocess.Popen(
+        [
+            sys.executable,
+            "-m",
+            "uvicorn",
+            "shop:app",
+            "--workers",
+            "2",
+            "--port",
+            "0",
+            "--timeout-graceful-shutdown",
+            "5",
+            "--no-access-log",
+        ],
+        stderr=subprocess.PIPE,
+        text=True,
+    )
+    try:
+        log = ""
+        while log.count("startup complete") < 2:
+            line = server.stderr.readline()
+            assert line, log
+            log += line
+        shop = re.search(r"http://127\.0\.0\.1:\d+", log)[0] + "/initech"
+        httpx2.post(shop)
+
+        def place(number):
+            answer = httpx2.post(f"{shop}/orders/{number}", json={"total": 1}, timeout=30)
+            return answer.status_code, answer.json().get("worker")
+
+        numbers = [n // 2 for n in range(100)]  # each of 50 orders twice: one request gets 409
+        with httpx2.stream("GET", f"{shop}/feed", timeout=30) as feed:
+            with ThreadPoolExecutor(4) as pool:
+                answers = list(pool.map(place, numbers))
+            while len({worker for status, worker in answers if status == 201}) < 2:
+                answers.append(place(len(answers)))  # until both workers have stored some
+            placed = sum(status == 201 for status, _ in answers)
+            assert (placed, len(answers) - placed) == (len(answers) - 50, 50)
+            lines = (line for line in feed.iter_lines() if line.startswith("event: "))
+            assert [next(lines) for _ in range(placed)] == ["event: OrderPlaced"] * placed
+        total = {"orders": placed, "amount": placed}
+        wait_until(lambda: httpx2.get(f"{shop}/totals").json() == total)
+    finally:
+        server.send_signal(signal.SIGTERM)
+        server.communicate(timeout=60)
+
+    with pyesdb.open("shop-data") as db:
+        assert sum(1 for _ in db.store("tenant-initech").read_all()) == placed  # nothing is lost
+
+
+test_orders()
+test_background_work()
+test_two_workers()
