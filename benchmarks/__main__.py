@@ -9,7 +9,7 @@ from importlib import import_module
 from pathlib import Path
 
 from benchmarks import machine, plan, regression, report, results
-from benchmarks.results import KEPT, ROWS, Result, number_of
+from benchmarks.results import KEPT, ROWS, Result
 
 LAST_OUT = Path("build", "bench")
 """The results of the last run, whatever became of them."""
@@ -44,7 +44,7 @@ def _measure(row: str, make: plan.Maker, home: Path) -> Result:
 def _run(arguments: argparse.Namespace) -> int:
     """Measure, keep, compare with what was landed of this size; 1 when something is worse."""
     kept = results.place(KEPT, results.QUICK if arguments.quick else "full")
-    rows = [row for row in ROWS if not arguments.row or number_of(row) in arguments.row]
+    rows = [row for row in ROWS if not arguments.row or row in arguments.row]
     make = plan.quick if arguments.quick else plan.full
     landed, found = results.load(kept), dict[str, Result]()
     with tempfile.TemporaryDirectory(prefix="bench-", dir=arguments.scratch) as scratch:
@@ -90,7 +90,7 @@ def _land(found: dict[str, Result], kept: Path, *, unless: str) -> None:
 def _check_docs() -> int:
     stale = report.stale(results.shown(KEPT))
     for path in stale:
-        print(f"docs/reference: {path.name} is not what benchmarks/results says.")
+        print(f"{path.relative_to(report.ROOT)} does not match benchmarks/results.")
     if stale:
         print("Run: python -m benchmarks --docs")
     return 1 if stale else 0
@@ -107,9 +107,8 @@ def main() -> int:
         action="store_true",
         help="shorter and smaller: compared with, and landed in, benchmarks/results/quick",
     )
-    choices = [number_of(row) for row in ROWS]
     parser.add_argument(
-        "--row", type=int, action="append", choices=choices, help="only this row; may be repeated"
+        "--row", action="append", choices=ROWS, help="only this benchmark; may be repeated"
     )
     parser.add_argument("--out", type=Path, help="where results go; they are not landed, then")
     parser.add_argument(
@@ -123,7 +122,7 @@ def main() -> int:
     parser.add_argument(
         "--docs",
         action="store_true",
-        help="only write docs/reference/benchmarks.md and its pictures from benchmarks/results",
+        help="only write the manual's page, RESULTS.md and the charts from benchmarks/results",
     )
     parser.add_argument(
         "--check-docs",
@@ -137,7 +136,7 @@ def main() -> int:
         report.write(results.shown(KEPT))
         return 0
     if arguments.out and arguments.out.resolve().is_relative_to(KEPT.resolve()):
-        parser.error("--out: what is landed comes there by itself, when it may: leave --out away")
+        parser.error("--out must not name the stored results: omit it, and a good run updates them")
     if arguments.out and arguments.accept:
         parser.error("--accept lands, --out does not: give one of them")
     return _run(arguments)

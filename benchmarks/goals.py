@@ -3,17 +3,17 @@
 from dataclasses import dataclass
 
 from benchmarks import (
+    busy_callers,
+    conditions,
+    disk_usage,
+    failover,
+    following,
+    growth,
+    many_stores,
+    reads,
+    recovery,
     results,
-    row4_reads,
-    row5_conditions,
-    row6_following,
-    row7_server,
-    row9_many_stores,
-    row10_growth,
-    row11_bytes,
-    row12_recovery,
-    row13_busy,
-    row15_failover,
+    server,
 )
 from benchmarks.results import Result
 
@@ -50,7 +50,6 @@ class Verdict:
     absent: str = ""
 
 
-_R1, _R2, _R3, _R4, _R5, _R6, _R7, _R8, _R9, _R10, _R11, _R12, _R13, _R14, _R15 = results.ROWS
 _TASKS, _THREADS, _UMA = "pyesdb tasks", "pyesdb threads", "umadb threads"
 
 
@@ -66,34 +65,36 @@ def _ahead(key: str, row: str, case: str) -> list[Goal]:
 def _batches(size: int) -> list[Goal]:
     case = f"{size} events"
     return [
-        Goal(f"batch{size}-apsw", _R3, case, "pyesdb", "apsw", 1.0),
-        Goal(f"batch{size}-umadb", _R3, case, "pyesdb", "umadb", 1.0),
-        *_ahead(f"batch{size}", _R3, case),
+        Goal(f"batch{size}-apsw", "batches", case, "pyesdb", "apsw", 1.0),
+        Goal(f"batch{size}-umadb", "batches", case, "pyesdb", "umadb", 1.0),
+        *_ahead(f"batch{size}", "batches", case),
     ]
 
 
 def _reads(key: str, case: str) -> list[Goal]:
     return [
-        Goal(f"{key}-apsw", _R4, case, "pyesdb", "apsw", 1.0),
-        Goal(f"{key}-umadb", _R4, case, "pyesdb", "umadb", 1.0),
-        *_ahead(key, _R4, case),
+        Goal(f"{key}-apsw", "reads", case, "pyesdb", "apsw", 1.0),
+        Goal(f"{key}-umadb", "reads", case, "pyesdb", "umadb", 1.0),
+        *_ahead(key, "reads", case),
     ]
 
 
 def _replays(key: str, case: str) -> list[Goal]:
     return [
-        Goal(f"{key}", _R4, case, "pyesdb", None, 40_000, beside="apsw"),
-        Goal(f"{key}-umadb", _R4, case, "pyesdb", "umadb", 1.0),
-        *_ahead(key, _R4, case),
+        Goal(f"{key}", "reads", case, "pyesdb", None, 40_000, beside="apsw"),
+        Goal(f"{key}-umadb", "reads", case, "pyesdb", "umadb", 1.0),
+        *_ahead(key, "reads", case),
     ]
 
 
 def _conditions(key: str, case: str, ours: str, theirs: str, factor: float) -> list[Goal]:
     """So many times as fast, in the large store and in the small one, and flat within 15 %."""
     return [
-        Goal(f"condition-{key}-umadb", _R5, case, ours, theirs, factor),
-        Goal(f"condition-{key}-umadb-10k", _R5, case, f"{ours} 10k", f"{theirs} 10k", factor),
-        Goal(f"condition-{key}-flat", _R5, case, ours, f"{ours} 10k", 0.85),
+        Goal(f"condition-{key}-umadb", "conditions", case, ours, theirs, factor),
+        Goal(
+            f"condition-{key}-umadb-10k", "conditions", case, f"{ours} 10k", f"{theirs} 10k", factor
+        ),
+        Goal(f"condition-{key}-flat", "conditions", case, ours, f"{ours} 10k", 0.85),
     ]
 
 
@@ -101,28 +102,28 @@ def _soon(who: str) -> list[Goal]:
     """A millisecond, with the commit, and sooner than the other follower."""
     key = f"follow-{who.removeprefix('pyesdb').strip() or 'thread'}"
     return [
-        Goal(key, _R6, row6_following.SOON, who, None, 1000, at_most=True),
-        Goal(f"{key}-umadb", _R6, row6_following.SOON, "umadb", who, 1.0),  # its time to ours
+        Goal(key, "following", following.SOON, who, None, 1000, at_most=True),
+        Goal(f"{key}-umadb", "following", following.SOON, "umadb", who, 1.0),  # its time to ours
     ]
 
 
 def _served() -> list[Goal]:
     """One caller, many callers, and reads, each beside UmaDB's server."""
-    alone, many = row7_server.CONDITIONS
+    alone, many = server.CONDITIONS
     pairs = ("tasks", _TASKS), ("threads", _THREADS)
     return [
-        Goal("served-single", _R7, "1 event", "pyesdb", "umadb", 1.5),
-        *(Goal(f"served-{key}", _R7, "64 writers", who, _UMA, 2.0) for key, who in pairs),
+        Goal("served-single", "server", "1 event", "pyesdb", "umadb", 1.5),
+        *(Goal(f"served-{key}", "server", "64 writers", who, _UMA, 2.0) for key, who in pairs),
         *(
-            Goal(f"served-batch{n}", _R7, f"{n} events", "pyesdb", "umadb", 1.0)
+            Goal(f"served-batch{n}", "server", f"{n} events", "pyesdb", "umadb", 1.0)
             for n in (100, 1000)
         ),
-        Goal("served-all", _R7, row4_reads.ALL, "pyesdb", "umadb", 1.0),
-        Goal("served-backwards", _R7, row4_reads.BACKWARDS, "pyesdb", "umadb", 1.0),
-        Goal("served-together", _R7, row4_reads.TOGETHER, "pyesdb", "umadb", 1.0),
-        Goal("served-apart", _R7, row4_reads.APART, "pyesdb", "umadb", 1.0),
-        Goal("served-condition-alone", _R7, alone, "pyesdb", "umadb", 1.5),
-        *(Goal(f"served-condition-{key}", _R7, many, who, _UMA, 2.0) for key, who in pairs),
+        Goal("served-all", "server", reads.ALL, "pyesdb", "umadb", 1.0),
+        Goal("served-backwards", "server", reads.BACKWARDS, "pyesdb", "umadb", 1.0),
+        Goal("served-together", "server", reads.TOGETHER, "pyesdb", "umadb", 1.0),
+        Goal("served-apart", "server", reads.APART, "pyesdb", "umadb", 1.0),
+        Goal("served-condition-alone", "server", alone, "pyesdb", "umadb", 1.5),
+        *(Goal(f"served-condition-{key}", "server", many, who, _UMA, 2.0) for key, who in pairs),
     ]
 
 
@@ -130,16 +131,16 @@ def _replicated() -> list[Goal]:
     """A majority has synced each append, and it is still ahead of a single server."""
     pairs = ("tasks", _TASKS), ("threads", _THREADS)
     return [
-        *(Goal(f"cluster-{key}", _R8, "64 writers", who, _UMA, 2.0) for key, who in pairs),
-        Goal("cluster-jetstream", _R8, "64 writers", _TASKS, "jetstream", 0.6),
+        *(Goal(f"cluster-{key}", "cluster", "64 writers", who, _UMA, 2.0) for key, who in pairs),
+        Goal("cluster-jetstream", "cluster", "64 writers", _TASKS, "jetstream", 0.6),
     ]
 
 
 def _growth(key: str, case: str) -> list[Goal]:
     """Flat within 15 %."""
     return [
-        Goal(f"{key}-{who[7:]}", _R10, case, who, "pyesdb 10k", 0.85)
-        for who in ("pyesdb 1M", "pyesdb 10M", row10_growth.ONE_STREAM)
+        Goal(f"{key}-{who[7:]}", "growth", case, who, "pyesdb 10k", 0.85)
+        for who in ("pyesdb 1M", "pyesdb 10M", growth.ONE_STREAM)
     ]
 
 
@@ -147,56 +148,56 @@ def _recovery(who: str) -> list[Goal]:
     """A second; that nothing acknowledged is lost is no goal but a condition of each figure."""
     size = who.removeprefix("pyesdb ")
     return [
-        Goal(f"recovery-read-{size}", _R12, row12_recovery.READ, who, None, 1000, at_most=True),
-        Goal(f"recovery-append-{size}", _R12, row12_recovery.APPEND, who, None, 1000, at_most=True),
+        Goal(f"recovery-read-{size}", "recovery", recovery.READ, who, None, 1000, at_most=True),
+        Goal(f"recovery-append-{size}", "recovery", recovery.APPEND, who, None, 1000, at_most=True),
     ]
 
 
 GOALS = [
-    Goal("single-apsw", _R1, "1 event", "pyesdb", "apsw", 0.8),
-    Goal("single-umadb", _R1, "1 event", "pyesdb", "umadb", 1.5),
-    *_ahead("single", _R1, "1 event"),
-    Goal("tasks64-umadb", _R2, "64 writers", _TASKS, _UMA, 2.0),
-    Goal("threads64-umadb", _R2, "64 writers", _THREADS, _UMA, 1.0),
-    Goal("tasks512-tasks64", _R2, "512 writers", _TASKS, _TASKS, 0.9, "64 writers"),
+    Goal("single-apsw", "single_writer", "1 event", "pyesdb", "apsw", 0.8),
+    Goal("single-umadb", "single_writer", "1 event", "pyesdb", "umadb", 1.5),
+    *_ahead("single", "single_writer", "1 event"),
+    Goal("tasks64-umadb", "concurrent_writers", "64 writers", _TASKS, _UMA, 2.0),
+    Goal("threads64-umadb", "concurrent_writers", "64 writers", _THREADS, _UMA, 1.0),
+    Goal(
+        "tasks512-tasks64", "concurrent_writers", "512 writers", _TASKS, _TASKS, 0.9, "64 writers"
+    ),
     *_batches(100),
     *_batches(1000),
-    *_reads("all", row4_reads.ALL),
-    *_reads("backwards", row4_reads.BACKWARDS),
-    *_replays("together", row4_reads.TOGETHER),
-    *_replays("apart", row4_reads.APART),
-    *_conditions("alone", row5_conditions.ALONE, "pyesdb", "umadb", 2.0),
-    *_conditions("threads", row5_conditions.MANY, _THREADS, _UMA, 1.0),
-    *_conditions("tasks", row5_conditions.MANY, _TASKS, _UMA, 1.3),
+    *_reads("all", reads.ALL),
+    *_reads("backwards", reads.BACKWARDS),
+    *_replays("together", reads.TOGETHER),
+    *_replays("apart", reads.APART),
+    *_conditions("alone", conditions.ALONE, "pyesdb", "umadb", 2.0),
+    *_conditions("threads", conditions.MANY, _THREADS, _UMA, 1.0),
+    *_conditions("tasks", conditions.MANY, _TASKS, _UMA, 1.3),
     *_soon("pyesdb"),
     *_soon(_TASKS),
-    Goal("given", _R6, row6_following.GIVEN, "pyesdb", None, 1000, at_most=True),
-    Goal("acked", _R6, row6_following.HANDLED, "pyesdb", None, 1000, at_most=True),
-    Goal("follow-umadb", _R6, row6_following.FOLLOW, "pyesdb", "umadb", 1.0),
-    Goal("consume", _R6, row6_following.CONSUME, "pyesdb", None, 30_000),
-    Goal("consume-umadb", _R6, row6_following.CONSUME, "pyesdb", "umadb", 1.0),
+    Goal("given", "following", following.GIVEN, "pyesdb", None, 1000, at_most=True),
+    Goal("acked", "following", following.HANDLED, "pyesdb", None, 1000, at_most=True),
+    Goal("follow-umadb", "following", following.FOLLOW, "pyesdb", "umadb", 1.0),
+    Goal("consume", "following", following.CONSUME, "pyesdb", None, 30_000),
+    Goal("consume-umadb", "following", following.CONSUME, "pyesdb", "umadb", 1.0),
     *_served(),
     *_replicated(),
-    Goal("many-create", _R9, row9_many_stores.CREATE, "pyesdb", None, 500, beside="fdatasync"),
-    Goal("many-start", _R9, row9_many_stores.START, "pyesdb", None, 5_000, at_most=True),
-    Goal("many-resident", _R9, row9_many_stores.RESIDENT, "pyesdb", None, 400, at_most=True),
-    Goal("many-reopen", _R9, row9_many_stores.REOPEN, "pyesdb", None, 5_000, at_most=True),
-    *_growth("growth-slices", row10_growth.SLICES),
-    *_growth("growth-replay", row10_growth.REPLAY),
-    *_growth("growth-single", row10_growth.SINGLE),
-    *_growth("growth-batches", row10_growth.BATCHES),
-    *_growth("growth-tasks", row10_growth.TASKS),
-    Goal("bytes-alone", _R11, row11_bytes.ALONE, "pyesdb", None, 20 * 1024, at_most=True),
-    Goal("bytes-tasks64", _R11, row11_bytes.MANY, _TASKS, None, 8 * 1024, at_most=True),
-    Goal("bytes-threads64", _R11, row11_bytes.MANY, _THREADS, None, 8 * 1024, at_most=True),
-    Goal("bytes-file", _R11, row11_bytes.FILE, "pyesdb", None, 450, at_most=True),
+    Goal("many-create", "many_stores", many_stores.CREATE, "pyesdb", None, 500, beside="fdatasync"),
+    Goal("many-start", "many_stores", many_stores.START, "pyesdb", None, 5_000, at_most=True),
+    Goal("many-resident", "many_stores", many_stores.RESIDENT, "pyesdb", None, 400, at_most=True),
+    Goal("many-reopen", "many_stores", many_stores.REOPEN, "pyesdb", None, 5_000, at_most=True),
+    *_growth("growth-slices", growth.SLICES),
+    *_growth("growth-replay", growth.REPLAY),
+    *_growth("growth-single", growth.SINGLE),
+    *_growth("growth-batches", growth.BATCHES),
+    *_growth("growth-tasks", growth.TASKS),
+    Goal("bytes-alone", "disk_usage", disk_usage.ALONE, "pyesdb", None, 20 * 1024, at_most=True),
+    Goal("bytes-tasks64", "disk_usage", disk_usage.MANY, _TASKS, None, 8 * 1024, at_most=True),
+    Goal("bytes-threads64", "disk_usage", disk_usage.MANY, _THREADS, None, 8 * 1024, at_most=True),
+    Goal("bytes-file", "disk_usage", disk_usage.FILE, "pyesdb", None, 450, at_most=True),
     *_recovery("pyesdb 1M"),
     *_recovery("pyesdb 10M"),
-    Goal("busy-apsw", _R13, row13_busy.ALONE, "pyesdb busy", "apsw busy", 0.8),  # as in row 1
-    Goal("node-stopped", _R15, row15_failover.STOPPED, row15_failover.FEW, None, 500, at_most=True),
-    Goal(
-        "node-killed", _R15, row15_failover.KILLED, row15_failover.FEW, None, 10_000, at_most=True
-    ),
+    Goal("busy-apsw", "busy_callers", busy_callers.ALONE, "pyesdb busy", "apsw busy", 0.8),
+    Goal("node-stopped", "failover", failover.STOPPED, failover.FEW, None, 500, at_most=True),
+    Goal("node-killed", "failover", failover.KILLED, failover.FEW, None, 10_000, at_most=True),
 ]
 
 

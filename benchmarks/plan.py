@@ -13,7 +13,7 @@ class Plan:
     """Sizes of one run.
 
     `folder` is scratch space of one row on the disk to measure, `prepared` that of all rows of a
-    run, for stores that take long to fill. `sizes` are the stores that row 10 compares; `effort`
+    run, for stores that take long to fill. `sizes` are the stores that `growth` compares; `effort`
     multiplies work that is counted, where time would let a store grow out of its size.
     """
 

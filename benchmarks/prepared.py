@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.row4_reads import Batch, batches
+from benchmarks.reads import Batch, batches
 from benchmarks.sides import Missing, Opener
 from benchmarks.work import BODIES
 

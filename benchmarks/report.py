@@ -1,18 +1,19 @@
-"""Results for people: the table at the end of a run, and the page in the docs."""
+"""Results for people: the table at the end of a run, RESULTS.md and its charts."""
 
 import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks import chart, results
+from benchmarks import chart, results, summary
 from benchmarks.goals import Verdict, verdicts
 from benchmarks.results import Result
 from benchmarks.rounds import Case
 
 NOTES = Path(__file__).with_name("notes.toml")
-PAGE = Path(__file__).parent.parent / "docs" / "reference" / "benchmarks.md"
-CHARTS = "benchmarks"
-"""The folder of the pictures, beside the page."""
+ROOT = Path(__file__).parent.parent
+SUMMARY = Path("docs", "reference", "benchmarks.md")
+RESULTS = Path("benchmarks", "RESULTS.md")
+CHARTS = Path("benchmarks", "charts")
 
 LABELS = {
     "pyesdb": "PyESDB",
@@ -56,30 +57,23 @@ LABELS = {
     "pyesdb 50 stores": "PyESDB, 50 stores",
     "pyesdb 300 stores": "PyESDB, 300 stores",
 }
-_HEAD = """---
-orphan: true
----
+_HEAD = """# Benchmark results
 
-# Benchmarks
-
-How fast PyESDB is beside the limit of the machine and beside other event stores that run from
-package registries alone. This page is generated from the files in `benchmarks/results` by
-`python -m benchmarks --docs`, with its pictures; `--check-docs` proves that it is up to date. To
-measure on your own machine: [](../howto/measuring.md).
+All goals and all measured cases. `python -m benchmarks --docs` generates this page and its charts
+from the files in `results/`. The manual has a [summary](../docs/reference/benchmarks.md), and
+[DESIGN.md](DESIGN.md) describes the method.
 
 {kinds}
 
-All contestants run on one machine, in {rounds} rounds or more that alternate between them, and
-answer only after the events are on disk. They share one process, but for servers, and for what a
-kill and a start need processes of their own. Events are 256 bytes of JSON with UUID ids; every
-caller is Python and makes the ids and the JSON itself. Figures are medians; a ratio is the median
-of the ratios of the single rounds. Where a figure is a time, a size or a memory, less is better.
-Absolute figures belong to this machine, ratios travel better; where other programs kept more than a
-tenth of the cores busy meanwhile, both are rough.
-How it is done: `benchmarks/DESIGN.md`.
+All contestants run on one machine, in at least {rounds} alternating rounds, and an append returns
+only after its events are on disk. Events are 256 bytes of JSON with UUID ids. Every caller is
+written in Python and creates the ids and the JSON itself. A figure is the median of the rounds, and
+a ratio is the median of the ratios of the single rounds. For times, sizes and memory, lower is
+better. Ratios depend less on the machine than absolute figures do. Both are approximate if other
+programs used more than a tenth of the cores.
 
-In the pictures a bar is a median, and a whisker goes from the lowest round to the highest; each
-case has a scale of its own. Blue is PyESDB, grey what the machine can do at all.
+In the charts a bar is a median, and a whisker spans the lowest and the highest round. Each case has
+its own scale. Blue is PyESDB, and grey is the limit of the machine.
 """
 
 
@@ -131,6 +125,7 @@ def _rows(found: dict[str, Result]) -> list[tuple[str, ...]]:
     why = notes()
     return [
         (
+            summary.setup_of(v.goal.row),
             f"{LABELS[v.goal.ours]}, {v.goal.case}",
             f"{_number(v.figure)} {v.unit}",
             "-" if v.ratio is None else f"{v.ratio:.2f}",
@@ -143,12 +138,12 @@ def _rows(found: dict[str, Result]) -> list[tuple[str, ...]]:
 
 def table(found: dict[str, Result]) -> str:
     """The last word of a run: per goal its figure, ratio, goal, and met or short."""
-    rows = [("case", "figure", "ratio", "goal", "outcome"), *_rows(found)]
-    widths = [max(len(row[column]) for row in rows) for column in range(4)]
+    rows = [("setup", "case", "figure", "ratio", "goal", "outcome"), *_rows(found)]
+    widths = [max(len(row[column]) for row in rows) for column in range(5)]
     lines: list[str] = []
     for row in rows:
         cells = [cell.ljust(width) for cell, width in zip(row, widths, strict=False)]
-        lines.append("  ".join([*cells, row[4]]).rstrip())
+        lines.append("  ".join([*cells, row[5]]).rstrip())
     return "\n".join(lines)
 
 
@@ -189,7 +184,7 @@ def _where(result: Result) -> str:
     software = ", ".join(f"{name} {versions[name]}" for name in sorted(versions))
     return (
         f"Measured {result.taken} UTC in a {result.size} run ({result.rounds} rounds, "
-        f"stores of {result.events:,} events where it is not said otherwise) on {machine['cpu']}, "
+        f"stores of {result.events:,} events unless stated otherwise) on {machine['cpu']}, "
         f"{machine['cores']} cores, {machine['system']}, Python {machine['python']}, "
         f"fdatasync {machine['fdatasync_us']} us; "
         f"{software}. {_others(machine['others_cores'])}"
@@ -200,20 +195,20 @@ def _kinds(found: dict[str, Result]) -> str:
     """Which rows are of a full run, and which of a quick one only."""
     quick = [result.title for result in found.values() if result.size == results.QUICK]
     if not quick:
-        return "All of it is of full runs." if found else "There are no results."
-    least = "smaller stores, less time: figures that say less"
+        return "All results come from full runs." if found else "There are no results."
+    least = "shorter, with smaller stores"
     if len(quick) == len(found):
-        return f"All of it is of quick runs ({least}); no full run has landed yet."
-    return f"Of quick runs ({least}), because no full one has landed: {'; '.join(quick)}."
+        return f"All results come from quick runs ({least})."
+    return f"Only quick runs ({least}) exist for: {'; '.join(quick)}."
 
 
 def page(found: dict[str, Result]) -> str:
-    """The page of the docs; the same for the same results and notes."""
+    """The text of RESULTS.md; the same for the same results and notes."""
     if not found:
         return f"{_HEAD.format(rounds=5, kinds=_kinds(found))}\nNothing has been measured yet.\n"
     fewest = min(result.rounds for result in found.values())
     lines = [_HEAD.format(rounds=fewest, kinds=_kinds(found)), "## Goals", ""]
-    lines += ["| case | figure | ratio | goal | outcome |", "|---|---:|---:|---|---|"]
+    lines += ["| setup | case | figure | ratio | goal | outcome |", "|---|---|---:|---:|---|---|"]
     lines += [f"| {' | '.join(row)} |" for row in _rows(found)]
     for row in results.ROWS:
         if row in found:
@@ -221,7 +216,9 @@ def page(found: dict[str, Result]) -> str:
                 "",
                 f"## {found[row].title}",
                 "",
-                f"![{found[row].title}: medians as bars]({CHARTS}/{row}.svg)",
+                f"Setup: {summary.setup_of(row)}. Command: `python -m benchmarks --row {row}`.",
+                "",
+                f"![{found[row].title}: medians as bars]({CHARTS.name}/{row}.svg)",
                 *_case_table(found[row]),
                 "",
                 _where(found[row]),
@@ -230,16 +227,15 @@ def page(found: dict[str, Result]) -> str:
 
 
 def generated(found: dict[str, Result]) -> dict[Path, str]:
-    """Every file of the docs that is made of results: the page, and a picture for each row."""
-    folder = PAGE.parent / CHARTS
-    pictures = {folder / f"{row}.svg": chart.svg(found[row], LABELS) for row in found}
-    return {PAGE: page(found), **pictures}
+    """Every file that is generated from results: both pages, and a chart for each row."""
+    charts = {ROOT / CHARTS / f"{row}.svg": chart.svg(found[row], LABELS) for row in found}
+    return {ROOT / SUMMARY: summary.page(found), ROOT / RESULTS: page(found), **charts}
 
 
 def stale(found: dict[str, Result]) -> list[Path]:
-    """Files of the docs that are not what the results say, or belong to no row."""
+    """Generated files that do not match the results, or belong to no row."""
     wanted = generated(found)
-    left = set((PAGE.parent / CHARTS).glob("*")) - wanted.keys()
+    left = set((ROOT / CHARTS).glob("*")) - wanted.keys()
     wrong = [path for path, text in wanted.items() if not _holds(path, text)]
     return sorted([*wrong, *left])
 

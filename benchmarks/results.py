@@ -13,28 +13,23 @@ KEPT = Path(__file__).with_name("results")
 
 QUICK = "quick"
 ROWS = (
-    "row1_single_writer",
-    "row2_concurrent",
-    "row3_batches",
-    "row4_reads",
-    "row5_conditions",
-    "row6_following",
-    "row7_server",
-    "row8_cluster",
-    "row9_many_stores",
-    "row10_growth",
-    "row11_bytes",
-    "row12_recovery",
-    "row13_busy",
-    "row14_start",
-    "row15_failover",
+    "single_writer",
+    "concurrent_writers",
+    "batches",
+    "reads",
+    "conditions",
+    "following",
+    "server",
+    "cluster",
+    "many_stores",
+    "growth",
+    "disk_usage",
+    "recovery",
+    "busy_callers",
+    "start",
+    "failover",
 )
-"""Named by their numbers in the list of what is to be measured; those from 13 on are extras."""
-
-
-def number_of(row: str) -> int:
-    """Which row it is."""
-    return int(row.split("_", maxsplit=1)[0].removeprefix("row"))
+"""The benchmarks in the order in which they run. Each row is a module of this package."""
 
 
 @dataclass

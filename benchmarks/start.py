@@ -1,112 +1,79 @@
-"""A process that imports a package, opens a new or an existing database, appends once, and ends.
+"""Start: what importing, opening and the first append cost a process that does nothing else.
 
-Run by `row14_start`: `python -m benchmarks.start WHO DIRECTORY` prints one line of JSON, the
-milliseconds of each step and the memory of the process after it. It imports nothing before that a
-contestant would have to.
+Each figure is of a fresh process. `python` is the interpreter alone, and what every other figure of
+memory and of the whole process contains.
 """
 
-import json
-import sys
+import importlib.util
 import time
-from collections.abc import Iterator
-from pathlib import Path
 
-from benchmarks.peers.durable import make_durable
+from benchmarks import fresh
+from benchmarks.plan import Plan
+from benchmarks.rounds import WARM_UP, Case
+from benchmarks.start_process import STEPS
 
-BODY = {"order": "000000000001", "total": 1000, "currency": "EUR", "note": "." * 192}
-"""256 bytes of JSON, without `benchmarks.work`, which would import what is to be measured."""
-
-
-def _python(_directory: str) -> Iterator[str]:
-    yield "import"
-
-
-def _pyesdb(directory: str) -> Iterator[str]:
-    import pyesdb
-
-    yield "import"
-    with pyesdb.open(directory) as database:
-        store = database.store()
-        yield "open"
-        store.append("order-1", pyesdb.NewEvent("OrderPlaced", BODY))
-        yield "append"
-    yield "close"
-
-
-def _sqlite3(directory: str) -> Iterator[str]:
-    import sqlite3
-
-    yield "import"
-    connection = sqlite3.connect(f"{directory}/events.db")
-    connection.execute("PRAGMA journal_mode=WAL")
-    connection.execute("PRAGMA synchronous=FULL")
-    connection.execute(
-        "CREATE TABLE IF NOT EXISTS event (position INTEGER PRIMARY KEY, stream TEXT NOT NULL,"
-        " type TEXT NOT NULL, data BLOB NOT NULL)"
-    )
-    yield "open"
-    data = json.dumps(BODY)
-    with connection:
-        connection.execute(
-            "INSERT INTO event (stream, type, data) VALUES (?, ?, ?)", ("order-1", "E", data)
-        )
-    yield "append"
-    connection.close()
-    yield "close"
-
-
-def _umadb(_directory: str) -> Iterator[str]:
-    import umadb
-
-    assert umadb.Client
-    yield "import"
-
-
-def _eventsourcing(directory: str) -> Iterator[str]:
-    from uuid import uuid4
-
-    from eventsourcing.persistence import StoredEvent
-    from eventsourcing.sqlite import SQLiteApplicationRecorder, SQLiteDatastore
-
-    yield "import"
-    datastore = SQLiteDatastore(f"{directory}/events.db")
-    make_durable(datastore.pool)
-    recorder = SQLiteApplicationRecorder(datastore)
-    recorder.create_table()
-    yield "open"
-    data = json.dumps(BODY).encode()
-    recorder.insert_events([StoredEvent(uuid4(), 0, "OrderPlaced", data)])
-    yield "append"
-    datastore.close()
-    yield "close"
-
-
-STEPS = {
-    "python": _python,
-    "pyesdb": _pyesdb,
-    "sqlite3": _sqlite3,
-    "umadb": _umadb,
-    "eventsourcing": _eventsourcing,
+TITLE = "Start"
+IMPORT, MEMORY = "import", "memory after the import"
+NEW, NEW_APPEND = "open what is not there", "first append to what is new"
+OLD, OLD_APPEND = "open what is there", "first append to what was there"
+OPENED, WHOLE = "memory after the first append", "process: start, import, open, append, end"
+_FROM = {
+    # case: (run, step, 0 for milliseconds or 1 for MiB); run 0 finds nothing there, run 1 the same
+    IMPORT: (1, "import", 0),
+    MEMORY: (1, "import", 1),
+    NEW: (0, "open", 0),
+    NEW_APPEND: (0, "append", 0),
+    OLD: (1, "open", 0),
+    OLD_APPEND: (1, "append", 0),
+    OPENED: (1, "append", 1),
+}
+_UNITS = ("ms", "MiB")
+_UNOFFERED = {
+    "umadb": "not offered: its database is in a server",
+    "python": "not offered: the interpreter alone",
 }
 
 
-def _resident_kib() -> int:
-    for line in Path("/proc/self/status").read_text().splitlines():
-        if line.startswith("VmRSS:"):
-            return int(line.split()[1])
-    raise OSError("/proc/self/status says nothing of VmRSS")
-
-
-def measure(who: str, directory: str) -> dict[str, tuple[float, float]]:
-    """By step: its milliseconds, and the MiB of the process after it."""
-    found: dict[str, tuple[float, float]] = {}
+def _measure(plan: Plan, who: str, number: int) -> dict[str, float]:
+    """One round of one contestant: a process for what is new, and one for what is then there."""
+    directory = plan.folder / f"{who}-{number}"
+    directory.mkdir()
+    new = fresh.answer(plan, "start_process", who, str(directory))
     start = time.perf_counter()
-    for step in STEPS[who](directory):
-        elapsed = (time.perf_counter() - start) * 1e3
-        found[step] = (elapsed, _resident_kib() / 1024)
-        start = time.perf_counter()
+    old = fresh.answer(plan, "start_process", who, str(directory))
+    found = {WHOLE: (time.perf_counter() - start) * 1e3}
+    for case, (run, step, kind) in _FROM.items():
+        steps = (new, old)[run]
+        if step in steps and (who, case) != ("python", IMPORT):
+            found[case] = steps[step][kind]
     return found
 
 
-if __name__ == "__main__":
-    print(json.dumps(measure(*sys.argv[1:])))
+def run(plan: Plan) -> list[Case]:
+    """Milliseconds and MiB; less is better."""
+    cases = {case: Case(case, _UNITS[kind]) for case, (_, _, kind) in _FROM.items()}
+    cases[WHOLE] = Case(WHOLE, "ms")
+    absent: dict[str, str] = {}
+    for who in STEPS:
+        if who != "python" and importlib.util.find_spec(who) is None:
+            absent[who] = f"{who} is not installed: install requirements/bench.txt"
+    names = list(STEPS)
+    for number in range(-WARM_UP, plan.rounds):
+        shift = number % len(names)
+        for who in names[shift:] + names[:shift]:
+            if who in absent:
+                continue
+            try:
+                found = _measure(plan, who, number)
+            except Exception as error:  # noqa: BLE001  (whatever it is, it belongs in the report)
+                absent[who] = f"failed: {type(error).__name__}: {error}"
+                continue
+            if number >= 0:
+                for case, figure in found.items():
+                    cases[case].samples.setdefault(who, []).append(figure)
+    for case in cases.values():
+        for who, why in absent.items():
+            case.samples.pop(who, None)
+            case.absent[who] = why
+        case.absent |= {w: why for w, why in _UNOFFERED.items() if w not in case.samples}
+    return list(cases.values())

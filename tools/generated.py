@@ -296,7 +296,7 @@ GENERATED = {
 
 
 def benchmark_files() -> dict[str, str]:
-    """docs/reference/benchmarks.md and its pictures, from the files in benchmarks/results."""
+    """The pages and charts that are generated from the files in benchmarks/results."""
     from benchmarks import report, results
 
     found = report.generated(results.shown(results.KEPT))

@@ -7,7 +7,7 @@ from benchmarks.results import Result
 from benchmarks.rounds import Case
 
 STEADY = [1000.0, 1010.0, 990.0, 1005.0, 995.0]
-ROW = "row1_single_writer"
+ROW = "single_writer"
 
 
 def result(
@@ -17,7 +17,7 @@ def result(
     size: str = "quick",
     absent: dict[str, str] | None = None,
 ) -> Result:
-    """Row 1 with bare apsw alone as the other side; [] for one that took no part."""
+    """A single writer, with bare apsw alone as the other side; [] for one that took no part."""
     sides = {"pyesdb": STEADY if ours is None else ours, "apsw": STEADY if limit is None else limit}
     samples = {who: found for who, found in sides.items() if found}
     return Result(

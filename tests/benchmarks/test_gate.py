@@ -17,11 +17,11 @@ Run = Callable[..., int]
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Row 1 with the given results in place of measurements; landed: the first one."""
+    """Run one row with the given results instead of measurements. The first one is landed."""
     kept = tmp_path / "kept"
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(bench, "KEPT", kept)
-    monkeypatch.setattr(report, "PAGE", tmp_path / "docs" / "benchmarks.md")
+    monkeypatch.setattr(report, "ROOT", tmp_path)
 
     def measured(landed: Result, *found: Result, words: str = "") -> int:
         for each in (landed, *found):
@@ -29,7 +29,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
         results.save(landed, results.place(kept, landed.size))
         left = list(found)
         monkeypatch.setattr(bench, "_measure", lambda *_: left.pop(0))
-        monkeypatch.setattr("sys.argv", ["benchmarks", "--row", "1", *words.split()])
+        monkeypatch.setattr("sys.argv", ["benchmarks", "--row", ROW, *words.split()])
         code = bench.main()
         assert left == []
         return code
@@ -44,7 +44,8 @@ def landed(size: str = "full") -> Result:
 def test_what_holds_is_landed(run: Run, tmp_path: Path) -> None:
     assert run(result(size="full"), slowed(result(size="full"), 0.9)) == 0
     assert landed().cases[0].samples["pyesdb"][0] == 900
-    assert "0.90" in (tmp_path / "docs" / "benchmarks.md").read_text("utf-8")
+    assert "0.90" in (tmp_path / report.RESULTS).read_text("utf-8")
+    assert "| 900 |" in (tmp_path / report.SUMMARY).read_text("utf-8")
 
 
 def test_what_is_worse_fails_and_is_not_landed(
@@ -81,7 +82,8 @@ def test_a_quick_run_is_judged_and_landed_by_quick_ones(run: Run, tmp_path: Path
     assert run(result(), slowed(result(), 0.5), words="--quick --accept") == 0
     assert landed("quick").cases[0].samples["pyesdb"][0] == 500
     assert results.load(bench.KEPT) == {}
-    assert "of quick runs" in (tmp_path / "docs" / "benchmarks.md").read_text("utf-8")
+    for page in (report.SUMMARY, report.RESULTS):
+        assert "quick runs" in (tmp_path / page).read_text("utf-8")
 
 
 def test_a_full_result_beside_it_changes_nothing_for_a_quick_run(run: Run) -> None:

@@ -11,7 +11,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from benchmarks import __main__ as bench
-from benchmarks import chart, report, results
+from benchmarks import chart, report, results, summary
 from benchmarks.goals import GOALS
 from benchmarks.rounds import Case
 from tests.benchmarks.samples import ROW, result, slowed
@@ -26,30 +26,49 @@ def test_the_docs_are_what_the_results_say() -> None:
 def test_a_figure_typed_by_hand_is_noticed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    page = tmp_path / "benchmarks.md"
-    monkeypatch.setattr(report, "PAGE", page)
+    monkeypatch.setattr(report, "ROOT", tmp_path)
     report.write(results.shown(results.KEPT))
     monkeypatch.setattr("sys.argv", ["benchmarks", "--check-docs"])
     assert bench.main() == 0
     picture = next((tmp_path / report.CHARTS).glob("*.svg"))
-    for path in (page, picture):
+    for path in (tmp_path / report.SUMMARY, tmp_path / report.RESULTS, picture):
         path.write_text(re.sub(r"\d(?=\D*$)", "7x", path.read_text("utf-8")), "utf-8")
-    (picture.parent / "row99.svg").touch()
+    (picture.parent / "gone.svg").touch()
     assert bench.main() == 1
     said = capsys.readouterr().out
-    assert all(name in said for name in ("benchmarks.md", picture.name, "row99.svg"))
+    assert all(name in said for name in ("benchmarks.md", "RESULTS.md", picture.name, "gone.svg"))
 
 
 def test_a_full_result_is_shown_before_a_quick_one(tmp_path: Path) -> None:
     results.save(result(), results.place(tmp_path, "quick"))
     assert results.shown(tmp_path)[ROW].size == "quick"
-    assert "no full run has landed yet" in report._kinds(results.shown(tmp_path))
+    assert "All results come from quick runs" in report._kinds(results.shown(tmp_path))
     results.save(result(size="full"), tmp_path)
     assert results.shown(tmp_path)[ROW].size == "full"
-    assert report._kinds(results.shown(tmp_path)) == "All of it is of full runs."
-    both = results.shown(tmp_path) | {"row2_concurrent": result()}
-    assert "Of quick runs" in report._kinds(both)
-    assert report._kinds(both).endswith("has landed: One writer.")
+    assert report._kinds(results.shown(tmp_path)) == "All results come from full runs."
+    both = results.shown(tmp_path) | {"concurrent_writers": result()}
+    assert "Only quick runs" in report._kinds(both)
+    assert report._kinds(both).endswith("exist for: One writer.")
+
+
+@pytest.mark.parametrize(
+    ("unit", "cells", "losses"),
+    [("appends/s", "| 100 | **400** | 200 | - | - | 0.25 |", 1),
+     ("ms", "| **100** | 400 | 200 | - | - | 0.50 |", 0)],
+)  # fmt: skip
+def test_the_summary_compares_with_the_best_peer(unit: str, cells: str, losses: int) -> None:
+    found = results.shown(results.KEPT)[ROW]
+    samples = {"pyesdb": [100.0], "umadb": [400.0], "eventsourcing": [200.0], "apsw": [900.0]}
+    found.cases = [Case("1 event", unit, samples)]
+    page = summary.page({ROW: found})
+    assert f"| embedded | one writer ({unit}) {cells}" in page
+    assert f"better than PyESDB in {losses} of 1 comparisons" in page
+
+
+def test_every_line_of_the_summary_has_a_figure() -> None:
+    found = results.shown(results.KEPT)
+    for line in [*summary.RATES, *summary.COSTS]:
+        assert results.figure(found[line.row].case(line.case), line.ours), line
 
 
 def test_a_note_says_whether_it_is_of_this_run(

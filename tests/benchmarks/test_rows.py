@@ -11,12 +11,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from benchmarks import report, results, row10_growth, row11_bytes, row12_recovery
+from benchmarks import disk_usage, growth, recovery, report, results
+from benchmarks.conditions import Deciding
 from benchmarks.goals import GOALS
 from benchmarks.peers.durable import make_durable
 from benchmarks.peers.umadb import Uma
 from benchmarks.plan import SMALL
-from benchmarks.row5_conditions import Deciding
 from benchmarks.work import BODIES, stream_name
 from tests.benchmarks.plans import tiny
 
@@ -36,11 +36,11 @@ def test_samples_keep_three_figures(sample: float, kept: float) -> None:
 
 
 def test_what_was_acknowledged_must_be_there() -> None:
-    assert row12_recovery._check({0: 3, 5: 2}, {0: 3, 5: 3}) == 5
+    assert recovery._check({0: 3, 5: 2}, {0: 3, 5: 3}) == 5
     with pytest.raises(ValueError, match="writer 5 was told of 2 appends, 1 are there"):
-        row12_recovery._check({0: 3, 5: 2}, {0: 3, 5: 1})
+        recovery._check({0: 3, 5: 2}, {0: 3, 5: 1})
     with pytest.raises(ValueError, match="writer 0 was told of 3 appends, 5 are there"):
-        row12_recovery._check({0: 3}, {0: 5})
+        recovery._check({0: 3}, {0: 5})
 
 
 def test_who_ignores_conditions_is_not_measured() -> None:
@@ -82,15 +82,15 @@ def test_an_event_has_as_many_tags_everywhere(tagged: bool, tags: int) -> None:
 def test_a_row_measures_us_and_says_why_others_are_missing(
     row: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if row == "row11_bytes":  # tmpfs, where tests often run, writes nothing
+    if row == "disk_usage":  # tmpfs, where tests often run, writes nothing
         pages = count(0, 4096)
-        monkeypatch.setattr(row11_bytes, "_written", lambda _folder: next(pages))
+        monkeypatch.setattr(disk_usage, "_written", lambda _folder: next(pages))
     find = importlib.util.find_spec
     peers = ("umadb", "eventsourcing", "psycopg")
     monkeypatch.setattr(
         importlib.util, "find_spec", lambda name: None if name in peers else find(name)
     )
-    monkeypatch.setattr(row10_growth, "LONGEST", SMALL)
+    monkeypatch.setattr(growth, "LONGEST", SMALL)
     cases = import_module(f"benchmarks.{row}").run(tiny(tmp_path))
     for case in cases:
         assert any(who.startswith("pyesdb") for who in case.samples), case

@@ -1,0 +1,54 @@
+"""Appends, reads and conditions through `pyesdb serve`, beside UmaDB's server and its client.
+
+Both servers are processes of their own on loopback. Each contestant has one client in this process.
+"""
+
+from dataclasses import replace
+
+from benchmarks import (
+    batches,
+    concurrent_writers,
+    conditions,
+    ours,
+    reads,
+    served,
+)
+from benchmarks.peers import umadb
+from benchmarks.plan import Plan
+from benchmarks.rounds import Case
+from benchmarks.sides import Opener
+
+TITLE = "Through the server"
+WRITERS = 64
+ALONE: dict[str, Opener] = {"pyesdb": served.client, "umadb": umadb.server}
+MANY: dict[str, Opener] = {
+    "pyesdb threads": served.client,
+    "pyesdb tasks": served.client_async,
+    "umadb threads": umadb.server,
+}
+CONDITIONS: dict[str, conditions.Fillers] = {
+    conditions.ALONE: {
+        "pyesdb": (ours.embedded_tagged, served.client_tagged),
+        "umadb": (umadb.server_tagged, umadb.server_tagged),
+    },
+    conditions.MANY: {
+        "pyesdb threads": (ours.embedded_tagged, served.client_tagged),
+        "pyesdb tasks": (ours.embedded_tagged, served.client_async_tagged),
+        "umadb threads": (umadb.server_tagged, umadb.server_tagged),
+    },
+}
+
+
+def run(plan: Plan) -> list[Case]:
+    """Appends, events and streams per second, as in those rows."""
+    conditional = replace(plan, folder=plan.folder / "conditional")
+    return [
+        batches.case_of(plan, 1, ALONE),
+        concurrent_writers.case_of(plan, WRITERS, MANY),
+        *(batches.case_of(plan, size, ALONE) for size in batches.SIZES),
+        *reads.cases_of(plan, ALONE),
+        *(
+            conditions.case_of(conditional, name, fillers, {}, {})
+            for name, fillers in CONDITIONS.items()
+        ),
+    ]
