@@ -1,7 +1,7 @@
-"""Encryption of stores at rest: keys, new ones for stores, and what this installation can do.
+"""Encryption of stores at rest: creating keys, changing a store's key, checking for support.
 
-Keys are given to `pyesdb.open(config={"encryption": {...}})`; see docs/howto/encryption.md. What
-must never happen here: a key that is kept or shown.
+Pass keys to `pyesdb.open(config={"encryption": {...}})`; see docs/howto/encryption.md. This module
+never stores or shows a key.
 """
 
 from pyesdb.api.sync.database import Database
@@ -21,12 +21,14 @@ def is_encrypted(db: Database, store_id: str) -> bool:
 
 
 def rekey_store(db: Database, store_id: str, *, timeout: Duration = 60.0) -> bool:
-    """Give a store the first key that the key source offers for it; a plain store its first key.
+    """Encrypt a store with the first key that the key source offers for it, also a plain store.
 
-    The source offers the old key behind the new one until this has returned. The file is written
-    anew while the store is in use: writers wait, readers go on. `timeout` (seconds, at most 120)
-    bounds the wait for the store, not the writing. False: it has this key already.
-    Raises InvalidConfig (no key is offered), AccessDenied (the present one is not among them),
-    StoreNotFound, Unavailable; then the store is as it was.
+    The source must offer the old key after the new one until this call has returned. The file is
+    rewritten while the store is in use: writers wait, readers continue. `timeout` (seconds, at most
+    120) limits the wait for the store, not the rewrite. Returns False if the store has this key
+    already.
+
+    Raises InvalidConfig (no key is offered), AccessDenied (the current key is not offered),
+    StoreNotFound, Unavailable. The store is then unchanged.
     """
     return rekey.rekey_store(node_of(db), store_id, timeout_s(timeout))

@@ -46,7 +46,8 @@ def remote(
 
     if exclusive or durability != "fsync" or config is not None:
         raise RequestError(
-            "exclusive, durability and config are for directories: the server has its own"
+            "exclusive, durability and config apply only to directories: a server has its own "
+            "settings"
         )
     if find_spec("websockets") is None:
         raise RequestError('to open a server: pip install "pyesdb[client]"')
@@ -63,16 +64,19 @@ def open(  # noqa: A001  (binding name)
     timeout: Duration = _DEFAULT_TIMEOUT,
     config: Mapping[str, Any] | str | PathLike[str] | None = None,
 ) -> Database:
-    """Open a directory as a database, making it if it is missing; ":memory:" is a private one.
+    """Open a database: a directory (created if it is missing), ":memory:", or a server.
 
-    "pyesdb://[TOKEN@]HOST[:PORT][/STORE]" is the database of a server (`pyesdb serve`); of the
-    arguments only `read_only` and `timeout` apply then. The timeout limits connecting. If it is
-    given, it is also the deadline of all calls that give none, in place of each store's setting.
-    `target` None: PYESDB_URL, else PYESDB_DATA_DIR.
-    For a directory, `durability` and `timeout` (seconds, at most
-    120) are defaults for stores created through this handle; `config` holds more of them: a
-    mapping of ServerSettings, or the path of a TOML file (None: PYESDB_CONFIG). `exclusive`: no
-    other process may open it meanwhile. `read_only`: no file is created or changed.
+    ":memory:" is a private database. "pyesdb://[TOKEN@]HOST[:PORT][/STORE]" is the database of a
+    server (`pyesdb serve`). If `target` is None, it is PYESDB_URL, else PYESDB_DATA_DIR.
+
+    For a server, only `read_only` and `timeout` apply. The timeout limits the time to connect. If
+    you pass it, it also replaces each store's setting as the default timeout of all calls.
+
+    For a directory, `durability` and `timeout` (seconds, at most 120) are defaults for stores
+    created through this handle. `config` has more such defaults: it is a mapping of ServerSettings,
+    or the path of a TOML file (None: PYESDB_CONFIG). `exclusive`: no other process may open the
+    directory while it is open here. `read_only`: no file is created or changed.
+
     Raises DatabaseNotFound, NotADatabase, DatabaseLocked, InvalidTarget, NoTarget, NewerFormat,
     InvalidConfig.
     """
@@ -146,7 +150,7 @@ class Opening:
     async def __aenter__(self) -> AsyncDatabase:
         if self._entered:  # one `async with` could close only the last of two databases
             raise RequestError(
-                "this open_async() is entered already: use the database of its `async with`, or "
+                "this open_async() was already entered: use the database of its `async with`, or "
                 "call open_async() again"
             )
         self._entered = True
@@ -184,7 +188,7 @@ def open_async(
 ) -> Opening:
     """Open a database for asyncio: enter the result with `async with`, or await it.
 
-    Parameters and errors are those of `open`.
+    It has the same parameters and errors as `open`.
     """
     return Opening(
         {

@@ -271,7 +271,7 @@ def test_what_is_open_is_not_opened_again_by_entering_it(data_dir: Path) -> None
     async def main() -> None:
         opening = pyesdb.open_async(data_dir, durability="os")
         async with opening as db:
-            with pytest.raises(pyesdb.RequestError, match="entered already"):
+            with pytest.raises(pyesdb.RequestError, match="already entered"):
                 await opening.__aenter__()
             await db.store().append("s", one())
         async with opening as again:

@@ -291,14 +291,14 @@ CURSOR = pyesdb.Cursor(1, 7)
 ADVICE: dict[str, tuple[Any, str]] = {
     "follow after the text of a cursor": (
         lambda s: s.follow(after=str(CURSOR)),
-        "; text that str(cursor) gave: Cursor.parse(text)",
+        "; convert the text of a cursor with Cursor.parse(text)",
     ),
-    "read after a cursor": (lambda s: s.read_all(after=CURSOR), "give its .position"),
+    "read after a cursor": (lambda s: s.read_all(after=CURSOR), "pass its .position"),
     "subscribe after a cursor": (
-        lambda s: s.save_subscription("x", select.everything, after=CURSOR), "give its .position"
+        lambda s: s.save_subscription("x", select.everything, after=CURSOR), "pass its .position"
     ),
     "reset to a cursor": (
-        lambda s: s.reset_subscription("x", after=CURSOR), "give its .position"
+        lambda s: s.reset_subscription("x", after=CURSOR), "pass its .position"
     ),
     "read text": (lambda s: s.read_all(select="order-1"), "select.stream('order-1')"),
     "follow text": (lambda s: s.follow("order-1"), "select.stream('order-1')"),

@@ -112,7 +112,7 @@ def test_a_token_that_is_not_known(server: Serving) -> None:
 
 
 def test_durability_is_for_directories(server: Serving, token: str) -> None:
-    with pytest.raises(OSError, match="the server has its own"):
+    with pytest.raises(OSError, match="a server has its own"):
         Accounts(at(server.url(token), PYESDB_DURABILITY="os"))
 
 

@@ -157,7 +157,7 @@ def test_two_upcasters_from_one_version(db: pyesdb.Database) -> None:
     types.add(Placed, version=2)
     types.upcast("Placed", from_version=1)(same)
     types.upcast("Placed", from_version=1)(lambda data: data)
-    assert "does the same" in problems(db, types)
+    assert "converts the same version" in problems(db, types)
 
 
 @pytest.mark.parametrize("start", [2, 3, 9])

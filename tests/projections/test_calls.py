@@ -125,7 +125,7 @@ def test_what_is_no_store(lite: Kit) -> None:
         lite.projection().catch_up("s", lite.target)  # type: ignore[arg-type]
     made = AsyncProjection("p")
     made.on("A")(nothing)
-    with pytest.raises(pyesdb.RequestError, match="Store there is Projection"):
+    with pytest.raises(pyesdb.RequestError, match="Store, use Projection"):
         asyncio.run(made.catch_up(lite.store, lite.target))  # type: ignore[arg-type]
 
 

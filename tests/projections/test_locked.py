@@ -18,7 +18,7 @@ from pyesdb.projections import sqlite as lite_model
 from tests.projections.conftest import kit_of
 from tests.projections.kits import TABLE, UPSERT, WITHOUT_WAL, WRONG, Kit
 
-TOLD = "waits for a reader"
+TOLD = "is waiting for a reader"
 
 
 @pytest.fixture(params=sorted(WITHOUT_WAL))

@@ -261,7 +261,7 @@ def test_a_lost_connection_is_logged_although_nobody_calls(
         for thread in threads:
             thread.join(SOON_S)
     assert len(said("was lost")) == len(said("connected to")) == 1
-    assert not said("waits for the server")
+    assert not said("is waiting for the server")
 
 
 def test_who_asks_with_little_time_does_not_wait_long_for_the_server(

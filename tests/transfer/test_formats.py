@@ -96,7 +96,7 @@ def test_an_array_of_any_size_is_read_in_bounded_memory(tmp_path: Path) -> None:
 
 
 FAULTS = {
-    "no end": ('[{"stream":"s","type":"T"}', "cut off at line 1: its array has no end"),
+    "no end": ('[{"stream":"s","type":"T"}', "cut off at line 1: its array has no closing bracket"),
     "cut event": ('[{"stream":"s","type":"T"},\n{"stream":"s","ty', "cut off at line 2: its last"),
     "no comma": ('[{"stream":"s","type":"T"}\n{"stream":"s","type":"T"}]', "line 2: expected"),
     "not JSON": (
@@ -223,8 +223,8 @@ BAD_CSV = {
         "line 2: data is text .* json.dumps",
     ),
     "bytes of Python": ("stream,type,data\ns,T,b'a'\n", "line 2: data is bytes"),
-    "an open quote": ('stream,type,data\ns,T,"{\n', "a quoted field has no end"),
-    "a row that was cut": ("stream,type,data\ns,T", "its last row is not whole"),
+    "an open quote": ('stream,type,data\ns,T,"{\n', "a quoted field has no closing quote"),
+    "a row that was cut": ("stream,type,data\ns,T", "its last row is incomplete"),
     "another table": ("name,price\ntea,3\n", "line 1: not a file of events: it begins with 'name"),
     "a code page": (CSV.encode("cp1252"), "line 2: byte 0xeb is not UTF-8"),
 }

@@ -185,7 +185,7 @@ def _of_append(
     outcome: Outcome, streams: list[str], token: Token
 ) -> AppendResult | AppendManyResult:
     if not isinstance(outcome, Appended):
-        raise RequestError("this command id belongs to a call that was no append")
+        raise RequestError("this command id belongs to a call that was not an append")
     found = tuple(
         _part(stream, outcome, token, index)
         for index, stream in zip(range(len(outcome.results)), streams, strict=True)

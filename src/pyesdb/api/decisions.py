@@ -46,7 +46,7 @@ def order_of(
     if isinstance(target, Selector):
         AppendCondition(target)  # raises what such a selector cannot guard
         if snapshot_every is not None:
-            raise RequestError("snapshots are of one stream: leave snapshot_every out")
+            raise RequestError("snapshots need a single stream as target: leave snapshot_every out")
     else:
         check_target(target)
     repeated = command_id is not None
@@ -69,7 +69,9 @@ def decision_of(answer: Any) -> list[Any]:
     if iscoroutine(answer) or isasyncgen(answer):
         if iscoroutine(answer):
             answer.close()
-        raise RequestError("decide is asynchronous: AsyncStore.handle awaits it, Store.handle not")
+        raise RequestError(
+            "decide is asynchronous: use AsyncStore.handle, because Store.handle cannot await it"
+        )
     return listed_or_one(answer, NewEvent, Append)
 
 
@@ -97,8 +99,8 @@ class Deadline:
         found = self._end - time.monotonic()
         if found <= 0:
             raise DeadlineExceeded(
-                "the time of handle() was over before its decision could be appended; nothing was "
-                "stored: give it a longer timeout, or make loading shorter with snapshot_every"
+                "handle() timed out before its decision could be appended; nothing was stored: "
+                "give it a longer timeout, or speed up loading with snapshot_every"
             )
         return found
 

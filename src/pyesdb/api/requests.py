@@ -215,16 +215,16 @@ def position_after(after: object, store_id: str, incarnation: int) -> int | None
     if isinstance(after, Cursor):
         if after.incarnation != incarnation:
             raise HistoryChanged(
-                f"cursor {after} belongs to another history of store {store_id!r}: "
-                "start anew, with after=0"
+                f"cursor {after} belongs to another history of store {store_id!r}: start again "
+                "with after=0"
             )
         return after.position
     if after == "end":
         return None
     if isinstance(after, str):
         raise RequestError(
-            f'after must be a position, a Cursor or "end", not {after!r:.60}; text that '
-            "str(cursor) gave: Cursor.parse(text)"
+            f'after must be a position, a Cursor or "end", not {after!r:.60}; convert the text of '
+            "a cursor with Cursor.parse(text)"
         )
     return check_int(after, "after")
 

@@ -31,7 +31,7 @@ class Outage:
             return False
         if not self._now and isinstance(error, DeadlineExceeded):
             self._now = True
-            logger.warning("%s waits for the server: %s", self._who, error)
+            logger.warning("%s is waiting for the server: %s", self._who, error)
         return True
 
     def over(self) -> None:

@@ -96,9 +96,9 @@ class Fold(Generic[S]):
         if other := next((s for s in covering if keeping.is_namesake(s)), None):
             logger.warning(
                 "the state of %r is computed from its events from version %d on: those before are "
-                "gone, and the snapshot %r at version %d was computed with another evolve, initial "
-                "state or other event types than today's (Decider(version=...) keeps snapshots in "
-                "use while code changes)",
+                "gone, and the snapshot %r at version %d was computed with another evolve, "
+                "initial state or other event types than the current ones (Decider(version=...) "
+                "keeps snapshots in use while code changes)",
                 other.stream,
                 first,
                 other.source,
@@ -245,7 +245,7 @@ def _reread(order: Order[S], fold: Fold[S], result: Result) -> Generator[Step, A
     except Exception as error:
         error.add_note(
             f"the decision is stored (command id {order.command_id}); the error came afterwards, "
-            "while its events were folded into the state: do not decide it again"
+            "while its events were folded into the state: do not repeat the decision"
         )
         raise
 
@@ -259,7 +259,7 @@ def _load(
         at: StreamVersion = yield Load(fold, keeping and keeping.source)
         if not fold.torn(at):
             return fold, at
-    raise Corrupt(f"stream {order.target!r} lacks events between others: run verify()")
+    raise Corrupt(f"stream {order.target!r} has a gap in its events: run verify()")
 
 
 def _found_after(
@@ -337,5 +337,8 @@ def _keep(
         yield Keep(keeping.source, part.version, keeping.data(fold.state), noted)
     except Exception as error:  # noqa: BLE001  (the command has succeeded in any case)
         logger.warning(
-            "no snapshot of stream %r at version %d: %s", order.target, part.version, error
+            "no snapshot was stored for stream %r at version %d: %s",
+            order.target,
+            part.version,
+            error,
         )

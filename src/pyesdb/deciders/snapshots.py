@@ -133,7 +133,9 @@ class Keeping(Generic[S]):
             kept = msgspec.json.decode(data, type=Kept)
             return encoding.decode_as(bytes(kept.state), self._kinds[kept.kind], "the state")
         except (msgspec.MsgspecError, KeyError) as error:
-            raise RequestError(f"the snapshot has no state of this decider: {error}") from error
+            raise RequestError(
+                f"the snapshot does not contain a state of this decider: {error}"
+            ) from error
         except PyesdbError as error:
             raise RequestError(str(error)) from error
 

@@ -50,7 +50,8 @@ def node_of(database: "Database") -> Node:
     backend = database._backend  # pyright: ignore[reportPrivateUsage]
     if not isinstance(backend, EmbeddedDatabase):
         raise RequestError(
-            "this needs the files of the database: open its directory on the machine that has it"
+            "this call needs the files of the database: open its directory on the machine that "
+            "has it"
         )
     return backend.node
 

@@ -75,7 +75,7 @@ def open_target(
     check_bool(read_only, "read_only")
     check_bool(exclusive, "exclusive")
     if read_only and exclusive:
-        raise RequestError("read_only and exclusive exclude each other")
+        raise RequestError("read_only and exclusive cannot be combined")
     loaded = load(config, os.environ)
     keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
     server = {**loaded.server(), **_arguments(durability, timeout)}
@@ -94,7 +94,7 @@ def open_target(
             _refuse_variable(place)
         file_systems.check(base, exists=exists, allowed=_any_file_system(loaded))
         if exists and keys is not None and (fault := keys.fault()):
-            warnings.warn(f"{fault}: encrypted stores do not open", UserWarning, stacklevel=4)
+            warnings.warn(f"{fault}: encrypted stores cannot be opened", UserWarning, stacklevel=4)
         node = open_node(
             base,
             create=create,
@@ -155,8 +155,8 @@ def _refuse_variable(place: str) -> None:
     found = _VARIABLE.match(place)
     if found and found[1] in os.environ:
         raise InvalidTarget(
-            f"{place} begins with the variable {found[1]}, which only a shell fills in: write "
-            "the path itself, or ~ for the home directory"
+            f"{place} begins with the variable {found[1]}, which only a shell expands: write the "
+            "path itself, or ~ for the home directory"
         )
 
 

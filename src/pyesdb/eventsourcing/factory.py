@@ -215,9 +215,9 @@ class PyesdbFactory(
                 continue
             if name != key or os.environ.get(key) != value:
                 raise OSError(
-                    f"{key} is not a setting of an application; those are "
-                    f"{', '.join(sorted(known))}. "
-                    "Set others for the whole process, or change the store with update_store"
+                    f"{key} is not a setting of an application; its settings are "
+                    f"{', '.join(sorted(known))}. Set others for the whole process, or change the "
+                    "store with update_store"
                 )
 
     def _originator_id_type(self) -> OriginatorIdType:

@@ -45,7 +45,7 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
         del kwargs  # a snapshot has no tracking record
         if len(stored_events) > 1:
             raise NotSupportedError(
-                "snapshots are recorded one per call: several would not be all or nothing"
+                "snapshots are recorded one per call: several could not be stored atomically"
             )
         for snapshot in stored_events:
             self._record(snapshot)

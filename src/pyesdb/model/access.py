@@ -97,7 +97,7 @@ def check_token_name(name: object) -> str:
         )
     if name in (LOCAL, PEER, CLUSTER, ANYBODY, UNKNOWN):
         raise RequestError(
-            f"{name!r} stands for clients without a token of their own: choose another"
+            f"{name!r} is reserved for clients without their own token: choose another name"
         )
     return name
 
@@ -112,13 +112,13 @@ def check_grant(
     for pattern in patterns:
         if not isinstance(pattern, str) or not _PATTERN.match(pattern):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise RequestError(
-                f"{pattern!r:.80} stands for no store: use letters, digits, - and _, "
-                "* for any characters, ? for one"
+                f"{pattern!r:.80} cannot match any store: use letters, digits, - and _, * for any "
+                "characters, ? for one"
             )
     if unknown := wanted.difference(RIGHTS):
         raise RequestError(f"there is no right {min(map(str, unknown))!r:.80}: use {_words()}")
     if not wanted or not patterns or len(patterns) > _PATTERNS_MAX:
-        raise RequestError(f"a token has 1-{_PATTERNS_MAX} patterns of stores, and rights")
+        raise RequestError(f"a token needs 1-{_PATTERNS_MAX} store patterns and at least one right")
     if "admin" in wanted and "*" not in patterns:
         raise RequestError('"admin" is a right on the whole database: give it with the stores "*"')
     if calls_per_second is not None and not 0 < calls_per_second <= 1_000_000:

@@ -86,7 +86,7 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
             pass
         case _:
             raise AccessDenied(
-                f"{type(command).__name__} belongs to the node, which proposes it itself"
+                f"{type(command).__name__} is an internal command that only the node may propose"
             )
     _stamp(command)
 
@@ -97,7 +97,7 @@ def _stamp(command: c.Command) -> None:
         raise RequestError("the id of a command must have 16 bytes")
     _int(command.expires, "expires")
     if command.digest != c.digest_again(command):
-        raise RequestError("the digest of the command is not that of its content")
+        raise RequestError("the digest of the command does not match its content")
     if isinstance(command, c.AppendEvents):
         return  # its parts are checked, and so are the sizes of its names when its digest is made
     size = c.encoded_size(command)
@@ -153,10 +153,10 @@ def _part(part: c.StreamAppend) -> None:
     if part.stream != EVENTS:
         check_target(part.stream)
     elif part.expected != ANY:
-        raise RequestError("events of no stream take expected=ANY only")
+        raise RequestError("events without a stream accept only expected=ANY")
     _events(part.events)
     if c.stream_append(part.stream, part.expected, part.events) != part:
-        raise RequestError("the size or the digest of an append is not that of its events")
+        raise RequestError("the size or the digest of an append does not match its events")
 
 
 def _events(events: list[Record]) -> None:
@@ -276,4 +276,4 @@ def _settled(command: c.Claim | c.Settle) -> None:
         _int(command.limit, "limit")
         _positions(command.positions)
         if list(command.positions) != sorted(set(command.positions)):
-            raise RequestError("positions of a claim must grow")
+            raise RequestError("the positions of a claim must increase")

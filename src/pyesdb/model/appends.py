@@ -63,7 +63,7 @@ def target_of(stream: object, expected: object) -> tuple[str, int]:
     if stream is not None:
         return check_target(stream), code
     if code != ANY:
-        raise RequestError("events of no stream (stream=None) take expected=ANY only")
+        raise RequestError("events without a stream (stream=None) accept only expected=ANY")
     return EVENTS, code
 
 

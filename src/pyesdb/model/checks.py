@@ -15,7 +15,7 @@ def check_int(value: object, what: str, *, least: int = 0) -> int:
     """Check an int of at least `least` (a bool is not an int here)."""
     if type(value) is not int or not least <= value < POSITION_MAX:
         place = what in _PLACES and isinstance(value, Cursor)
-        hint = ": give its .position" if place else ""
+        hint = ": pass its .position" if place else ""
         raise RequestError(f"{what} must be an int of at least {least}, not {value!r:.60}{hint}")
     return value
 

@@ -347,7 +347,9 @@ def decode_entry(data: bytes) -> Entry:
     try:
         return _entry_decoder.decode(data)
     except msgspec.ValidationError as error:
-        raise NewerFormat(f"an entry of a later release: {error}: upgrade pyesdb") from None
+        raise NewerFormat(
+            f"this entry was written by a newer release: {error}: upgrade pyesdb"
+        ) from None
 
 
 def stream_append(stream: str, expected: int, events: list[Record]) -> StreamAppend:

@@ -33,7 +33,7 @@ class StoreSettings(TypedDict, total=False):
 
 
 class StoreChanges(StoreSettings, total=False):
-    """What `update_store` can change: settings, and the template for the others."""
+    """What `update_store` can change: settings, and the template that supplies the other values."""
 
     template: str | None
 
@@ -91,4 +91,6 @@ class StoreConfig(msgspec.Struct, frozen=True):
             return self.origins[key]
         from pyesdb.model.errors import InvalidConfig
 
-        raise InvalidConfig(f"unknown setting {key!r:.60}: known are {', '.join(self.origins)}")
+        raise InvalidConfig(
+            f"unknown setting {key!r:.60}: the settings are {', '.join(self.origins)}"
+        )

@@ -197,7 +197,7 @@ def decode_hook(cls: Any, value: Any) -> Any:
         return reader(cls)(_encoder.encode(value))
     if isinstance(value, get_origin(cls) or cls):  # Iterable[int]
         return value
-    raise TypeError(f"a {cls.__name__} has no form in JSON")
+    raise TypeError(f"a {cls.__name__} has no JSON representation")
 
 
 def decode_as(data: bytes, type_: type[Any], what: str, of: object = None) -> Any:

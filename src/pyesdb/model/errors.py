@@ -91,7 +91,7 @@ class InvalidConfig(RequestError):
 
 
 class InvalidTarget(RequestError):
-    """The target is neither a directory nor ":memory:"."""
+    """The target is not a valid directory, ":memory:" or server address."""
 
 
 class NoTarget(RequestError):
@@ -119,11 +119,11 @@ class WindowFull(RequestError):
 
 
 class ConflictError(PyesdbError):
-    """The state is not what the caller expected: read again and decide anew."""
+    """The state is not what the caller expected: read it and decide again."""
 
 
 class WrongExpectedVersion(ConflictError):
-    """The stream is not at the expected version: read it again and decide anew."""
+    """The stream is not at the expected version: read it and decide again."""
 
     stream: str
     expected: ExpectedVersion
@@ -131,7 +131,7 @@ class WrongExpectedVersion(ConflictError):
 
 
 class ConditionFailed(ConflictError):
-    """An event that matches the append condition exists: read again and decide anew."""
+    """An event that matches the append condition exists: read the events and decide again."""
 
     position: int
 
@@ -161,7 +161,7 @@ class ProjectionBusy(ConflictError):
 
 
 class NotFound(PyesdbError, LookupError):
-    """There is no such thing."""
+    """The requested object does not exist."""
 
 
 class DatabaseNotFound(NotFound):
@@ -169,7 +169,7 @@ class DatabaseNotFound(NotFound):
 
 
 class NotADatabase(NotFound):
-    """The directory has other contents than a pyesdb database: choose another one."""
+    """The directory is not empty and is not a pyesdb database: choose another one."""
 
 
 class StoreNotFound(NotFound):
@@ -208,7 +208,7 @@ class Unauthenticated(AccessDenied):
 
 
 class Unavailable(PyesdbError):
-    """Not possible now; nothing was stored; the same call may work later."""
+    """The call is not possible now. Nothing was stored. The same call may work later."""
 
     retryable = True
 
@@ -222,7 +222,7 @@ class DatabaseLocked(Unavailable):
 
 
 class StoreFrozen(Unavailable):
-    """The store is frozen: it answers reads only."""
+    """The store is frozen, so it is read-only."""
 
     retryable = False
 
@@ -251,7 +251,7 @@ class ConnectionLost(Unavailable, ConnectionError):
 
 
 class DeadlineExceeded(Unavailable, TimeoutError):
-    """The deadline passed while the call waited for its turn: nothing was stored, call again."""
+    """The deadline passed while the call was queued. Nothing was stored. Try again."""
 
     def __str__(self) -> str:
         return PyesdbError.__str__(self)

@@ -89,13 +89,15 @@ def _check_tag(name: str) -> str:
 def check_tags(tags: object) -> tuple[str, ...]:
     """Tags in the order given, each once; raises InvalidEvent."""
     if isinstance(tags, (str, bytes)):
-        raise InvalidEvent(f"tags must be an iterable of strings, not one: use tags=[{tags!r:.60}]")
+        raise InvalidEvent(
+            f"tags must be an iterable of strings, not a single string: use tags=[{tags!r:.60}]"
+        )
     try:
         found = tuple(dict.fromkeys(cast("Iterable[Any]", tags)))
     except TypeError:
         raise InvalidEvent(f"tags must be strings, not {tags!r:.60}") from None
     if len(found) > limits.TAGS_MAX:
-        raise InvalidEvent(f"an event may have {limits.TAGS_MAX} tags, not {len(found)}")
+        raise InvalidEvent(f"an event may have at most {limits.TAGS_MAX} tags, not {len(found)}")
     for tag in found:
         if not isinstance(tag, str):
             raise InvalidEvent(f"tags must be strings, not {type(tag).__name__}")
@@ -119,8 +121,8 @@ def check_store_id(store_id: object) -> str:
     if _STORE_ID.match(store_id) and store_id not in _DEVICES:
         return store_id
     raise InvalidStoreId(
-        f"store id {store_id!r:.80} must match [a-z][a-z0-9_-]{{0,62}} and be no device name; "
-        f"the nearest legal one is {nearest_store_id(store_id)!r}"
+        f"store id {store_id!r:.80} must match [a-z][a-z0-9_-]{{0,62}} and must not be a device "
+        f"name; the nearest valid id is {nearest_store_id(store_id)!r}"
     )
 
 

@@ -19,14 +19,14 @@ _LIMITS = {
     ),
     "max_append_events": ("events in one append", "split the call"),
     "max_append_bytes": ("bytes in one append", "split the call"),
-    "max_events": ("events of the store", "scavenge or raise it"),
-    "max_bytes": ("bytes of the store", "scavenge or raise it"),
+    "max_events": ("events of the store", "scavenge, or raise the limit"),
+    "max_bytes": ("bytes of the store", "scavenge, or raise the limit"),
     "max_streams": ("streams of the store", "raise it"),
     "condition_scan": (
         "index rows that the condition examines",
         "pass after=, or select by a rarer tag",
     ),
-    "claim_events": ("events of one claim", "name fewer at once"),
+    "claim_events": ("events of one claim", "pass fewer events at a time"),
     "selector_bytes": (
         "bytes of a condition or a subscription's selector",
         "select by fewer or shorter names",
@@ -59,7 +59,7 @@ def _snapshot_missing(f: Fields) -> str:
 
 def _request(f: Fields) -> str:
     if "last" not in f:
-        return "positions of a claim must grow"
+        return "the positions of a claim must increase"
     return (
         f"stream {f['stream']!r} ends at version {f['last']}: a snapshot at {f['version']} is "
         "beyond it"
@@ -69,7 +69,7 @@ def _request(f: Fields) -> str:
 _TEXTS: dict[str, Callable[[Fields], str]] = {
     "wrong_expected_version": lambda f: (
         f"stream {f['stream']!r} is at {version_of(f['actual'])!r}, not at "
-        f"{expected_of(f['expected'])!r}: read it again and decide anew"
+        f"{expected_of(f['expected'])!r}: read it and decide again"
     ),
     "stream_not_found": lambda f: f"there is no stream {f['stream']!r}",
     "stream_deleted": lambda f: (
@@ -79,20 +79,21 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
     "limit_exceeded": _limit,
     "tracking_conflict": lambda f: (
         f"source {f['source']!r} is recorded up to {f['recorded']}, so {f['position']} is stored "
-        "already: go on after it"
+        "already: continue after it"
     ),
     "condition_failed": lambda f: (
-        f"an event at position {f['position']} matches the condition: read again and decide anew"
+        f"an event at position {f['position']} matches the condition: read the events and decide "
+        "again"
     ),
     "command_mismatch": lambda _: (
-        "this command id already succeeded with other content: use a new id (an event that is made "
-        "anew has a new id: repeat with the same NewEvents, or give them ids)"
+        "this command id already succeeded with other content: use a new id (each new NewEvent "
+        "has a new id: repeat the call with the same NewEvents, or give them ids)"
     ),
     "deadline_exceeded": lambda _: (
         "the command arrived more than 120 s after it was made: nothing was stored, call again"
     ),
     "store_removed": lambda _: "the store was removed",
-    "store_frozen": lambda _: "the store is frozen: it answers reads only; thaw_store() first",
+    "store_frozen": lambda _: "the store is frozen: it is read-only until you call thaw_store()",
     "request_error": _request,
     "snapshot_conflict": lambda f: (
         f"there is another snapshot of {f['stream']!r} by {f['source']!r} at version "
@@ -103,10 +104,11 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
     "subscription_removed": lambda _: "the subscription was removed",
     "subscription_already_exists": lambda f: (
         f"subscription {f['name']!r} exists with another selector or other settings: "
-        "exist_ok=True takes it as it is, update_subscription() changes its settings"
+        "exist_ok=True keeps it unchanged, update_subscription() changes its settings"
     ),
     "invalid_config": lambda _: (
-        'on_poison="park_stream" needs order="stream": without an order nothing can wait'
+        'on_poison="park_stream" needs order="stream": without an order, later events cannot wait '
+        "for a parked one"
     ),
 }
 

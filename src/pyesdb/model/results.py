@@ -126,8 +126,11 @@ class BackupInfo(msgspec.Struct, frozen=True):
 
 
 class StoreStats(msgspec.Struct, frozen=True):
-    """Figures of a store: stored events, including hidden ones until a scavenge; streams that ever
-    existed; bytes of the encoded events, which `max_bytes` limits; the last position.
+    """Statistics of a store.
+
+    They count the stored events (including hidden ones until a scavenge), the streams that ever
+    existed, and the bytes of the encoded events, which `max_bytes` limits. They also have the last
+    position.
     """
 
     events: int

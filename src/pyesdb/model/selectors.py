@@ -84,7 +84,7 @@ def glob(pattern: str) -> re.Pattern[str]:
 
 
 class Selector(msgspec.Struct, frozen=True):
-    """A set of events; combine with & and |. Made by `select` and `Query`."""
+    """A set of events; combine selectors with & and |. Created by `select` and `Query`."""
 
     clauses: tuple[Clause, ...]
 
@@ -200,7 +200,9 @@ class select:  # noqa: N801  (binding name: a namespace)
         event that the rest of the selector matches (alone: a full scan).
         """
         if not isinstance(fields, Mapping) or not fields:  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise InvalidSelector("payload takes a mapping of paths to values, with at least one")
+            raise InvalidSelector(
+                "payload takes a mapping of paths to values, with at least one entry"
+            )
         found: list[tuple[str, str]] = []
         for path, value in fields.items():
             key = payload_key(value) if value == value else None  # NaN equals nothing
@@ -252,8 +254,8 @@ def check_selector(selector: object, what: str = "select=") -> Selector:
 class AppendCondition:
     """A dynamic consistency boundary: the append fails if a matching event exists (dcb.events).
 
-    `after`: only events after this position count (the `head` of the read behind the decision). The
-    selector may name types, tags and streams.
+    `after`: only events after this position count. Pass the `head` of the read that the decision is
+    based on. The selector may name types, tags and streams.
     """
 
     __slots__ = ("after", "fail_if_events_match")

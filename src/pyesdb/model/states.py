@@ -5,7 +5,7 @@ from typing import Literal
 
 
 class StreamState(Enum):
-    """What an append may expect of a stream, besides a version (API "Append")."""
+    """What an append may expect of a stream, instead of a version."""
 
     ANY = "any"
     NO_STREAM = "no_stream"

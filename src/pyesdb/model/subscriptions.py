@@ -70,11 +70,13 @@ class Kept(Rules, frozen=True):
 
 
 class SubscriptionInfo(msgspec.Struct, frozen=True):
-    """A persistent subscription. `position`: all selected events up to here were delivered, or are
-    queued for delivery. `lag`: positions after it, selected or not, and events before it that wait
-    for a retry or for others of their stream; events blocked by a parked event do not count.
-    `in_flight`: delivered, not settled. `consumers`: how many hold events. `oldest_unacked`: since
-    when the oldest event in flight is held.
+    """The state of a persistent subscription.
+
+    `position`: all selected events up to here were delivered, or are queued for delivery. `lag`:
+    the positions after it, selected or not, plus the events before it that wait for a retry or for
+    other events of their stream; events blocked by a parked event do not count. `in_flight`: events
+    that are delivered but not settled. `consumers`: the number of consumers that hold events.
+    `oldest_unacked`: since when the oldest event in flight has been held.
     """
 
     name: str

@@ -82,7 +82,7 @@ class Token(_Mark, frozen=True, gc=False):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """The token that `str(token)` described; raises RequestError."""
+        """Parse the text that `str(token)` returned. Raises RequestError."""
         return cls(*_parse(text, "t1", "token"))
 
 
@@ -100,5 +100,5 @@ class Cursor(_Mark, frozen=True, gc=False):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """The cursor that `str(cursor)` described; raises RequestError."""
+        """Parse the text that `str(cursor)` returned. Raises RequestError."""
         return cls(*_parse(text, "c1", "cursor"))

@@ -56,7 +56,7 @@ class CleanUp:
 
 @dataclass(frozen=True)
 class Cleaned:
-    """What a policy did with a store, would do (`done` False), or failed to do (`error`)."""
+    """What a policy did with a store, would do (`done` is False), or failed to do (`error`)."""
 
     store_id: str
     action: Literal["remove", "freeze"]

@@ -107,7 +107,7 @@ class AsyncProjector:
         if not isinstance(store, pyesdb.AsyncStore):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise pyesdb.RequestError(
                 f"an AsyncProjection follows an AsyncStore, not {type(store).__name__}: for a "
-                "Store there is Projection"
+                "Store, use Projection"
             )
         self._projection = projection
         self._store = store

@@ -16,7 +16,9 @@ from pyesdb.projections.store_files import refuse_store_file
 
 _NUMBER = "SELECT txid_current()"
 _BEGIN, _COMMIT, _ROLLBACK = "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK"
-HINT = "a handler must not end the transaction: the projection does, with its checkpoint"
+HINT = (
+    "a handler must not end the transaction: the projection commits it together with its checkpoint"
+)
 
 
 class AlchemyModel:
@@ -41,7 +43,7 @@ class AlchemyModel:
         name = target.dialect.name
         if name not in {"sqlite", "postgresql"}:
             raise pyesdb.RequestError(
-                f"read models through SQLAlchemy are SQLite or PostgreSQL, not {name}"
+                f"a read model with SQLAlchemy must be SQLite or PostgreSQL, not {name}"
             )
         self.dialect: Dialect = SQLITE if name == "sqlite" else POSTGRES
 

@@ -41,8 +41,7 @@ class Declared:
             )
         if select is not None and not isinstance(select, pyesdb.Selector):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise pyesdb.InvalidSelector(
-                f"a projection selects by a selector, not by {type(select).__name__}: see "
-                "pyesdb.select"
+                f"select must be a selector, not {type(select).__name__}: see pyesdb.select"
             )
         if type(batch) is not int or not 0 < batch <= BATCH_MAX:
             raise pyesdb.RequestError(f"batch must be 1 to {BATCH_MAX:,} events, not {batch!r:.60}")
@@ -70,9 +69,13 @@ class Declared:
         for name in types:
             pyesdb.select.event_type(name)  # raises InvalidSelector for an invalid type
             if name in self._handlers:
-                raise pyesdb.RequestError(f"projection {self.name!r} has a handler for {name!r}")
+                raise pyesdb.RequestError(
+                    f"projection {self.name!r} already has a handler for {name!r}"
+                )
         if not types and self._others is not None:
-            raise pyesdb.RequestError(f"projection {self.name!r} has a handler for other events")
+            raise pyesdb.RequestError(
+                f"projection {self.name!r} already has a handler for other events"
+            )
 
         def registered(handler: H) -> H:
             self._check(handler, "handler")

@@ -130,7 +130,9 @@ class PostgresModel:
         ours = connection is not self._target
         if not connection.closed and not await self._clean():
             if not ours:
-                log.warning("a connection is closed, because a projection was interrupted using it")
+                log.warning(
+                    "a connection was closed, because a projection was interrupted while using it"
+                )
             await settled(connection.close())
         if self._is_pool:
             await settled(self._target.putconn(connection))

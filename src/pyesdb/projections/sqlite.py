@@ -67,8 +67,8 @@ class Readers:
         if not self._warned:
             self._warned = True
             log.warning(
-                "a projection waits for a reader of its SQLite read model, which is not in WAL "
-                "mode: PRAGMA journal_mode = WAL, once, or let readers end"
+                "a projection is waiting for a reader of its SQLite read model, which is not in "
+                "WAL mode: run PRAGMA journal_mode = WAL once, or end the reads"
             )
 
 

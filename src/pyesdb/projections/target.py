@@ -32,8 +32,7 @@ def read_model(target: Target, *, is_async: bool) -> ReadModel:
 
         if is_async:
             raise pyesdb.RequestError(
-                "the asynchronous half uses SQLite on its own thread: pass the path, "
-                "not a connection"
+                "AsyncProjection uses SQLite on its own thread: pass the path, not a connection"
             )
         return SqliteModel(target)
     return _foreign(target, is_async=is_async)
@@ -78,7 +77,7 @@ def _foreign(target: Target, *, is_async: bool) -> ReadModel:
         if any((library, name) in kinds for name in (_SYNC if is_async else _ASYNC)[package]):
             half = "AsyncProjection" if not is_async else "Projection"
             raise pyesdb.RequestError(
-                f"{type(target).__name__} belongs to the other half: use {half}"
+                f"{type(target).__name__} cannot be used with this class: use {half}"
             )
     raise pyesdb.RequestError(
         f"{type(target).__name__} is not a read model: pass a path, a connection of sqlite3 or "

@@ -99,9 +99,14 @@ class When:
         raised = self.raised
         if raised is None:
             shown = "\n".join(_shown(self.decided)) or "nothing"
-            _fail(f"{error.__name__} was expected, but no error was raised; decided was:\n{shown}")
+            _fail(
+                f"{error.__name__} was expected, but no error was raised; the decided events "
+                f"are:\n{shown}"
+            )
         if not isinstance(raised, error):
-            text = f"{error.__name__} was expected, but {type(raised).__name__} raised: {raised}"
+            text = (
+                f"{error.__name__} was expected, but {type(raised).__name__} was raised: {raised}"
+            )
             raise AssertionError(text) from raised
         if match is not None and not re.search(match, str(raised)):
             text = f"the text of {error.__name__} does not match {match!r}: {raised}"

@@ -107,7 +107,7 @@ class Records:
 
     def _invalid(self, error: Exception, raw: bytes) -> InvalidExport:
         if not raw.endswith(b"\n") and not self.lines.ended and "truncated" in str(error):
-            return self.lines.truncated("its last line is not whole")
+            return self.lines.truncated("its last line is incomplete")
         copied = b'\\\\"' in raw or b"\\\\\\\\x" in raw
         return self.lines.invalid(f"{error}{COPIED if copied else _constants(raw)}")
 
@@ -389,7 +389,7 @@ def _csv(lines: Lines, header: _Header) -> Iterator[tuple[int, bytes]]:
             fields = next(rows, None)
         except csv.Error as error:
             if "unexpected end" in str(error):
-                raise lines.truncated("a quoted field has no end") from None
+                raise lines.truncated("a quoted field has no closing quote") from None
             raise lines.invalid(f"this is not a row of CSV: {error}") from None
         if fields is None:
             return
@@ -400,7 +400,7 @@ def _csv(lines: Lines, header: _Header) -> Iterator[tuple[int, bytes]]:
         if not row:
             continue
         if len(fields) < count and not lines.ended:
-            raise lines.truncated("its last row is not whole")
+            raise lines.truncated("its last row is incomplete")
         number += 1
         yield number, msgspec.json.encode(row)
 

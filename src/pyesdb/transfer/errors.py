@@ -27,7 +27,7 @@ class TruncatedExport(InvalidExport):
 
 
 class SourceConflict(pyesdb.ConflictError):
-    """This source name was used for other events. None of the new ones may be skipped silently."""
+    """This source name was used for other events. Continuing would silently skip new events."""
 
     source: str
     position: int

@@ -41,7 +41,7 @@ _BINARY: dict[bytes, str] = {
     b"-- MySQL dump": "a dump of MySQL: run it in a database, and import what a query on its table "
     "prints, as JSON or CSV",
     b"ARROW1": "an Arrow or Feather file: convert it to JSON Lines, with pandas for example",
-    b"\xd0\xcf\x11\xe0": "a workbook of an old Excel: save the sheet as CSV UTF-8",
+    b"\xd0\xcf\x11\xe0": "a workbook in the old Excel format: save the sheet as CSV UTF-8",
     b"Obj\x01": "an Avro file: convert it to JSON Lines",
     b"BZh": "compressed with bzip2: bunzip2 -c FILE | pyesdb import -",
     b"\xfd7zXZ\0": "compressed with xz: xz -dc FILE | pyesdb import -",
@@ -245,7 +245,7 @@ class Lines(Iterator[bytes]):
             match text.next():
                 case "":
                     if inside:
-                        raise self.truncated("its array has no end")
+                        raise self.truncated("its array has no closing bracket")
                     return
                 case "[" if not inside:
                     inside, wanted = True, False
@@ -355,7 +355,7 @@ class _Text:
                     f"this is not JSON: {error.msg}{COPIED if copied else ''}", number
                 ) from None
         if self._ended:
-            raise self._lines.truncated("its last event is not whole")
+            raise self._lines.truncated("its last event is incomplete")
         if len(self._text) - self._at > LINE_BYTES_MAX:
             raise self._lines.invalid(f"an event is longer than {LINE_BYTES_MAX:,} bytes")
         return 0

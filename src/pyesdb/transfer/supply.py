@@ -109,7 +109,7 @@ class ExportFile:
             line = self._line(raw)
             last = self._position(line, last)
             if line.id is None:
-                raise self.lines.invalid("an export has the id of every event")
+                raise self.lines.invalid("every event of an export must have an id")
             stream = self._stream(line.stream)
             if last <= past:
                 self.skipped += 1
@@ -150,7 +150,7 @@ class ExportFile:
 
     def _broken(self, error: Exception) -> InvalidExport:
         if not self.lines.ended:
-            return self.lines.truncated("its last line is not whole")
+            return self.lines.truncated("its last line is incomplete")
         return self.lines.invalid(str(error))
 
     def _position(self, line: export_format.Line, last: int) -> int:
@@ -174,7 +174,7 @@ class ExportFile:
                 "again"
             )
         if not all(line.isspace() for line in self.lines):
-            raise self.lines.invalid("there is more after the end of the export")
+            raise self.lines.invalid("there is more data after the end of the export")
 
 
 def _unix(line: bytes) -> bytes:

@@ -116,8 +116,8 @@ class Codec:
 
     def _refused(self, event: NewEvent, reason: str, advice: str) -> InvalidEvent:
         return InvalidEvent(
-            f"the event {event.type!r} would not become the same {name_of(self.cls)} of version "
-            f"{self.version} when it is read ({reason}); nothing was stored: {advice}",
+            f"the event {event.type!r} would not be read back as the same {name_of(self.cls)} of "
+            f"version {self.version} ({reason}); nothing was stored: {advice}",
             type=event.type,
             schema_version=self.version,
         )
@@ -148,7 +148,7 @@ class Codec:
             if not isinstance(document, dict):
                 what = type(document).__name__
                 raise TypeError(f"upcaster {called(upcaster)} returned a {what}, not a dict")
-        return numbers.encode(document, "what the upcasters made of it")
+        return numbers.encode(document, "the result of the upcasters")
 
     def _unreadable(
         self, event: RecordedEvent, stored: int | None, error: Exception
@@ -158,7 +158,7 @@ class Codec:
         return _invalid(
             event,
             stored,
-            f"{_where(event)}{version} does not become a {name_of(self.cls)} of version "
+            f"{_where(event)}{version} cannot be decoded as a {name_of(self.cls)} of version "
             f"{self.version}: {reason}. Correct the class or its upcasters; its data is in "
             "event.data, and event.json() decodes it without them",
         )
@@ -219,11 +219,11 @@ def _msgspec(cls: type) -> Callable[[bytes], Any]:
                 "of attrs). Give the field a plain default, and set it in __attrs_post_init__"
             )
         raise NoCodec(
-            f"objects of {name_of(cls)} cannot be made of stored data: {reason}"
+            f"objects of {name_of(cls)} cannot be created from stored data: {reason}"
         ) from error
 
 
 def _schema_of_foreign(cls: type) -> dict[str, Any]:
     if kind_of(cls) != "pydantic":
-        raise TypeError(f"it has a field of type {name_of(cls)}, which has no form in JSON")
+        raise TypeError(f"it has a field of type {name_of(cls)}, which has no JSON representation")
     return {"type": "object"}

@@ -213,7 +213,9 @@ class _Resolving:
                     f"register the class at version {start + 1}"
                 )
             elif start in chains[name]:
-                self._problem(f"{where}: {called(chains[name][start])} does the same: keep one")
+                self._problem(
+                    f"{where}: {called(chains[name][start])} converts the same version: keep one"
+                )
             else:
                 chains[name][start] = function
         for name, chain in chains.items():

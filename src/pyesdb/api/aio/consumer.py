@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def task_gone(owner: Owner) -> bool:
-    """Whether a task is done: then it has handed on what it got, as that of a `wait_for` does."""
+    """True if a task is done. It has then passed its event on, like the task of a `wait_for`."""
     return not isinstance(owner, asyncio.Task) or owner.done()
 
 
@@ -48,7 +48,7 @@ class AsyncHandling:
 class AsyncConsumer(AsyncIterator[DeliveredEvent]):
     """See `Consumer`; tasks of one event loop may share it.
 
-    It starts when it is entered or first stepped.
+    It starts when it is entered or first asked for an event.
     """
 
     def __init__(
@@ -129,7 +129,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         return event
 
     async def get(self, timeout: Duration | None = None) -> DeliveredEvent | None:
-        """See `Consumer.get`. Cancelled: nothing is lost, the next call gives it."""
+        """See `Consumer.get`. If cancelled, no event is lost: the next call returns it."""
         return await self._next(wait_s(timeout))
 
     def handling(self, event: DeliveredEvent) -> AsyncHandling:
@@ -141,7 +141,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         self._started().ack(event)
 
     def ack_until(self, event: DeliveredEvent) -> None:
-        """See `Consumer.ack_until`; not what is in the hands of another task."""
+        """See `Consumer.ack_until`. Events that another task holds are not acknowledged."""
         self._started().ack_until(event)
 
     def nack(
@@ -164,7 +164,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
     async def run(self, handler: Handler, *, workers: int = 1) -> None:
         """Call `handler`, a function or a coroutine function, with each event until `stop`.
 
-        In `workers` tasks; then close. See `Consumer.run`.
+        It runs in `workers` tasks, and closes the consumer at the end. See `Consumer.run`.
         """
         count = check_run(handler, workers)
         try:

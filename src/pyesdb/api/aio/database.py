@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
 
 class AsyncDatabase:
-    """Many event stores in one directory, for asyncio; made by `open_async`.
+    """Many event stores in one directory or server, for asyncio. Created by `open_async`.
 
-    The methods mean what those of `Database` mean.
+    Its methods behave like the methods of `Database`.
     """
 
     def __init__(self, backend: "AsyncDatabaseBackend") -> None:
@@ -121,7 +121,7 @@ class AsyncDatabase:
     ) -> BackupInfo:
         """See `Database.backup_store`; `on_progress` is called on another thread.
 
-        Cancelling ends it, and leaves no file.
+        Cancelling aborts the backup, and leaves no file.
         """
         return await self._backend.administer(a.BackUpStore(store_id, path), on_progress)
 
@@ -138,7 +138,8 @@ class AsyncDatabase:
     ) -> AsyncStore:
         """See `Database.restore_backup`; `on_progress` is called on another thread.
 
-        Cancelling ends it before the store appears, or has come too late.
+        Cancelling aborts the restore before the store appears. If it comes too late, the store is
+        restored.
         """
         return self.store(await self._backend.administer(a.RestoreBackup(path, as_), on_progress))
 

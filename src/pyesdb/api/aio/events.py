@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 
 class AsyncEvents(AsyncIterator[RecordedEvent]):
-    """Events of a read, page by page; the read starts when it is entered or first stepped."""
+    """The events of a read, fetched page by page. It starts when it is entered or iterated."""
 
     def __init__(self, find: "Callable[[], Awaitable[AsyncRead]]") -> None:
-        """`find` gives the read when it starts."""
+        """`find` returns the read when it starts."""
         self._find = find
         self._read: AsyncRead | None = None
         self._page: list[RecordedEvent] = []
@@ -33,12 +33,14 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
 
     def _started(self) -> "AsyncRead":
         if self._read is None:
-            raise RuntimeError("the read has not started: enter it with `async with`, or step it")
+            raise RuntimeError(
+                "the read has not started: enter it with `async with`, or iterate over it"
+            )
         return self._read
 
     @property
     def version(self) -> StreamVersion:
-        """The stream's last version when the read started; RuntimeError before."""
+        """The stream's last version when the read started. Raises RuntimeError before the start."""
         return self._started().version
 
     @property
@@ -47,14 +49,14 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         return self._started().head
 
     async def to_list(self) -> list[RecordedEvent]:
-        """The events that are left, in memory."""
+        """The remaining events, as a list."""
         found = self._page[self._next :]
         while await self._turn():
             found += self._page
         return found
 
     async def first(self) -> RecordedEvent | None:
-        """The next event, or None; the read is over afterwards."""
+        """Return the next event, or None, and end the read."""
         found = await anext(self, None)
         await self.close()
         return found

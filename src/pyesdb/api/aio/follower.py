@@ -22,7 +22,7 @@ Started = tuple["AsyncStoreBackend", Following]
 
 
 class AsyncFollower(AsyncIterator[RecordedEvent]):
-    """See `Follower`. It starts, and fixes what "end" means, when entered or first stepped."""
+    """See `Follower`. It starts, and resolves "end", when it is entered or first read."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
     def _follow(self) -> Following:
         if self._started is None:
             raise RuntimeError(
-                "the follower has not started: enter it with `async with`, or step it"
+                "the follower has not started: enter it with `async with`, or iterate over it"
             )
         return self._started[1]
 
@@ -75,7 +75,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         return event
 
     async def get(self, timeout: Duration | None = None) -> RecordedEvent | None:
-        """See `Follower.get`. Cancelled: nothing is lost, the next call gives it."""
+        """See `Follower.get`. If cancelled, no event is lost: the next call returns it."""
         limit = wait_s(timeout)
         return await self._get(None if limit is None else self._loop.check().time() + limit)
 

@@ -125,7 +125,7 @@ class AsyncStoreCalls:
 
 
 class AsyncSubscribing(AsyncStoreCalls):
-    """Persistent subscriptions of one store; the methods mean what those of `Store` mean."""
+    """Persistent subscriptions of one store. The methods behave like the methods of `Store`."""
 
     async def save_subscription(
         self,
@@ -172,7 +172,7 @@ class AsyncSubscribing(AsyncStoreCalls):
         return await self._ask(q.SubscriptionNamed(name))
 
     def consume(self, name: str, *, window: int | None = None) -> AsyncConsumer:
-        """See `Store.consume`; not awaited: the consumer starts when entered or first stepped."""
+        """See `Store.consume`; not awaited. The consumer starts when entered or first read."""
         name, share = requests.check_subscription(name), check_share(window)
         self._database.check_writable()
 
@@ -186,7 +186,7 @@ class AsyncSubscribing(AsyncStoreCalls):
     def parked(
         self, name: str, *, after: int = 0, limit: int | None = None
     ) -> AsyncIterator[ParkedEvent]:
-        """See `Store.parked`; the first step says whether there is such a subscription."""
+        """See `Store.parked`. A missing subscription raises an error when the iteration starts."""
         return self._parked(*requests.check_parked(name, after, limit))
 
     async def _parked(self, name: str, after: int, left: int | None) -> AsyncIterator[ParkedEvent]:
@@ -217,9 +217,9 @@ class AsyncSubscribing(AsyncStoreCalls):
 
 
 class AsyncStore(AsyncSubscribing):
-    """One event store, for asyncio; made by `AsyncDatabase.store` and `create_store`.
+    """One event store, for asyncio. Created by `AsyncDatabase.store` and `create_store`.
 
-    The methods mean what those of `Store` mean.
+    Its methods behave like the methods of `Store`.
     """
 
     async def append(
@@ -233,7 +233,7 @@ class AsyncStore(AsyncSubscribing):
         tracking: tuple[str, int] | None = None,
         timeout: Duration | None = None,
     ) -> AppendResult:
-        """See `Store.append`. Cancelled while queued: nothing is stored."""
+        """See `Store.append`. If it is cancelled while it is queued, nothing is stored."""
         place, types = self._place, self._types
         if events.__class__ is not NewEvent:
             events = appending.events_of(events, stream, expected, types)
@@ -291,7 +291,7 @@ class AsyncStore(AsyncSubscribing):
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
     ) -> AsyncEvents:
-        """See `Store.read`; not awaited, and started when entered or first stepped."""
+        """See `Store.read`; not awaited. The read starts when it is entered or iterated."""
         return AsyncEvents(
             lambda: self._read(
                 (consistency, at_least, timeout),
@@ -321,7 +321,7 @@ class AsyncStore(AsyncSubscribing):
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
     ) -> AsyncEvents:
-        """See `Store.read_all`; not awaited, and started when entered or first stepped."""
+        """See `Store.read_all`; not awaited. The read starts when it is entered or iterated."""
         return AsyncEvents(
             lambda: self._read(
                 (consistency, at_least, timeout),
@@ -459,7 +459,7 @@ class AsyncStore(AsyncSubscribing):
     async def load(
         self, stream: str, *, source: str | None = None, to_version: int | None = None
     ) -> AsyncLoaded:
-        """See `Store.load`; the events are started already."""
+        """See `Store.load`. The read of the events has already started."""
         newest = requests.snapshot_to_load(stream, source, to_version)
         snapshot = None if newest is None else await self._ask(newest)
         while True:
@@ -484,8 +484,8 @@ class AsyncStore(AsyncSubscribing):
     ) -> "Handled[S]":
         """See `Store.handle`. `decide` may be a function or a coroutine function.
 
-        `evolve` is a function, and runs on the event loop, at most a page of events at a time.
-        Cancelled before the append: nothing is stored.
+        `evolve` is a function, and runs on the event loop, at most a page of events at a time. If
+        the call is cancelled before the append, nothing is stored.
         """
         from pyesdb.api.decisions import Deadline, order_of
 
@@ -499,7 +499,7 @@ class AsyncStore(AsyncSubscribing):
         after: int | Cursor | Literal["end"] = 0,
         system: bool = False,
     ) -> AsyncFollower:
-        """See `Store.follow`; not awaited, and started when entered or first stepped."""
+        """See `Store.follow`; not awaited. The follower starts when it is entered or first read."""
 
         async def start() -> "tuple[AsyncStoreBackend, Following]":
             selector, all_streams = requests.selected(select), check_bool(system, "system")

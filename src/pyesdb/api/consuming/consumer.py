@@ -173,9 +173,9 @@ class ConsumerSteps(Claims):
         full = self._room() <= 0 and not in_flight.ready and not in_flight.unsent
         if full and in_flight.held and in_flight.all_held_by(self._asking):
             raise WindowFull(
-                f"all {len(in_flight.held)} events that this consumer may hold are held by the "
-                "callers that ask for more: settle some first (ack, nack), or consume with a "
-                "larger window"
+                f"all {len(in_flight.held)} events of this consumer's window are unsettled, and "
+                "their holders are asking for more: settle some first (ack, nack), or consume "
+                "with a larger window"
             )
 
     def _room(self) -> int:
@@ -199,7 +199,7 @@ class ConsumerSteps(Claims):
             return inf
         except StoreFrozen as error:
             if self._pause_s == _PAUSE_S:
-                logger.warning("subscription %r waits: %s", self.name, error)
+                logger.warning("subscription %r is waiting: %s", self.name, error)
             return self._pause()
         except Ended as error:
             self._end(error)
@@ -342,7 +342,7 @@ class ConsumerSteps(Claims):
         if not isinstance(reason, str):
             raise RequestError(f"reason must be a str, not {type(reason).__name__}")
         if delay is not None and action != "retry":
-            raise RequestError(f"only a retry has a delay, {action!r} has none")
+            raise RequestError(f"only a retry can have a delay, not {action!r}")
         self.in_flight.nack(event, str(action), reason, delay_us(delay))
         self._settled()
 
@@ -379,8 +379,8 @@ class ConsumerSteps(Claims):
         self._warn_at = now + WARN_EVERY_S
         logger.warning(
             "an event of subscription %r was handled in %.3g s, longer than ack_timeout=%.3g: it "
-            "is done, but others may have handled it as well; raise ack_timeout with "
-            "update_subscription()",
+            "is acknowledged, but other consumers may have handled it as well; raise ack_timeout "
+            "with update_subscription()",
             self.name,
             took,
             self.in_flight.lease_s,
@@ -542,8 +542,8 @@ class ConsumerSteps(Claims):
         self.background.wait_until_left(end)
         if not self.background.stopped:
             logger.warning(
-                "the database closes before a consumer of %r has returned its events: they are "
-                "delivered again when their leases end",
+                "the database is closing before a consumer of %r has returned its events: they "
+                "are delivered again when their leases end",
                 self.name,
             )
 

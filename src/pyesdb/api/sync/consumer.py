@@ -36,8 +36,8 @@ def check_run(handler: object, workers: object) -> int:
         raise RequestError(f"handler must be callable, not {handler!r:.60}")
     if _is_any(handler, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
         raise RequestError(
-            f"{handler!r:.60} is a generator function: calling it handles nothing; let it handle "
-            "the event and return"
+            f"{handler!r:.60} is a generator function: calling it would not handle the event; use "
+            "a function without `yield`"
         )
     if type(workers) is not int or not 1 <= workers <= WORKERS_MAX:
         raise RequestError(f"workers must be an int from 1 to {WORKERS_MAX:,}, not {workers!r:.60}")
@@ -71,8 +71,7 @@ class _Unawaited(BaseException):
 def _awaits(handler: Handler) -> RequestError:
     return RequestError(
         f"{handler!r:.60} returns an awaitable, and nothing here awaits it, so no event would be "
-        "handled: run it with the consumer of a store that open_async() gave, or make it a plain "
-        "function"
+        "handled: use a consumer of a database from open_async(), or make it a plain function"
     )
 
 
@@ -114,8 +113,9 @@ def _work_together(consumer: "Consumer", handler: Handler, count: int) -> None:
 
 
 def thread_gone(owner: Owner) -> bool:
-    """Never: of what a thread held when it ended nobody knows whether it was handled, so what
-    follows in its streams waits for it to come again.
+    """Always False: it is unknown whether a thread that ended had handled its events.
+
+    So later events of their streams wait until those events are delivered again.
     """
     return False
 
@@ -124,8 +124,10 @@ _RETRY_FIRST_S, _RETRY_MOST_S = 0.1, 30.0
 
 
 def retry_after_s(attempt: int) -> float:
-    """How long a failed event waits: twice as long after each attempt, so that an outage of some
-    minutes does not use up the attempts of everything that comes meanwhile.
+    """The delay before a failed event is delivered again.
+
+    It doubles after each attempt, so that an outage of a few minutes does not use up the attempts
+    of all events that arrive during it.
     """
     return min(_RETRY_MOST_S, _RETRY_FIRST_S * 2 ** min(attempt - 1, 20))
 
@@ -138,9 +140,9 @@ _ALONE_S = 20.0
 
 
 class Handling:
-    """A block in which an event is handled: it ends well (ack) or by an exception (nack).
+    """A block that handles an event: ack if it ends normally, nack if it raises an exception.
 
-    The exception is logged and stays in the block: the event comes again, the loop goes on.
+    The exception is logged and suppressed. The event is delivered again, and the loop continues.
     """
 
     def __init__(self, steps: ConsumerSteps, event: DeliveredEvent) -> None:
@@ -160,7 +162,7 @@ class Handling:
 
 
 def settled(steps: ConsumerSteps, event: DeliveredEvent, error: BaseException | None) -> bool:
-    """Settle an event after its handler ended. Returns whether `error` needs nothing more."""
+    """Settle an event after its handler ended. Returns whether to suppress `error`."""
     if error is None:
         steps.ack([event])
         steps.handled_at = time.monotonic()
@@ -184,13 +186,15 @@ def settled(steps: ConsumerSteps, event: DeliveredEvent, error: BaseException | 
 
 
 class Consumer(Iterator[DeliveredEvent]):
-    """Events of a persistent subscription as they come, at least once, made by `Store.consume`.
+    """Delivers the events of a persistent subscription at least once. Created by `Store.consume`.
 
-    Settle each: `with consumer.handling(event)`, or `ack` and `nack`. Threads may share it: an
-    event is not given to one while an earlier one of its stream is in another's hands. Leaving the
-    block returns what is not settled, and no attempt is counted. Raises StoreRemoved,
-    SubscriptionRemoved, HistoryChanged or DatabaseClosed when it cannot continue; WindowFull
-    when all that one may hold is in the hands of the thread that asks for more.
+    Settle each event, with `consumer.handling(event)` or with `ack` and `nack`. Threads may share a
+    consumer: no thread gets an event while another thread holds an earlier event of the same
+    stream. Leaving the consumer's `with` block returns unsettled events to the subscription,
+    without counting an attempt.
+
+    Raises StoreRemoved, SubscriptionRemoved, HistoryChanged or DatabaseClosed if it cannot
+    continue. Raises WindowFull if the thread that asks for another event holds the whole window.
     """
 
     def __init__(self, store: "StoreBackend", steps: ConsumerSteps, owner: object) -> None:
@@ -245,33 +249,33 @@ class Consumer(Iterator[DeliveredEvent]):
         return event
 
     def get(self, timeout: Duration | None = None) -> DeliveredEvent | None:
-        """The next event; None when `timeout` (seconds, None: no limit) passes, or after `stop`.
+        """The next event; None after `timeout` (seconds, None: no limit) or after `stop`.
 
-        It limits the wait for what is not stored yet. To claim what is stored may take a second
-        longer, where others write or another process has the store.
+        The timeout limits the wait for new events. Claiming a stored event may take up to a second
+        longer, if others are writing or another process holds the store.
         """
         return self._next(wait_s(timeout))
 
     def handling(self, event: DeliveredEvent) -> Handling:
-        """A block in which `event` is handled.
+        """A context manager that settles `event` at the end of its block.
 
-        Ended well it is acknowledged. An exception is logged and goes no further: the event comes
-        again (nack "retry", with the exception as reason), until it was tried often enough: after
-        0.1 s, then twice as late each time, up to 30 s. While a database or a service is away and
-        nothing else can be handled, attempts after the tenth do not count. What ends the program
-        (KeyboardInterrupt, SystemExit) passes, and settles nothing. Raises RequestError for what
-        this consumer did not deliver.
+        If the block ends normally, the event is acknowledged. An exception is logged and
+        suppressed, and the event is delivered again (nack "retry", with the exception as reason)
+        until its attempts are used up. The delay starts at 0.1 s and doubles each time, up to 30 s.
+        While a database or a service is down and no other event can be handled, attempts after the
+        tenth do not count.
+
+        KeyboardInterrupt and SystemExit propagate, and leave the event unsettled. Raises
+        RequestError for an event that this consumer did not deliver.
         """
         return Handling(self._steps, self._steps.own(event))
 
     def ack(self, event: DeliveredEvent | Iterable[DeliveredEvent]) -> None:
-        """One or more events are done. Stored soon: `flush` waits until it is."""
+        """Acknowledge one or more events. The ack is stored soon; `flush` waits for that."""
         self._steps.ack(event)
 
     def ack_until(self, event: DeliveredEvent) -> None:
-        """Everything up to this event, in the order of delivery, is done; not what is in the hands
-        of another thread.
-        """
+        """Acknowledge this event and all delivered before it, unless another thread holds them."""
         self._steps.ack_until(event)
 
     def nack(
@@ -282,26 +286,25 @@ class Consumer(Iterator[DeliveredEvent]):
         reason: str = "",
         delay: Duration | None = None,
     ) -> None:
-        """The event could not be handled: try it again (after `delay` seconds), park or skip it."""
+        """Reject an event: retry it (after `delay` seconds), park it or skip it."""
         self._steps.nack(event, action, reason, delay)
 
     def flush(self) -> None:
-        """Wait until everything said so far is durable; raises why it is not."""
+        """Wait until all acks and nacks so far are durable. Raises the error that prevents it."""
         waiter = SyncWaiter()
         self._drive(self._steps.flush(waiter), waiter)
 
     def run(self, handler: Callable[[DeliveredEvent], Any], *, workers: int = 1) -> None:
         """Call `handler` with each event until `stop`, in `workers` threads.
 
-        Then what is not settled is returned, as at the end of the block.
-
-        Events of one stream are handled one after the other. See `handling` for exceptions.
+        Then unsettled events are returned, as at the end of the consumer's `with` block. Events of
+        one stream are handled one after the other. See `handling` for exceptions.
         """
         with self:
             run(self, handler, workers)
 
     def stop(self) -> None:
-        """Hand out nothing more, and let those who wait go: from any thread or signal handler."""
+        """Stop delivering and wake waiting callers. Safe in any thread or signal handler."""
         self._steps.stop()
 
     def __enter__(self) -> Self:
@@ -321,7 +324,7 @@ class Consumer(Iterator[DeliveredEvent]):
 
 
 def forgotten(consumer: object, steps: ConsumerSteps | None, warn: Any) -> None:
-    """Warn of a consumer that is deleted without having been closed, if it holds something."""
+    """Warn if a consumer is garbage collected while it is open and holds events."""
     if steps is not None and steps.abandoned:
         warn(
             f"{consumer!r} was not closed: the events that it holds are delivered again after "

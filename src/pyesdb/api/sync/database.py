@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Database:
-    """Many event stores in one directory. Safe to use from any thread; made by `open`."""
+    """Many event stores in one directory or server. Thread-safe. Created by `open`."""
 
     def __init__(self, backend: "DatabaseBackend") -> None:
         self._backend = backend
@@ -33,8 +33,9 @@ class Database:
     def store(self, store_id: str | None = None, *, types: "EventTypes | None" = None) -> Store:
         """A store by id, or the default store. It is looked up at the first operation.
 
-        `types`: classes of its events, as registered by now; then objects of them can be appended,
-        and events that are read have a `body`. Raises RequestError with all that is wrong in them.
+        `types`: the classes of its events, as registered at this call. With them, you can append
+        objects of these classes, and events that you read have a `body`. Raises RequestError with
+        all problems in `types`.
         """
         name = self._backend.default if store_id is None else check_store_id(store_id)
         self._backend.check()
@@ -48,33 +49,33 @@ class Database:
         template: str | None = None,
         **settings: Unpack[StoreSettings],
     ) -> Store:
-        """Create a store; when this returns it is running and survives a crash.
+        """Create a store. When this returns, the store is running and survives a crash.
 
-        `template`: what `settings` do not say comes from it, its later changes, too.
-        Raises StoreAlreadyExists (`exist_ok`: returned as it is), InvalidStoreId, InvalidConfig,
-        LimitExceeded (`max_stores` of open(config=)).
+        `template` supplies the values that are not in `settings`, also when it changes later.
+        `exist_ok`: return an existing store unchanged. Raises StoreAlreadyExists, InvalidStoreId,
+        InvalidConfig, LimitExceeded (`max_stores` of open(config=)).
         """
         check_bool(exist_ok, "exist_ok")
         self._backend.administer(a.CreateStore(store_id, settings, exist_ok, template))
         return self.store(store_id)
 
     def remove_store(self, store_id: str, *, missing_ok: bool = False, purge: bool = False) -> None:
-        """Remove a store: its data goes to the trash for its setting `trash_keep`.
+        """Remove a store. Its data stays in the trash for the time of its setting `trash_keep`.
 
-        `purge`: it is erased now, for ever, with all that the trash has under this id. The nodes
-        of a cluster erase it later, and not completely: see "Personal data".
-        Raises StoreNotFound (unless `missing_ok`), RequestError for the default store.
+        `purge`: erase it now and permanently, together with everything in the trash under this id.
+        The nodes of a cluster erase it later, and not completely: see "Personal data". Raises
+        StoreNotFound (unless `missing_ok`), RequestError for the default store.
         """
         check_bool(missing_ok, "missing_ok")
         check_bool(purge, "purge")
         self._backend.administer(a.RemoveStore(store_id, missing_ok, purge))
 
     def recover_store(self, store_id: str, *, as_: str | None = None) -> Store:
-        """Take a store out of the trash, as it was; `as_` gives it another id.
+        """Take a store out of the trash, unchanged. `as_` gives it another id.
 
-        It keeps its incarnation: handles, tokens and cursors of it work again. Of several with
-        this id the one that was removed last. Raises StoreNotFound, StoreAlreadyExists,
-        LimitExceeded (`max_stores`).
+        It keeps its incarnation, so its handles, tokens and cursors work again. If the trash has
+        several stores with this id, the one that was removed last is recovered. Raises
+        StoreNotFound, StoreAlreadyExists, LimitExceeded (`max_stores`).
         """
         return self.store(self._backend.administer(a.RecoverStore(store_id, as_)))
 
@@ -89,11 +90,11 @@ class Database:
         tags: Iterable[str] | None = None,
         system: bool = False,
     ) -> dict[str, StoreInfo]:
-        """The stores that exist, by id; `tags`: those that carry all of them."""
+        """The existing stores, sorted by id. `tags`: only stores that have all of these tags."""
         return self._backend.administer(a.ListStores(prefix, tags, system))
 
     def get_store_status(self, store_id: str) -> StoreStatus:
-        """Where a store is in its life; raises StoreNotFound."""
+        """The state of a store in its lifecycle. Raises StoreNotFound."""
         return self._backend.administer(a.DescribeStore(store_id)).status
 
     def get_store_config(self, store_id: str) -> StoreConfig:
@@ -101,41 +102,42 @@ class Database:
         return self._backend.administer(a.DescribeStore(store_id)).config
 
     def update_store(self, store_id: str, **settings: Unpack[StoreChanges]) -> StoreConfig:
-        """Change settings of a store, durably and in every process; returns all of them.
+        """Change settings of a store, durably and in every process. Returns all its settings.
 
-        None takes a setting back to the template's, the server's or the default value. `template`
-        moves the store to another template, None to none; its own settings stay.
-        Raises StoreNotFound, InvalidConfig.
+        None resets a setting to the template's, the server's or the default value. `template`
+        assigns another template (None: no template); the store keeps its own settings. Raises
+        StoreNotFound, InvalidConfig.
         """
         return self._backend.administer(a.UpdateStore(store_id, settings))
 
     def freeze_store(self, store_id: str) -> None:
-        """Let a store answer reads only: everything else raises StoreFrozen, in every process.
+        """Make a store read-only: all other calls raise StoreFrozen, in every process.
 
-        Harmless when it is frozen already. Raises StoreNotFound.
+        Does nothing if the store is frozen already. Raises StoreNotFound.
         """
         self._backend.administer(a.SetFrozen(store_id, frozen=True))
 
     def thaw_store(self, store_id: str) -> None:
-        """Let a frozen store take writes again; harmless when it is not frozen."""
+        """Make a frozen store writable again. Does nothing if it is not frozen."""
         self._backend.administer(a.SetFrozen(store_id, frozen=False))
 
     def save_template(self, name: str, **settings: Unpack[StoreSettings]) -> None:
         """Save settings under a name, for create_store(template=name).
 
-        A change reaches the stores that have it (their own settings win): those that are open here
-        now, others before their next command. Raises InvalidConfig.
+        A change applies to the stores that use the template, but their own settings take
+        precedence. Stores that are open here get it now, others before their next command. Raises
+        InvalidConfig.
         """
         self._backend.administer(a.SaveTemplate(name, settings))
 
     def templates(self) -> dict[str, StoreSettings]:
-        """The templates by name, each with what it sets."""
+        """The templates by name, each with its settings."""
         return self._backend.administer(a.ListTemplates())
 
     def remove_template(self, name: str) -> None:
-        """Remove a template; the stores that have it keep its last values.
+        """Remove a template. The stores that use it keep its last values.
 
-        Raises InvalidConfig when there is none.
+        Raises InvalidConfig if there is no such template.
         """
         self._backend.administer(a.RemoveTemplate(name))
 
@@ -146,16 +148,17 @@ class Database:
         *,
         on_progress: Callable[[int, int], None] | None = None,
     ) -> BackupInfo:
-        """Write the store, as it is at this moment, into one new file, while others go on writing.
+        """Write the current state of a store into one new file, while others continue to write.
 
-        `on_progress` is called with (bytes done, bytes total); what it raises ends the backup.
-        When this returns the file is complete and durable; else there is none under this name.
-        Raises StoreNotFound, RequestError (the path exists), DiskFull, Corrupt (in the store).
+        `on_progress` is called with (bytes done, bytes total); if it raises, the backup is aborted.
+        When this returns, the file is complete and durable. After an error, there is no file with
+        this name. Raises StoreNotFound, RequestError (the path exists), DiskFull, Corrupt (the
+        store is damaged).
         """
         return self._backend.administer(a.BackUpStore(store_id, path), on_progress)
 
     def store_stats(self, store_id: str) -> StoreStats:
-        """The figures of a store, in the same time whatever its size; raises StoreNotFound."""
+        """The statistics of a store, in constant time. Raises StoreNotFound."""
         return self.store(store_id).stats()
 
     def restore_backup(
@@ -165,12 +168,13 @@ class Database:
         as_: str | None = None,
         on_progress: Callable[[int, int], None] | None = None,
     ) -> Store:
-        """Make a store of a backup, under its old id or another one, with the settings it had.
+        """Create a store from a backup, under its old id or another one, with its old settings.
 
-        The store appears when everything in it was verified; nothing is overwritten (the default
-        store gives way as long as nobody has used it: it goes to the trash). It has a new
-        incarnation: tokens and cursors of the old one raise HistoryChanged. `on_progress` is called
-        with (done, total) bytes; what it raises ends the restore, and nothing is left of it.
+        The store appears once all its content is verified. Nothing is overwritten; only a default
+        store that was never used is moved to the trash to make room. The store has a new
+        incarnation, so tokens and cursors of the old one raise HistoryChanged. `on_progress` is
+        called with (done, total) bytes; if it raises, the restore is aborted and leaves nothing.
+
         Raises RequestError, Corrupt, NewerFormat (the file), StoreAlreadyExists, LimitExceeded.
         """
         return self.store(self._backend.administer(a.RestoreBackup(path, as_), on_progress))
@@ -183,12 +187,12 @@ class Database:
         select: Selector | None = None,
         as_of: int | datetime | None = None,
     ) -> Store:
-        """Make a store `target` of `source` as it is now, with its settings, while others write.
+        """Create `target` as a copy of the store `source` and its settings, while others write.
 
-        `as_of`: history up to a position or a moment (`created`), with its versions, positions and
-        ids. `select`: the visible events that match, with their ids, order, `created` and `time`;
-        versions and positions are numbered anew. Both can be combined.
-        Raises StoreNotFound, StoreAlreadyExists, LimitExceeded (`max_stores`), InvalidSelector.
+        `as_of`: copy the history up to a position or a time (`created`), with its versions,
+        positions and ids. `select`: copy the visible events that match, with their ids, order,
+        `created` and `time`; they get new versions and positions. Both can be combined. Raises
+        StoreNotFound, StoreAlreadyExists, LimitExceeded (`max_stores`), InvalidSelector.
         """
         self._backend.administer(a.CopyStore(source, target, select, as_of))
         return self.store(target)
@@ -208,7 +212,7 @@ class Database:
             yield from page.events
 
     def close(self) -> None:
-        """Finish what is under way and let go of the directory; idempotent."""
+        """Finish the calls in progress and release the directory or connection. Idempotent."""
         self._backend.close()
 
     def __enter__(self) -> Self:

@@ -20,9 +20,9 @@ def _pages(read: "Read", page: list[RecordedEvent]) -> Iterator[list[RecordedEve
 
 
 class Events(Iterator[RecordedEvent]):
-    """Events of a read, page by page. Its end was fixed when the read started.
+    """The events of a read, fetched page by page. Its end was fixed when the read started.
 
-    Between pages it holds neither a connection nor a lock. Also a context manager.
+    Between pages it holds neither a connection nor a lock. It is also a context manager.
     """
 
     def __init__(self, read: "Read") -> None:
@@ -39,17 +39,17 @@ class Events(Iterator[RecordedEvent]):
     def head(self) -> int:
         """The position for `after=` of a condition: the store's head in the read's own snapshot.
 
-        When `limit` cut the read: the last returned position. With `as_of`, `before` or
-        `to_version` it is where the read ends: a condition sees what came since.
+        If `limit` ended the read, it is the last returned position. With `as_of`, `before` or
+        `to_version` it is the end of the read, so a condition sees all later events.
         """
         return self._read.head
 
     def to_list(self) -> list[RecordedEvent]:
-        """The events that are left, in memory."""
+        """The remaining events, as a list."""
         return list(self._events)
 
     def first(self) -> RecordedEvent | None:
-        """The next event, or None; the read is over afterwards."""
+        """Return the next event, or None, and end the read."""
         found = next(self._events, None)
         self.close()
         return found

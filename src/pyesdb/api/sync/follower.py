@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 
 
 class Follower(Iterator[RecordedEvent]):
-    """Events after a position, first those that are stored, then those that come: no gap, none
-    twice.
+    """Stored events after a position, then new ones as they arrive, without gaps or duplicates.
 
-    Made by `Store.follow`. It waits for what is new until `stop()`; between pages it holds neither
-    a connection nor a lock. Raises StoreRemoved, HistoryChanged or DatabaseClosed when its store
-    has ended. Used by one thread at a time, but for `stop()`. Also a context manager.
+    Created by `Store.follow`. It waits for new events until `stop()`. Between pages it holds
+    neither a connection nor a lock. Raises StoreRemoved, HistoryChanged or DatabaseClosed if it
+    cannot continue. Use it from one thread at a time, except `stop()`. It is also a context
+    manager.
     """
 
     def __init__(
@@ -52,17 +52,17 @@ class Follower(Iterator[RecordedEvent]):
 
     @property
     def cursor(self) -> Cursor:
-        """Where to resume, with the history that it belongs to; what `after=` takes."""
+        """Where to resume, including the store's history. Pass it as `after=`."""
         return self._follow.cursor
 
     @property
     def caught_up(self) -> bool:
-        """Whether every event that this process knows of was given."""
+        """True if the follower has returned every event known to this process."""
         return self._follow.caught_up
 
     @property
     def lag(self) -> int:
-        """How many positions lie between `position` and the end that this process knows of."""
+        """The number of positions between `position` and the last one known to this process."""
         return self._follow.lag
 
     def __iter__(self) -> Self:
@@ -75,10 +75,10 @@ class Follower(Iterator[RecordedEvent]):
         return event
 
     def get(self, timeout: Duration | None = None) -> RecordedEvent | None:
-        """The next event; None when `timeout` (seconds, None: no limit) passes, or after `stop`.
+        """The next event; None after `timeout` (seconds, None: no limit) or after `stop`.
 
-        It limits the wait for what is not stored yet: an event that is stored is found first,
-        however long it takes to examine what is not selected.
+        The timeout limits only the wait for new events. A stored event is always returned, however
+        long it takes to skip the events that are not selected.
         """
         limit = wait_s(timeout)
         if self._stopped:
@@ -132,9 +132,9 @@ class Follower(Iterator[RecordedEvent]):
             head.discard(self._waiter)
 
     def stop(self) -> None:
-        """End the iteration, now or when its event is handled: from any thread or signal handler.
+        """End the iteration, after the event in progress. Safe in any thread or signal handler.
 
-        What was not given yet is not lost: `cursor` says where to resume.
+        Events that were not returned yet are not lost: resume at `cursor`.
         """
         self._stopped = True
         self._waiter.wake()

@@ -14,7 +14,7 @@ S = TypeVar("S")
 
 
 def handle(store: Any, order: "Order[S]", deadline: "Deadline") -> "Handled[S]":
-    """Take the steps of a decision."""
+    """Run the steps of a decision."""
     from pyesdb.deciders.handling import handling
 
     steps = handling(order)

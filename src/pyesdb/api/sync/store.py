@@ -136,10 +136,11 @@ class Subscribing(StoreCalls):
         exist_ok: bool = False,
         **settings: Unpack[SubscriptionSettings],
     ) -> SubscriptionInfo:
-        """Make a persistent subscription that starts after a position ("end": at what comes).
+        """Create a persistent subscription that starts after a position ("end": new events only).
 
-        The same name, selector and settings again: nothing happens. Others:
-        SubscriptionAlreadyExists, or with `exist_ok` the one that is there, as it is.
+        Repeating the call with the same name, selector and settings changes nothing. With another
+        selector or other settings it raises SubscriptionAlreadyExists, or with `exist_ok` keeps the
+        existing subscription unchanged.
         """
         self._submit(requests.save_subscription(name, select, after, exist_ok, settings))
         return self.subscription_info(name)
@@ -147,12 +148,12 @@ class Subscribing(StoreCalls):
     def update_subscription(
         self, name: str, **settings: Unpack[SubscriptionSettings]
     ) -> SubscriptionInfo:
-        """Change the settings that are given; they hold at once, for what is in flight, too."""
+        """Change the given settings. They apply at once, also to events in flight."""
         self._submit(requests.update_subscription(name, settings))
         return self.subscription_info(name)
 
     def remove_subscription(self, name: str, *, missing_ok: bool = False) -> None:
-        """Forget a subscription, what is in flight and what is parked.
+        """Remove a subscription, with its record of events in flight and parked events.
 
         Its consumers end with SubscriptionRemoved.
         """
@@ -163,7 +164,7 @@ class Subscribing(StoreCalls):
                 raise
 
     def reset_subscription(self, name: str, *, after: int | Literal["end"]) -> SubscriptionInfo:
-        """Start again after a position; what is in flight or parked is forgotten."""
+        """Start again after a position. The record of in-flight and parked events is cleared."""
         self._submit(requests.reset_subscription(name, after))
         return self.subscription_info(name)
 
@@ -172,14 +173,15 @@ class Subscribing(StoreCalls):
         return self._ask(q.Subscriptions())
 
     def subscription_info(self, name: str) -> SubscriptionInfo:
-        """A subscription's settings and where it stands; raises SubscriptionNotFound."""
+        """The settings and the progress of a subscription. Raises SubscriptionNotFound."""
         name = requests.check_subscription(name)
         return self._ask(q.SubscriptionNamed(name))
 
     def consume(self, name: str, *, window: int | None = None) -> "Consumer":
-        """A consumer; any number of them share the events, in threads and processes.
+        """Create a consumer. Any number of consumers share the events, in threads and processes.
 
-        `window`: how many events this one holds at most; never more than the subscription's.
+        `window`: the most events that this consumer may hold, never more than the window of the
+        subscription.
         """
         from pyesdb.api.consuming.consumer import ConsumerSteps
         from pyesdb.api.sync.consumer import Consumer, thread_gone
@@ -194,7 +196,7 @@ class Subscribing(StoreCalls):
     def parked(
         self, name: str, *, after: int = 0, limit: int | None = None
     ) -> Iterator[ParkedEvent]:
-        """Events that were given up, by position, after `after`."""
+        """The parked events past the position `after`, in order of position."""
         name, after, limit = requests.check_parked(name, after, limit)
         self.subscription_info(name)
         return self._parked(name, after, limit)
@@ -210,14 +212,14 @@ class Subscribing(StoreCalls):
             left = None if left is None else left - len(page)
 
     def replay_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
-        """Let parked events be tried again, from attempt 1, in order; returns how many.
+        """Deliver parked events again, in order, starting at attempt 1. Returns their number.
 
-        `positions` None: all of them.
+        If `positions` is None, all parked events are replayed.
         """
         return self._unpark(Unparking(name, positions, replay=True))
 
     def discard_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
-        """Do without parked events; what waits for them goes on. Returns how many."""
+        """Discard parked events, which unblocks the events after them. Returns their number."""
         return self._unpark(Unparking(name, positions, replay=False))
 
     def _unpark(self, unparking: Unparking) -> int:
@@ -228,7 +230,7 @@ class Subscribing(StoreCalls):
 
 
 class Store(Subscribing):
-    """One event store. Safe to use from any thread; made by `Database.store` and `create_store`."""
+    """One event store. Thread-safe. Created by `Database.store` and `create_store`."""
 
     # -- appending
 
@@ -243,14 +245,18 @@ class Store(Subscribing):
         tracking: tuple[str, int] | None = None,
         timeout: Duration | None = None,
     ) -> AppendResult:
-        """Append one NewEvent or an iterable of them to a stream, all or nothing, durably.
+        """Append one NewEvent or an iterable of them to a stream, atomically and durably.
 
-        On a store that was opened with `types`, objects of registered classes are events, too.
-        `stream` None: events of no stream. `expected`: the version the stream must have, or a
-        StreamState. `condition`: no matching event may exist (DCB). `command_id`: makes repeats
-        safe for 15 minutes. `tracking`: (source, position) that must increase, for ever.
+        If the store was opened with `types`, you can also append objects of registered classes. If
+        `stream` is None, the events belong to no stream.
+
+        `expected`: the version that the stream must have, or a StreamState. `condition`: no
+        matching event may exist (DCB). `command_id`: makes it safe to repeat the call for 15
+        minutes. `tracking`: (source, position); the position must increase with each append, and
+        its record never expires.
+
         Raises WrongExpectedVersion, ConditionFailed, TrackingConflict, LimitExceeded, InvalidEvent,
-        DeadlineExceeded (nothing stored), OutcomeUnknown.
+        DeadlineExceeded (nothing was stored), OutcomeUnknown.
         """
         place, types = self._place, self._types
         if events.__class__ is not NewEvent:
@@ -290,12 +296,12 @@ class Store(Subscribing):
     def outcome(
         self, command_id: UUID
     ) -> AppendResult | AppendManyResult | Literal["not applied"] | None:
-        """What became of an append: its result, "not applied" if it was refused, None if unknown.
+        """The outcome of an append: its result, "not applied" if it was refused, None if unknown.
 
-        None: nothing is recorded; it may still arrive until 120 s after the call, or its record is
-        older than the setting `dedup_window`. A result has no stream name ("") if the stream was
-        deleted and scavenged since, which erases its name, or if an empty append named a stream
-        that did not exist.
+        None means that nothing is recorded. The append may still arrive until 120 s after the call,
+        or its record is older than the setting `dedup_window`. A result has no stream name ("") if
+        the stream was deleted and scavenged since, which erases its name, or if an empty append
+        named a stream that did not exist.
         """
         found = self._ask(q.CommandOutcome(check_uuid(command_id, "command_id").bytes))
         return appending.recorded(found, self._binding.last.token(found.applied))
@@ -322,8 +328,8 @@ class Store(Subscribing):
     ) -> Events:
         """Events of a stream, versions `from_version` to `to_version` inclusive.
 
-        `as_of`: as it was at a position or moment. Raises StreamNotFound, StreamDeleted,
-        StreamTombstoned (`missing_ok`: empty instead).
+        `as_of`: read the stream as it was at a position or time. Raises StreamNotFound,
+        StreamDeleted, StreamTombstoned; with `missing_ok`, the result is empty instead.
         """
         if consistency != "local" or at_least is not None or timeout is not None:
             self._wait(consistency, at_least, timeout)
@@ -365,7 +371,7 @@ class Store(Subscribing):
         return self._ask(q.LastVersion(check_stream(stream)))
 
     def exists(self, stream: str) -> bool:
-        """Whether `read(stream)` would not raise."""
+        """True if `read(stream)` would succeed."""
         return self.version(stream) is not StreamState.NO_STREAM
 
     def streams(
@@ -403,7 +409,7 @@ class Store(Subscribing):
         expected: ExpectedVersion = StreamState.ANY,
         timeout: Duration | None = None,
     ) -> StreamInfo:
-        """Hide all events of a stream; an append brings it back, and numbering continues."""
+        """Hide all events of a stream. An append revives the stream, and its versions continue."""
         self._submit(requests.delete(stream, expected, tombstone=False), timeout)
         return self.stream_info(stream)
 
@@ -414,14 +420,14 @@ class Store(Subscribing):
         expected: ExpectedVersion = StreamState.ANY,
         timeout: Duration | None = None,
     ) -> StreamInfo:
-        """Hide all events of a stream for ever: its name can never be used again."""
+        """Hide all events of a stream permanently. Its name can never be used again."""
         self._submit(requests.delete(stream, expected, tombstone=True), timeout)
         return self.stream_info(stream)
 
     def truncate_stream(
         self, stream: str, *, before_version: int, timeout: Duration | None = None
     ) -> StreamInfo:
-        """Hide the events below a version, at most all there are."""
+        """Hide the events below a version. This never hides events that are appended later."""
         self._submit(requests.truncate(stream, before_version), timeout)
         return self.stream_info(stream)
 
@@ -433,9 +439,10 @@ class Store(Subscribing):
         max_count: int | None = UNCHANGED,
         custom: Mapping[str, Any] | None = UNCHANGED,
     ) -> StreamInfo:
-        """Change a stream's retention and custom metadata: omitted stays, None clears.
+        """Change the retention and the custom metadata of a stream.
 
-        `max_age` in seconds or a timedelta, by `created`; `max_count` in events.
+        An omitted argument keeps its value, and None clears it. `max_age` is seconds or a
+        timedelta, counted from `created`. `max_count` is a number of events.
         """
         self._submit(requests.stream_metadata(stream, max_age, max_count, custom))
         return self.stream_info(stream)
@@ -446,12 +453,13 @@ class Store(Subscribing):
         on_progress: Callable[[int, int], None] | None = None,
         rewrite: bool | None = None,
     ) -> ScavengeResult:
-        """Remove hidden events and give their space back, while others go on.
+        """Remove hidden events and free their space, while others continue to use the store.
 
         Progress is (done, total) events. `rewrite`: whether the file is rewritten at the end, so
         that no trace of removed events is left in it; writers wait for about a second per 100 MB.
         By default this happens if at most 64 MiB are left. A larger file keeps traces until a call
-        with `rewrite=True`, and the result says `erased=False`. In a cluster it always says so.
+        with `rewrite=True`, and the result has `erased=False`. In a cluster, `erased` is always
+        False.
         """
         self._database.check_writable()
         check_progress(on_progress)
@@ -468,7 +476,7 @@ class Store(Subscribing):
         data: Any,
         metadata: Mapping[str, Any] | None = None,
     ) -> Snapshot:
-        """Keep the state of a stream at a version; raises SnapshotConflict, StreamNotFound."""
+        """Store the state of a stream at a version. Raises SnapshotConflict, StreamNotFound."""
         command = requests.snapshot(source, stream, version, data, metadata)
         return requests.snapshotted(command, self._submit(command))
 
@@ -479,11 +487,11 @@ class Store(Subscribing):
     def list_snapshots(
         self, source: str | None = None, stream: str | None = None
     ) -> list[Snapshot]:
-        """Snapshots by stream, source and version."""
+        """The snapshots, sorted by stream, source and version."""
         return self._ask(requests.snapshots(source, stream))
 
     def delete_snapshot(self, source: str, stream: str, version: int | None = None) -> None:
-        """Forget one snapshot, or all of a source and stream; raises SnapshotNotFound."""
+        """Delete one snapshot, or all of a source and stream. Raises SnapshotNotFound."""
         self._submit(requests.snapshot_deletion(source, stream, version))
 
     def load(
@@ -491,8 +499,9 @@ class Store(Subscribing):
     ) -> Loaded:
         """The newest snapshot of `source` and the events after it; without source, all events.
 
-        A missing stream is empty with version NO_STREAM: a new aggregate is no error. A snapshot
-        is left out when events right behind it are hidden: retention must not make a gap.
+        A missing stream is empty and has the version NO_STREAM, so a new aggregate is not an error.
+        A snapshot is ignored if the events directly after it are hidden, because retention must not
+        cause a gap.
         """
         newest = requests.snapshot_to_load(stream, source, to_version)
         snapshot = None if newest is None else self._ask(newest)
@@ -517,20 +526,24 @@ class Store(Subscribing):
         command_id: UUID | None = None,
         timeout: Duration | None = None,
     ) -> "Handled[S]":
-        """Load a state, decide on it, append what was decided if the state still holds.
+        """Load a state, decide on it, and append the decided events if the state is still current.
 
-        `target`: a stream, guarded by its version; or a selector of types, tags and streams,
-        guarded by a condition (DCB), and then events go to no stream. `decide(state)` returns None,
-        an event, or an iterable of events; `Append` objects say another stream. When others wrote
-        meanwhile, all is loaded and decided anew, until the deadline or up to `retries` times; then
-        WrongExpectedVersion or ConditionFailed is raised. `snapshot_every`: keep the state of a
-        stream when that many events came since the last snapshot. `command_id`: a call that is
-        repeated with it stores nothing again, and returns the first result with the state of now.
-        `timeout`: for the whole call. What `decide` raises passes through, and nothing is stored
-        (StopIteration becomes a RuntimeError); so does what `evolve` raises of an event that the
-        target holds. When it cannot take one that was just decided, the decision is stored, and a
-        note at its error says so. Raises what `append` raises, and InvalidEvent for an event that
-        its registered class could not be made of.
+        `target` is a stream, guarded by its version. Or it is a selector of types, tags and
+        streams, guarded by a condition (DCB); then the events belong to no stream. `decide(state)`
+        returns None, an event, or an iterable of events. Use `Append` objects for another stream.
+
+        After a concurrent write, the state is loaded and `decide` is called again, until the
+        deadline or up to `retries` times. Then WrongExpectedVersion or ConditionFailed is raised.
+
+        `snapshot_every`: store a snapshot of a stream after this many events since the last one.
+        `command_id`: a repeated call with this id stores nothing, and returns the first result with
+        the current state. `timeout` applies to the whole call.
+
+        An exception in `decide` propagates, and nothing is stored (StopIteration becomes a
+        RuntimeError). The same is true if `evolve` fails for a stored event. If `evolve` fails for
+        an event that was just decided, the decision is stored, and a note on the exception says so.
+        Raises what `append` raises, and InvalidEvent for an event that cannot be decoded as its
+        registered class.
         """
         from pyesdb.api.decisions import Deadline, order_of
 
@@ -546,9 +559,9 @@ class Store(Subscribing):
         after: int | Cursor | Literal["end"] = 0,
         system: bool = False,
     ) -> Follower:
-        """Events after position `after`: stored ones, then those that come, in one iterator.
+        """One iterator over the stored events after a position, then new events as they arrive.
 
-        `after`: a position, the `cursor` of an earlier follower, or "end": what comes from now on.
+        `after`: a position, the `cursor` of an earlier follower, or "end" for new events only.
         Raises HistoryChanged for a cursor of another history of the store, or past its end.
         """
         selector, system = requests.selected(select), check_bool(system, "system")
@@ -563,13 +576,14 @@ class Store(Subscribing):
         return Follower(store, state, self._database.check, self._owner)
 
     def stats(self) -> StoreStats:
-        """The figures of this store, in the same time whatever its size."""
+        """The statistics of this store, in constant time."""
         return self._ask(q.Statistics())
 
     def verify(self, *, on_progress: Callable[[int, int], None] | None = None) -> VerifyResult:
-        """Whether the file says what was written: pages, history, counters, indexes; online.
+        """Check the file's pages, history, counters and indexes, while the store is in use.
 
-        It only reads. Damage is in the result, never raised; progress is (done, total) steps.
+        It only reads. Damage is reported in the result, never raised. Progress is (done, total)
+        steps.
         """
         check_progress(on_progress)
         return self._store().run(a.Verify(), on_progress)
