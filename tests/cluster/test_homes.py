@@ -16,8 +16,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.client import homes, moving, websocket
-from pyesdb.client import link as reconnecting
+from pyesdb.client import homes, moving, reconnecting, websocket
 from pyesdb.embedded.database import node_of
 from pyesdb.server.calls import service
 from pyesdb.wire import messages as m
@@ -31,7 +30,7 @@ STORES = [f"shop-{number}" for number in range(6)]
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """No client leaves a node because the machine is busy."""
-    monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", LONGEST_S)
+    monkeypatch.setattr(reconnecting, "FIRST_CONNECT_S", LONGEST_S)
     monkeypatch.setattr("pyesdb.client.database._OPEN_MIN_S", 5 * LONGEST_S)
     monkeypatch.setattr(websocket, "TICK_S", LONGEST_S)
 
@@ -240,9 +239,9 @@ def test_reads_do_not_go_back_with_a_new_handle_on_a_late_node(served: Served) -
             gc.collect()
             assert not connection.known_of("shop")
             link, place = connection.homes.of("shop"), ("127.0.0.1", served.servers[second].port)
-            link._is_home = False  # or it would go back
-            link._loop.call_soon_threadsafe(link._go_to, place)
-            wait_until(lambda: link._place == place and link.connected)
+            link.moving._is_home = False  # or it would go back
+            link.loop.call_soon_threadsafe(link.moving._go_to, place)
+            wait_until(lambda: link.reconnector.place == place and link.connected)
             version = pool.submit(lambda: db.store("shop").version("s"))
             waiting = served.servers[second].app.sessions
             wait_until(lambda: version.done() or any(one._catching_up for one in list(waiting)))

@@ -76,7 +76,7 @@ def record() -> Path:
 
     up: list[bytes] = []
     down: list[bytes] = []
-    receive, frame = Link._receive, m.frame
+    receive, frame = Link.receive, m.frame
 
     def received(self: Link, data: bytes) -> None:
         if m.from_server(data):
@@ -97,7 +97,7 @@ def record() -> Path:
         pyesdb.open(folder, durability="os") as database,
         serving(database, open_to_all=True) as server,
     ):
-        Link._receive, m.frame = received, framed  # type: ignore[method-assign]
+        Link.receive, m.frame = received, framed  # type: ignore[method-assign]
         with pyesdb.open(server.url()) as db:
             said = conversation(db)
     PLACE.mkdir(exist_ok=True)

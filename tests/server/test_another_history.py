@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, HistoryChanged, NewEvent, select
-from pyesdb.client import link
+from pyesdb.client import reconnecting
 from pyesdb.client.blocking import OPEN_AFTER
 from pyesdb.operations import back_up
 from pyesdb.projections import Projection
@@ -62,7 +62,7 @@ class Servers:
 
 @pytest.fixture
 def servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Servers]:
-    monkeypatch.setattr(link, "_RETRY_S", 0.001)
+    monkeypatch.setattr(reconnecting, "_RETRY_S", 0.001)
     with ExitStack() as stack:
         yield Servers(tmp_path, stack)
 
@@ -140,10 +140,10 @@ def test_the_second_connection_checks_the_history_too(servers: Servers, db: Any)
     old.append("s", NewEvent("Lost"))
     servers.replace("older")
     other = db.create_store("other")
-    (lane,) = db._backend.connection.lanes.values()
+    (second,) = db._backend.connection.blocking.values()
     for _ in range(OPEN_AFTER):
         other.version("s")
-    wait_for(lambda: other.version("s") and lane._socket is not None)
+    wait_for(lambda: other.version("s") and second._socket is not None)
     with pytest.raises(HistoryChanged):
         old.append("s", NewEvent("Refused"))
     assert db.store().stats().position == 5

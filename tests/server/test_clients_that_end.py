@@ -196,7 +196,7 @@ def test_a_forgotten_database_is_closed_though_its_own_thread_finds_it(served: S
     before = set(threading.enumerate())
     forgotten: list[Any] = [pyesdb.open(served.url())]
     (client,) = (t for t in threading.enumerate() if t not in before and t.name == "pyesdb-client")
-    loop = forgotten[0]._backend.connection.link._loop
+    loop = forgotten[0]._backend.connection.link.loop
     forgotten.append(forgotten)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)

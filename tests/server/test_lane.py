@@ -26,7 +26,7 @@ from tests.server.tools import serving
 
 @pytest.fixture(autouse=True)
 def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Open a lane for the first call, instead of many calls later."""
+    """Open the connection for the first call, instead of many calls later."""
     monkeypatch.setattr(blocking, "OPEN_AFTER", 0)
 
 
@@ -36,16 +36,16 @@ def proxy(database: Any) -> Iterator[Proxy]:
         yield found
 
 
-def lane_of(db: Any) -> Any:
-    (lane,) = db._backend.connection.lanes.values()
-    return lane
+def second_of(db: Any) -> Any:
+    (second,) = db._backend.connection.blocking.values()
+    return second
 
 
-def test_a_lane_that_is_lost_is_replaced_and_everything_is_stored_once(proxy: Proxy) -> None:
+def test_a_connection_that_is_lost_is_replaced_and_everything_is_stored_once(proxy: Proxy) -> None:
     with pyesdb.open(proxy.url) as db:
         store = db.store()
         store.append("s", NewEvent("E", 0))
-        assert lane_of(db)._socket is not None
+        assert second_of(db)._socket is not None
         proxy.losing = True
         for number in range(1, 20):
             assert store.append("s", NewEvent("E", number), expected=number - 1).version == number
@@ -75,7 +75,7 @@ def test_an_interrupted_call(proxy: Proxy) -> None:
         proxy.hold()
 
         def interrupt() -> None:
-            wait_for(lane_of(db)._mutex.locked)
+            wait_for(second_of(db)._mutex.locked)
             os.kill(os.getpid(), signal.SIGINT)
 
         thread = threading.Thread(target=interrupt)
@@ -103,7 +103,7 @@ def test_closing_under_a_call(proxy: Proxy) -> None:
 
     thread = threading.Thread(target=append)
     thread.start()
-    wait_for(lane_of(db)._mutex.locked)
+    wait_for(second_of(db)._mutex.locked)
     db.close()
     thread.join(SOON_S)
     assert isinstance(raised[0], (pyesdb.OutcomeUnknown, pyesdb.DatabaseClosed))
@@ -119,9 +119,9 @@ def test_a_call_does_not_overtake_those_of_the_link(proxy: Proxy) -> None:
     with pyesdb.open(proxy.url) as db:
         store = db.store()
         store.append("s", NewEvent("E", 0))
-        link, backend = lane_of(db)._link, db._backend.find("default", None, None)
+        link, backend = second_of(db)._link, db._backend.find("default", None, None)
         gate, stopped = threading.Event(), threading.Event()
-        link._loop.call_soon_threadsafe(lambda: (stopped.set(), gate.wait()))
+        link.loop.call_soon_threadsafe(lambda: (stopped.set(), gate.wait()))
         stopped.wait()
         backend.post(command(1), lambda *_: None)
         thread = threading.Thread(target=backend.submit, args=(command(2),))
@@ -153,5 +153,5 @@ def test_a_server_that_pings_while_a_call_waits() -> None:
         with pyesdb.open(f"pyesdb://127.0.0.1:{server.socket.getsockname()[1]}") as db:
             store = db.store()
             assert [store.version("s"), store.version("s")] == [7, 7]
-            assert lane_of(db)._socket is not None
+            assert second_of(db)._socket is not None
     assert pongs == [True, True]

@@ -21,13 +21,13 @@ COUNT = 12
 def sizes(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The sizes of all messages that clients receive."""
     found: list[int] = []
-    receive = Link._receive
+    receive = Link.receive
 
     def noted(self: Link, data: bytes) -> None:
         found.append(len(data))
         receive(self, data)
 
-    monkeypatch.setattr(Link, "_receive", noted)
+    monkeypatch.setattr(Link, "receive", noted)
     return found
 
 

@@ -50,7 +50,7 @@ def take(db: Any, events: Iterator[Any], pages: int) -> list[int]:
     found = [event.json() for event in islice(events, pages * PAGE)]
     link = db._backend.connection.link
     wait_for(lambda: not link.busy)
-    asyncio.run_coroutine_threadsafe(asyncio.sleep(0), link._loop).result()
+    asyncio.run_coroutine_threadsafe(asyncio.sleep(0), link.loop).result()
     return found
 
 

@@ -14,8 +14,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.client import blocking, moving, websocket
-from pyesdb.client import link as reconnecting
+from pyesdb.client import blocking, moving, reconnecting, websocket
+from pyesdb.client.handshake import Dialer
 from pyesdb.server.native.session import Session
 from tests.server.proxy import Proxy, through_proxy
 from tests.server.test_lost_connections import SOON_S, numbers, wait_for
@@ -30,7 +30,7 @@ def proxy(database: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Proxy]:
     monkeypatch.setattr(websocket, "DEAD_TICKS", 1 << 30)
     monkeypatch.setattr(reconnecting, "_CONNECT_S", NEVER_S)
     monkeypatch.setattr("pyesdb.client.database._OPEN_MIN_S", NEVER_S)
-    monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", SOON_S)
+    monkeypatch.setattr(reconnecting, "FIRST_CONNECT_S", SOON_S)
     with serving(database, open_to_all=True) as server, through_proxy(server.port) as found:
         yield found
 
@@ -39,11 +39,11 @@ def both(proxy: Proxy) -> str:
     return f"{proxy.url},127.0.0.1:{proxy.target}"
 
 
-@pytest.mark.parametrize("lane_after", [0, 1000], ids=["lane", "link"])
+@pytest.mark.parametrize("open_after", [0, 1000], ids=["blocking", "link"])
 def test_a_call_goes_on_with_the_next_host(
-    proxy: Proxy, lane_after: int, monkeypatch: pytest.MonkeyPatch
+    proxy: Proxy, open_after: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(blocking, "OPEN_AFTER", lane_after)
+    monkeypatch.setattr(blocking, "OPEN_AFTER", open_after)
     with pyesdb.open(both(proxy)) as db:
         store = db.store()
         store.append("s", NewEvent("E", 0))
@@ -55,23 +55,23 @@ def test_a_call_goes_on_with_the_next_host(
 
 def test_opening_passes_over_a_silent_host(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
     limits: list[float] = []
-    opened = reconnecting.Link._opened
+    opened = Dialer.connect
 
-    async def noted(link: Any, host: str, port: int, connect_s: float) -> Any:
+    async def noted(dialer: Dialer, host: str, port: int, connect_s: float) -> Any:
         limits.append(connect_s)
-        return await opened(link, host, port, 0.05 if port == proxy.port else connect_s)
+        return await opened(dialer, host, port, 0.05 if port == proxy.port else connect_s)
 
-    monkeypatch.setattr(reconnecting.Link, "_opened", noted)
+    monkeypatch.setattr(Dialer, "connect", noted)
     proxy.hold()
     with pyesdb.open(both(proxy)) as db:
         assert db.store().append("s", NewEvent("E")).version == 0
-    assert limits == [reconnecting._FIRST_CONNECT_S] * 2
+    assert limits == [reconnecting.FIRST_CONNECT_S] * 2
 
 
 def test_hosts_that_are_all_slow_get_more_time(
     proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", 0.0)
+    monkeypatch.setattr(reconnecting, "FIRST_CONNECT_S", 0.0)
     with pyesdb.open(both(proxy)) as db:
         assert db.store().append("s", NewEvent("E")).version == 0
 
@@ -114,13 +114,13 @@ def test_a_client_moves_to_a_node_that_hears_more(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(moving, "PAUSE_S", 0.01)
-    monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", SOON_S)
+    monkeypatch.setattr(reconnecting, "FIRST_CONNECT_S", SOON_S)
     with ExitStack() as stack:
         servers = [stack.enter_context(serving(database, open_to_all=True)) for _ in range(3)]
         hosts = ",".join(f"127.0.0.1:{server.port}" for server in servers)
         db = stack.enter_context(pyesdb.open(f"pyesdb://{hosts}"))
         link, places = db._backend.connection.link, []
-        link._on_connected = lambda _: places.append(link._place[1])
+        link._on_connected = lambda _: places.append(link.reconnector.place[1])
         for server, unheard in zip(servers[::-1], (1, 2, 2), strict=True):
             server.app.service.tell_unheard(unheard)
         wait_for(lambda: places)
@@ -133,7 +133,7 @@ def test_a_client_moves_only_when_its_backup_has_arrived(
 ) -> None:
     monkeypatch.setattr(moving, "PAUSE_S", 0.01)
     monkeypatch.setattr(moving, "PAUSE_MAX_S", 0.01)
-    monkeypatch.setattr(reconnecting, "_FIRST_CONNECT_S", SOON_S)
+    monkeypatch.setattr(reconnecting, "FIRST_CONNECT_S", SOON_S)
     with (
         serving(database, open_to_all=True) as first,
         serving(database, open_to_all=True) as second,
@@ -145,7 +145,7 @@ def test_a_client_moves_only_when_its_backup_has_arrived(
         def cut_off(*_: int) -> None:
             first.app.service.tell_unheard(1)
             wait_for(lambda: other.connections >= 2)
-            assert link._place[1] == first.port
+            assert link.reconnector.place[1] == first.port
 
         db.backup_store("default", tmp_path / "backup", on_progress=cut_off)
-        wait_for(lambda: link._place[1] == other.port and link.connected)
+        wait_for(lambda: link.reconnector.place[1] == other.port and link.connected)

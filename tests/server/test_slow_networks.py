@@ -28,7 +28,7 @@ from tests.server.test_unanswered import Caller
 from tests.server.tools import Serving, serving
 
 LARGE = b"x" * 500_000
-both_connections = pytest.mark.parametrize("lane_after", [0, 1000], ids=["lane", "link"])
+both_connections = pytest.mark.parametrize("open_after", [0, 1000], ids=["blocking", "link"])
 
 
 @pytest.fixture
@@ -78,7 +78,7 @@ def test_a_server_shows_life_while_a_long_message_arrives(
     monkeypatch.setattr(server_websocket, "_ALIVE_S", 0)
     url = f"ws://127.0.0.1:{served.port}/connect"
     peer = "127.0.0.1", served.port
-    with websocket.connected(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
+    with blocking.connected(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
         connection_of(served)
         frame = binary(LARGE, masked=True)
         client.settimeout(10)  # less than the interval of the keepalive
@@ -89,7 +89,7 @@ def test_a_server_shows_life_while_a_long_message_arrives(
 
 def test_a_server_takes_any_byte_for_a_pong(served: Serving) -> None:
     url, peer = f"ws://127.0.0.1:{served.port}/connect", ("127.0.0.1", served.port)
-    with websocket.connected(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
+    with blocking.connected(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
         connection = connection_of(served)
         on_loop(connection, connection.send_keepalive_ping)
         client.sendall(binary(LARGE, masked=True)[:1000])
@@ -127,7 +127,7 @@ def test_the_server_notices_reading_that_only_shortens_the_queue_of_the_system(
 ) -> None:
     """The transport's own buffer can stay the same for minutes, above all with TLS."""
     url, peer = f"ws://127.0.0.1:{served.port}/connect", ("127.0.0.1", served.port)
-    with websocket.connected(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
+    with blocking.connected(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
         connection = connection_of(served)
 
         def fill() -> None:
@@ -150,9 +150,9 @@ def test_the_server_notices_reading_that_only_shortens_the_queue_of_the_system(
 
 @both_connections
 def test_followers_and_consumers_get_pages_that_take_longer_than_a_call_may(
-    lane_after: int, proxy: Proxy, database: Any, monkeypatch: pytest.MonkeyPatch
+    open_after: int, proxy: Proxy, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(blocking, "OPEN_AFTER", lane_after)
+    monkeypatch.setattr(blocking, "OPEN_AFTER", open_after)
     store = database.store()
     store.append("s", NewEvent("E", LARGE))
     store.save_subscription("sub", select.everything)
@@ -168,9 +168,9 @@ def test_followers_and_consumers_get_pages_that_take_longer_than_a_call_may(
 
 @both_connections
 def test_other_calls_end_at_their_deadline_although_bytes_arrive(
-    lane_after: int, proxy: Proxy, database: Any, monkeypatch: pytest.MonkeyPatch
+    open_after: int, proxy: Proxy, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(blocking, "OPEN_AFTER", lane_after)
+    monkeypatch.setattr(blocking, "OPEN_AFTER", open_after)
     database.store().append("s", NewEvent("E", LARGE))
     with pyesdb.open(proxy.url) as db:
         remote = db.store()
@@ -182,7 +182,7 @@ def test_other_calls_end_at_their_deadline_although_bytes_arrive(
         proxy.delay_s = 0
 
 
-def test_a_lane_sends_a_call_that_the_network_takes_in_parts(
+def test_a_blocking_connection_sends_a_call_that_the_network_takes_in_parts(
     proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(blocking, "OPEN_AFTER", 0)
@@ -190,7 +190,7 @@ def test_a_lane_sends_a_call_that_the_network_takes_in_parts(
     with pyesdb.open(proxy.url) as db:
         store = db.store()
         store.version("s")
-        (second,) = db._backend.connection.lanes.values()  # type: ignore[attr-defined]
+        (second,) = db._backend.connection.blocking.values()  # type: ignore[attr-defined]
         before = second._socket
         before.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
         proxy.delay_s = 0.02
@@ -212,7 +212,7 @@ def test_a_handshake_that_is_not_completed_ends(answer: bytes | None) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listening:
         place, limit = listening.getsockname(), 0.2 if answer is None else 10 * SOON_S
         responding = Caller(respond)
-        caller = Caller(lambda: websocket.connected("ws://h/", "", place, None, limit))  # type: ignore[arg-type]
+        caller = Caller(lambda: blocking.connected("ws://h/", "", place, None, limit))  # type: ignore[arg-type]
         caller.join(SOON_S / 3)
         assert isinstance(caller.error, TimeoutError if answer is None else ConnectionError)
         responding.join()

@@ -93,7 +93,7 @@ def test_a_cancelled_command_is_not_sent_again(database: Any) -> None:
                 link: Any = db._backend.connection.link
                 former = link.welcome
                 task.cancel()
-                link._hang_up()
+                link.reconnector.hang_up()
                 await asyncio.to_thread(until, lambda: link.welcome is not former)
                 await store.stats()  # after whatever was sent again
                 assert queued() <= 1
@@ -135,7 +135,7 @@ def test_an_interrupt_before_the_loop_is_woken_stops_no_later_call(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with serving(database, open_to_all=True) as server, pyesdb.open(server.url()) as db:
-        loop = db._backend.connection.link._loop  # type: ignore[attr-defined]
+        loop = db._backend.connection.link.loop  # type: ignore[attr-defined]
         real, once = loop.call_soon_threadsafe, iter([True])
 
         def wake(*args: Any, **options: Any) -> Any:
@@ -220,14 +220,14 @@ def test_a_request_does_not_meet_its_own_success_after_a_restart(
     token = operations.add_token(database, "some", stores=["*"], may=["manage"])
     with pyesdb.open(server.url(token)) as db:
         link: Any = db._backend.connection.link
-        receive, service = link._receive, server.app.service
+        receive, service = link.receive, server.app.service
 
         def lose(_: bytes) -> None:
-            link._receive = receive
+            link.receive = receive
             service.requests = Requests()
-            link._hang_up()
+            link.reconnector.hang_up()
 
-        link._receive = lose
+        link.receive = lose
         db.create_store("a")
         with pytest.raises(pyesdb.StoreAlreadyExists):
             db.create_store("a")

@@ -12,10 +12,17 @@ Invariants:
 from __future__ import annotations
 
 import socket
+import ssl
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from websockets.client import ClientProtocol
+from websockets.protocol import State
+from websockets.uri import parse_uri
+
+from pyesdb.client.link import GRACE_S, Link, OutgoingCall
+from pyesdb.model.access import Secret
 from pyesdb.model.errors import HistoryChanged, PyesdbError, Unavailable
 from pyesdb.model.mutexes import new_lock
 from pyesdb.telemetry.log import logger
@@ -23,9 +30,6 @@ from pyesdb.telemetry.tracing import traceparent
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from pyesdb.wire.frames import binary
-
-if TYPE_CHECKING:
-    from pyesdb.client.link import Link, OutgoingCall
 
 OPEN_AFTER = 50
 """A lane is opened after so many calls in a row that could have used one."""
@@ -38,8 +42,6 @@ _IDLE_S = 15.0
 no answer, and end the connection."""
 _LOOK_S = 1.0
 """How often a waiting caller looks whether the link is still connected."""
-_GRACE_S = 1.0
-"""How long after its deadline a command may be answered."""
 _STALLED_S = 2.0
 """A call that follows a store continues past its deadline until nothing arrives for this long."""
 _ALIVE_S = 5.0
@@ -58,13 +60,13 @@ class Value(NamedTuple):
     applied: int
 
 
-class Lane:
+class BlockingConnection:
     """See above. Any thread may use it, but only one at a time."""
 
     def __init__(self, link: Link) -> None:
         self._link = link
         self._mutex = new_lock()
-        link.lane_waits = self._mutex.locked
+        link.reconnector.blocking_call_waits = self._mutex.locked
         self._socket: socket.socket | None = None
         self._welcome: m.Welcome | None = None
         """What the server had said to the link when the lane was opened."""
@@ -110,7 +112,7 @@ class Lane:
         self._n += 1
         left = max(1, int(sent.timeout_s * 1000))
         place = sent.kind, sent.store, sent.incarnation, left, sent.body
-        self._deadline, self._follows = end + _GRACE_S if sent.id else end, sent.follows
+        self._deadline, self._follows = end + GRACE_S if sent.id else end, sent.follows
         mark = self._welcome and sent.mark_for(self._welcome)
         try:
             self._send(m.encode(m.Call(self._n, *place, sent.applied, traceparent(), mark=mark)))
@@ -169,8 +171,9 @@ class Lane:
         limit = min(_OPEN_S, timeout_s * _OPEN_SHARE)
         self._deadline, self._follows = now + limit, False
         try:
-            self._welcome = self._link.welcome
-            self._socket = self._link.another_socket(limit)
+            self._welcome, reconnector = self._link.welcome, self._link.reconnector
+            url, token, peer = reconnector.dialer.beside(reconnector.socket, *reconnector.place)
+            self._socket = connected(url, token, peer, reconnector.address.context(), limit)
             self._held, self._half_sent = b"", False
             self._send(m.encode(m.Hello(m.PROTOCOL, m.package_version())))
             (welcome,) = m.from_server(self._message())
@@ -273,6 +276,43 @@ class Lane:
         if not (count := self._transfer("recv_into", place)):
             raise ConnectionError("the server has ended it")
         return count
+
+
+def connected(
+    url: str, token: Secret, peer: tuple[str, int], tls: ssl.SSLContext | None, timeout_s: float
+) -> socket.socket:
+    """A blocking socket after the handshake of a WebSocket. `peer`: the address behind `url`."""
+    end = time.monotonic() + timeout_s
+
+    def limit(blocking: socket.socket) -> None:
+        if (left := end - time.monotonic()) <= 0:
+            raise TimeoutError("the handshake took too long")
+        blocking.settimeout(left)
+
+    found = socket.create_connection(peer, timeout_s)
+    try:
+        found.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        place = parse_uri(url)
+        if tls is not None:
+            limit(found)
+            found = tls.wrap_socket(found, server_hostname=place.host)
+        protocol = ClientProtocol(place)
+        request = protocol.connect()
+        if token:
+            request.headers["Authorization"] = Secret(f"Bearer {token}")
+        protocol.send_request(request)
+        found.sendall(b"".join(protocol.data_to_send()))
+        while protocol.state is State.CONNECTING and protocol.handshake_exc is None:
+            limit(found)
+            if not (byte := found.recv(1)):  # no byte of what follows
+                raise ConnectionError("the connection ended during the handshake")
+            protocol.receive_data(byte)
+        if protocol.handshake_exc is not None:
+            raise protocol.handshake_exc
+    except BaseException:
+        found.close()
+        raise
+    return found
 
 
 def _header(data: bytes) -> int:

@@ -83,15 +83,15 @@ def call(
     if connection.check_thread is not None:
         connection.check_thread()
     again = False
-    lane = connection.lanes.get(connection.homes.of(sent.store))
-    if lane is not None and ahead is None and sent.kind in ("command", "query"):
+    blocking = connection.blocking.get(connection.homes.of(sent.store))
+    if blocking is not None and ahead is None and sent.kind in ("command", "query"):
         began = time.monotonic()
         try:
-            if (answer := lane.call(sent)) is not None:
+            if (answer := blocking.call(sent)) is not None:
                 return answer
         except LostError:
             again = True
-        if again or (time.monotonic() - began) > _BRIEF_S:  # opening a lane takes time, too
+        if again or (time.monotonic() - began) > _BRIEF_S:  # connecting takes time, too
             left = began + sent.timeout_s - time.monotonic()
             if again and left <= 0:
                 raise late(sent)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from pyesdb.api.backend import OnProgress
     from pyesdb.client.address import Address
-    from pyesdb.client.blocking import Lane
+    from pyesdb.client.blocking import BlockingConnection
     from pyesdb.concurrency.loops import Loop
 
 OnDone = Callable[[bytes, int, PyesdbError | None], None]
@@ -132,7 +132,7 @@ class RemoteConnection:
         """The last entry of the catalog that this client has seen, on any node."""
         self._identity = ""
         """The database of the last connection."""
-        self.lanes: dict[Link, Lane] = {}
+        self.blocking: dict[Link, BlockingConnection] = {}
         """Only callers on threads have them."""
         self.check_thread: Callable[[], None] | None = None
         """Called before a thread waits for an answer, if the links' loop can be blocked."""
@@ -246,7 +246,7 @@ class RemoteConnection:
         """Let all waiters read, which raises why the link has ended."""
         if link is self.link:
             for other in self.homes.links[1:]:
-                other.give_up(error)
+                other.reconnector.give_up(error)
         for known in list(self._known.values()):
             known.changes.notify_all()
 

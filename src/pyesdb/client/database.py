@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
 
-from pyesdb.client.blocking import Lane
+from pyesdb.client.blocking import BlockingConnection
 from pyesdb.client.calls import Reply, Value, call, call_async, on_worker
 from pyesdb.client.connection import Known, RemoteConnection
 from pyesdb.client.link import OutgoingCall
@@ -225,8 +225,8 @@ class SyncRemoteDatabase(RemoteDatabase):
     def close(self) -> None:
         """Return what consumers hold, and end the connection."""
         link = self.connection.link
-        for lane in self.connection.lanes.values():
-            lane.close()
+        for blocking in self.connection.blocking.values():
+            blocking.close()
         if link.forked:  # the thread is the parent's
             return
         if self._thread.ended:
@@ -338,7 +338,7 @@ def open_server(
     try:
         thread.check()
         connection = thread.run(_connected(address, timeout_s))
-        connection.lanes = {link: Lane(link) for link in connection.homes.links}
+        connection.blocking = {link: BlockingConnection(link) for link in connection.homes.links}
         return SyncRemoteDatabase(thread, connection, timeout_s, read_only=read_only)
     except BaseException:
         thread.stop()

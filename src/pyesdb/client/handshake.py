@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import ssl
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakSet
 
 from pyesdb.client.credentials import read_token
@@ -29,13 +29,14 @@ from pyesdb.model.errors import (
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
-    import socket
-
     from websockets.http11 import Response
 
     from pyesdb.client.address import Address
     from pyesdb.client.websocket import WebSocket
 
+Place = tuple[str, int]
+_CLOSE_S = 1.0
+"""How long to wait for the server when the connection is closed."""
 _TOKENS_MAX = 3
 """How many different tokens one attempt to connect tries."""
 _UNMARKED_REFUSALS = (
@@ -74,11 +75,11 @@ class Dialer:
         """The last refusal of a handshake."""
         self._proxied: WeakSet[WebSocket] = WeakSet()
 
-    async def connect(self, host: str, port: int, connect_s: float, **options: Any) -> WebSocket:
-        """A new connection, after the WebSocket handshake. `options` go to the library."""
+    async def connect(self, host: str, port: int, connect_s: float) -> WebSocket:
+        """A new connection, after the WebSocket handshake."""
         for _ in range(_TOKENS_MAX):
             endpoint = self._endpoint(host, port)
-            found = await self._handshake(endpoint, host, port, open_timeout=connect_s, **options)
+            found = await self._handshake(endpoint, host, port, connect_s)
             if not isinstance(found, PyesdbError):
                 return found
             if isinstance(found, Unauthenticated):
@@ -92,17 +93,12 @@ class Dialer:
             raise found
         raise ConnectionLost("the token was replaced during each attempt to connect")
 
-    def connect_beside(
-        self, first: WebSocket, host: str, port: int, timeout_s: float
-    ) -> socket.socket:
-        """A blocking socket to the same server as `first`, after the WebSocket handshake."""
-        from pyesdb.client.websocket import connected
-
-        if first in self._proxied:  # its peer is the proxy, which must not get the token
-            raise ConnectionError("the first connection goes through a proxy")
+    def beside(self, first: WebSocket | None, host: str, port: int) -> tuple[str, Secret, Place]:
+        """The URL, token and peer address for a second connection to the server of `first`."""
+        if first is None or first in self._proxied:  # a proxy as peer must not get the token
+            raise ConnectionError("the first connection is lost, or goes through a proxy")
         url, token = self._endpoint(host, port)
-        peer = first.transport.get_extra_info("peername")[:2]
-        return connected(url, token, peer, self._address.context(), timeout_s)
+        return url, token, first.transport.get_extra_info("peername")[:2]
 
     def is_final(self, error: PyesdbError) -> bool:
         """Whether connecting again is useless after this error."""
@@ -130,7 +126,7 @@ class Dialer:
         return _Endpoint(url, Secret("") if token == self._left_over else token)
 
     async def _handshake(
-        self, endpoint: _Endpoint, host: str, port: int, **options: Any
+        self, endpoint: _Endpoint, host: str, port: int, connect_s: float
     ) -> WebSocket | PyesdbError:
         """Make one attempt. Errors are returned, so that the library's error is not chained."""
         from websockets.asyncio.client import connect
@@ -152,7 +148,9 @@ class Dialer:
                 max_queue=64,
                 logger=_log_of_websockets,
                 create_connection=WebSocket,
-                **options,
+                open_timeout=connect_s,
+                close_timeout=_CLOSE_S,
+                ping_interval=None,  # its ping would time out while queued after a long message
             )
         except InvalidTarget as error:  # the file of the authority may be back in a moment
             return ConnectionLost(str(error))

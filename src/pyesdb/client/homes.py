@@ -86,7 +86,7 @@ class Homes:
         link = self.links[0]
         if host is not None and 0 <= host < len(self.links):
             link = self.links[host]
-            link.make_home()
+            link.moving.make_home()
         with self._mutex:
             if len(self._by_store) >= STORES_MAX:
                 used = set(self._used())

@@ -1,80 +1,116 @@
-"""Moves a client from a node that is cut off from others to one that hears more of them.
+"""Moves a link from a node that is cut off from other nodes to one that reaches more of them.
 
-Until there is such a node the connection stays, so reads go on while the cluster has no majority.
-A link whose first host is the home of stores goes back there when that node runs again.
+The link stays until there is such a node, so reads continue while the cluster has no majority.
+A link whose first host is the home of stores returns there when that node runs again.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
-from contextlib import contextmanager
+from collections.abc import Coroutine, Generator, Sequence
+from contextlib import contextmanager, suppress
 
+from pyesdb.client import reconnecting
+from pyesdb.client.handshake import Place
+from pyesdb.client.reconnecting import Calls, Reconnector
+from pyesdb.model.errors import Unavailable
 from pyesdb.wire.messages import Welcome
 
-Place = tuple[str, int]
 PAUSE_S, PAUSE_MAX_S = 1.5, 30.0
-"""The pause before other nodes are asked; it doubles. If a node has ended, all others have noticed
-that after the first pause."""
+"""The pause before other nodes are probed; it doubles. If a node has stopped, all others have
+noticed that by the end of the first pause."""
 HOME_S = 10.0
-"""How often the home is asked. It must be well twice, so that it has had time to catch up."""
+"""How often the home is probed. It must be healthy twice in a row, so it has time to catch up."""
 
 
 class Moving:
-    """Runs on the loop of a link. `ask(place)` greets a node; `go(place)` moves there if it can.
+    """Decides when a link changes its node. It runs on the event loop of the link."""
 
-    `go_home()` does that for the link's first host.
-    """
-
-    def __init__(
-        self,
-        ask: Callable[[Place], Awaitable[Welcome | None]],
-        go: Callable[[Place], bool],
-        go_home: Callable[[], bool],
-    ) -> None:
-        self._go_home = go_home
-        self._ask = ask
-        self._go = go
+    def __init__(self, reconnector: Reconnector, calls: Calls) -> None:
+        self._reconnector = reconnector
+        self._calls = calls
+        self._is_home = False
+        """Whether the link returns to its first host, because that is the home of stores."""
+        self._unheard = 0
         self._tasks: set[asyncio.Task[None]] = set()
         self._transfers: list[None] = []
-        """One item for each backup that is on its way."""
+        """One item for each backup that is being transferred."""
 
-    def consider(self, unheard: int, others: Sequence[Place], home: Place | None) -> None:
-        """The present node does not hear so many nodes. `home`: where the link belongs."""
+    def make_home(self) -> None:
+        """Connect the link if necessary, and prefer its first host. Any thread may call this."""
+        if not self._is_home:
+            with suppress(RuntimeError):  # the loop is closed, which the next call reports
+                self._calls.loop.call_soon_threadsafe(self._make_home)
+
+    def _make_home(self) -> None:
+        if self._is_home or self._calls.closed is not None:
+            return
+        self._is_home = True
+        if self._reconnector.task is None:
+            self._reconnector.start_further()
+        elif self._reconnector.socket is not None:
+            self.note_unheard(self._unheard)
+
+    def note_unheard(self, count: int) -> None:
+        """Record how many nodes the current node cannot reach, and search for a better one."""
         self.stop()
-        if unheard and others:
-            self._begin(self._look(unheard, others))
-        if home is not None:
-            self._begin(self._return(unheard, home))
+        self._unheard = count
+        hosts, place = self._reconnector.address.hosts, self._reconnector.place
+        if count and (others := [one for one in hosts if one != place]):
+            self._begin(self._search(count, others))
+        if self._is_home and place != hosts[0]:
+            self._begin(self._go_home(count, hosts[0]))
 
     def _begin(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _return(self, unheard: int, home: Place) -> None:
+    async def _go_home(self, unheard: int, home: Place) -> None:
         was_well = False
         while True:
             await asyncio.sleep(HOME_S)
-            found = await self._ask(home)
+            found = await self._welcome_of(home)
             is_well = found is not None and found.unheard <= unheard
-            if was_well and is_well and not self._transfers and self._go_home():
+            # a request in flight would be carried out a second time
+            is_held = self._transfers or self._calls.kinds_in_flight() & {"job", "request"}
+            if was_well and is_well and not is_held and self._reconnector.switch_to(home):
                 return
             was_well = is_well
 
-    async def _look(self, unheard: int, others: Sequence[Place]) -> None:
+    async def _search(self, unheard: int, others: Sequence[Place]) -> None:
         pause = PAUSE_S
         while True:
             await asyncio.sleep(pause)
             pause = min(PAUSE_MAX_S, 2 * pause)
             for place in others:
-                other = await self._ask(place)
-                if other and other.unheard < unheard and not self._transfers and self._go(place):
+                other = await self._welcome_of(place)
+                if other and other.unheard < unheard and self._go_to(place):
                     return
+
+    def _go_to(self, place: Place) -> bool:
+        """Move to a host, unless that would abort a job or a transfer. Returns whether it moved."""
+        if self._transfers or "job" in self._calls.kinds_in_flight():
+            return False
+        cause = Unavailable(f"{self._reconnector.place[0]} is cut off from other nodes")
+        return self._reconnector.switch_to(place, cause)
+
+    async def _welcome_of(self, place: Place) -> Welcome | None:
+        """Probe another node with a new connection. Returns None if that fails."""
+        limit = reconnecting.FIRST_CONNECT_S
+        try:
+            socket = await self._reconnector.dialer.connect(*place, limit)
+            try:
+                return await self._reconnector.greet(socket, place[0], limit)
+            finally:
+                socket.transport.abort()
+                await socket.wait_closed()
+        except Exception:  # noqa: BLE001  (of the network, the library, or the server)
+            return None
 
     @contextmanager
     def postponed(self) -> Generator[None]:
-        """Stay during a block, because the present node has a file. Any thread may call this."""
+        """Stay on the current node during a block, because it has a file. For any thread."""
         self._transfers.append(None)
         try:
             yield
@@ -82,11 +118,11 @@ class Moving:
             self._transfers.pop()
 
     def stop(self) -> None:
-        """Look for no other node."""
+        """Cancel all probes."""
         for task in self._tasks:
             task.cancel()
 
     async def stopped(self) -> None:
-        """After `stop`: wait until no connection to another node is left."""
+        """After `stop`: wait until the probes have closed their connections."""
         if self._tasks:
             await asyncio.wait(self._tasks)

@@ -4,8 +4,6 @@ Those tasks and their queues cost a call more than the rest of its way through t
 """
 
 import asyncio
-import socket
-import ssl
 import time
 from collections.abc import Callable
 from itertools import count
@@ -13,12 +11,9 @@ from math import inf
 from typing import Any
 
 from websockets.asyncio.client import ClientConnection
-from websockets.client import ClientProtocol
 from websockets.frames import Frame, Opcode
 from websockets.protocol import Event, State
-from websockets.uri import parse_uri
 
-from pyesdb.model.access import Secret
 from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, binary
 
 BytesLike = bytes | bytearray | memoryview
@@ -133,40 +128,3 @@ class WebSocket(ClientConnection):
             if silent >= DEAD_TICKS + extra or urgent >= SILENT_TICKS + extra:
                 break
         self.transport.abort()
-
-
-def connected(
-    url: str, token: Secret, peer: tuple[str, int], tls: ssl.SSLContext | None, timeout_s: float
-) -> socket.socket:
-    """A blocking socket after the handshake of a WebSocket. `peer`: the address behind `url`."""
-    end = time.monotonic() + timeout_s
-
-    def limit(blocking: socket.socket) -> None:
-        if (left := end - time.monotonic()) <= 0:
-            raise TimeoutError("the handshake took too long")
-        blocking.settimeout(left)
-
-    found = socket.create_connection(peer, timeout_s)
-    try:
-        found.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        place = parse_uri(url)
-        if tls is not None:
-            limit(found)
-            found = tls.wrap_socket(found, server_hostname=place.host)
-        protocol = ClientProtocol(place)
-        request = protocol.connect()
-        if token:
-            request.headers["Authorization"] = Secret(f"Bearer {token}")
-        protocol.send_request(request)
-        found.sendall(b"".join(protocol.data_to_send()))
-        while protocol.state is State.CONNECTING and protocol.handshake_exc is None:
-            limit(found)
-            if not (byte := found.recv(1)):  # no byte of what follows
-                raise ConnectionError("the connection ended during the handshake")
-            protocol.receive_data(byte)
-        if protocol.handshake_exc is not None:
-            raise protocol.handshake_exc
-    except BaseException:
-        found.close()
-        raise
-    return found

@@ -1,0 +1,272 @@
+"""Keeps a link connected: tries the hosts in order, greets the server, and pauses after a failure.
+
+Everything here runs on the event loop of the link.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from random import random
+from typing import TYPE_CHECKING, Protocol
+
+import msgspec
+
+from pyesdb.client.handshake import Dialer, Place
+from pyesdb.concurrency.threads import start_thread
+from pyesdb.model.errors import ConnectionLost, DatabaseClosed, PyesdbError
+from pyesdb.telemetry.log import logger
+from pyesdb.wire import codec
+from pyesdb.wire import messages as m
+
+if TYPE_CHECKING:
+    from pyesdb.client.address import Address
+    from pyesdb.client.websocket import BytesLike, WebSocket
+
+_RETRY_S, _RETRY_MAX_S = 0.05, 2.0
+"""The pause before reconnecting. It doubles, and jitter keeps clients from arriving together."""
+_CONNECT_S, FIRST_CONNECT_S = 10.0, 2.0
+"""The timeout for connecting. If there are several hosts, each gets the shorter one first."""
+_OFTEN_S = 5.0
+"""The minimum time between two warnings about a lost connection."""
+
+
+class Calls(Protocol):
+    """The user of the connections. `Link` implements and describes these members."""
+
+    loop: asyncio.AbstractEventLoop
+    closed: PyesdbError | None
+    sent_bytes: int
+
+    @property
+    def busy(self) -> bool: ...  # noqa: D102
+    def kinds_in_flight(self) -> set[m.Kind]: ...  # noqa: D102
+    def attach(self, welcome: m.Welcome) -> None: ...  # noqa: D102
+    def receive(self, data: BytesLike) -> None: ...  # noqa: D102
+    def detach(self) -> None: ...  # noqa: D102
+    def end(self, error: PyesdbError) -> None: ...  # noqa: D102
+
+
+class Reconnector:
+    """Opens one network connection after another, and attaches each to `calls`.
+
+    With `caller` it connects only once, because another node can answer forwarded calls.
+    """
+
+    def __init__(self, address: Address, calls: Calls, caller: m.Caller | None) -> None:
+        self.address = address
+        self._calls = calls
+        self._caller = caller
+        self.dialer = Dialer(address)
+        self.socket: WebSocket | None = None
+        """The current connection, once the server has welcomed it."""
+        self.place = address.hosts[0]
+        """The host and port of the current or last connection."""
+        self.trouble: BaseException | None = None
+        """Why there is no connection."""
+        self.blocking_call_waits: Callable[[], bool] = lambda: False
+        """Whether a call on the blocking connection is unanswered."""
+        self.task: asyncio.Task[None] | None = None
+        self._was_cancelled = False
+        """Whether the program has cancelled that task, and no new one runs yet."""
+        self._started: asyncio.Future[None] = calls.loop.create_future()
+        self._share_s = float("inf")
+        """Each host's share of the timeout of the first connection."""
+        self._next_host = 0
+        self._is_further = False
+        """Whether this is an additional link of its client. A refusal ends only the first link,
+        because this one may have reached a node that does not know a new token yet."""
+        self._skips_pause = False
+        self._reported = -_OFTEN_S
+        """When a lost connection was last logged."""
+        self._away = False
+        """Whether the last logged message says that the connection is lost."""
+
+    async def start(self, timeout_s: float | None) -> None:
+        """Make the first connection, or raise the reason why that failed."""
+        if timeout_s is not None:  # a silent host must leave time for the others
+            self._share_s = timeout_s / len(self.address.hosts)
+        waits = [self._started, self._begin()]
+        done, _ = await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        self._share_s = float("inf")
+        if not done:
+            raise self.dialer.unreachable(TimeoutError(f"no answer within {timeout_s:g} s"))
+        if self._started.done():
+            self._started.result()
+
+    def start_further(self) -> None:
+        """Connect an additional link in the background. Calls wait as after a lost connection."""
+        self._is_further = True
+        self._started.set_result(None)
+        self._begin()
+
+    def resume(self) -> None:
+        """Connect again if the program has cancelled the task."""
+        if self._was_cancelled and self._calls.closed is None:
+            self._was_cancelled = False
+            self._begin()
+
+    def switch_to(self, place: Place, cause: PyesdbError | None = None) -> bool:
+        """Drop the connection and try this host next. Returns False if there is no connection.
+
+        With a cause, the switch counts as a lost connection: it is logged, and a pause follows.
+        """
+        if self.socket is None:
+            return False
+        self._next_host = self.address.hosts.index(place)
+        self.trouble = cause or self.trouble
+        self._skips_pause |= cause is None
+        self.socket.transport.abort()
+        return True
+
+    def hang_up(self) -> None:
+        """Close the connection to a server that is shutting down, and try the next host."""
+        if self.socket is not None:
+            self.socket.transport.close()
+
+    def give_up(self, error: PyesdbError) -> None:
+        """Start to close the connection permanently. Calls in flight raise the error."""
+        self._calls.end(error)
+        if self.task is not None and not self.task.cancelling():
+            self.task.cancel()
+
+    async def greet(self, socket: WebSocket, name: str, connect_s: float) -> m.Welcome:
+        """Send `Hello` on a new connection, and return the server's answer."""
+        hello = m.Hello(m.PROTOCOL, m.package_version(), self._caller)
+        await socket.send(m.frame([m.encode(hello)]))
+        async with asyncio.timeout(connect_s):
+            received = await socket.recv(decode=False)
+        first, *later = m.from_server(received)
+        if isinstance(first, m.Failed):
+            raise codec.decode_error(first.code, first.message, first.fields)
+        if not isinstance(first, m.Welcome):
+            raise ConnectionLost(f"{name} is no server of pyesdb")
+        return next((one for one in reversed(later) if isinstance(one, m.Welcome)), first)
+
+    def _begin(self) -> asyncio.Task[None]:
+        self.task = asyncio.create_task(self._run())
+        self.task.add_done_callback(self._stopped)
+        return self.task
+
+    def _stopped(self, task: asyncio.Task[None]) -> None:
+        """Handle the end of the task. A program that cancels all tasks may still clean up.
+
+        So the task restarts for the next call, or after a pause in which the loop may end.
+        """
+        if self._calls.closed is not None or not self._started.done():
+            return
+        if not task.cancelled() or self._caller is not None:
+            self._calls.end(DatabaseClosed("the event loop of this database ends: open it again"))
+            return
+        self._next_host = self.address.hosts.index(self.place)
+        self._was_cancelled = True
+        self._calls.loop.call_later(0 if self._calls.busy else _RETRY_MAX_S, self.resume)
+
+    async def _run(self) -> None:
+        retry = _RETRY_S
+        hosts = self.address.hosts
+        number = failures = 0
+        attempts = len(hosts)  # of the first connection
+        while self._calls.closed is None:
+            self.place = hosts[self._next_host]
+            self._next_host = (self._next_host + 1) % len(hosts)
+            is_brief = len(hosts) > 1 and failures < len(hosts)
+            number += 1
+            failures += 1
+            try:
+                await self._use(min(FIRST_CONNECT_S, self._share_s) if is_brief else _CONNECT_S)
+                retry, failures = _RETRY_S, 0
+            except PyesdbError as error:
+                if self._refused(error):
+                    return
+                self.trouble = error
+            except Exception as error:  # noqa: BLE001  (of the network, the library, or the server)
+                self.trouble = error
+                if is_brief and isinstance(error, TimeoutError):
+                    attempts = number + len(hosts)  # until this host has had the longer timeout
+            if not self._started.done() and number >= attempts:
+                self._started.set_exception(self.dialer.unreachable(self.trouble))
+                return
+            if self._caller is not None:
+                self._calls.end(ConnectionLost(f"the connection to {self.address} was lost"))
+                return
+            if self._skips_pause:
+                self._skips_pause = False
+            elif self._calls.closed is None:
+                self._report_lost()
+                await asyncio.sleep(retry * (0.5 + random()))
+                retry = min(_RETRY_MAX_S, retry * 2)
+
+    def _refused(self, error: PyesdbError) -> bool:
+        """End all calls with the error and return True if another attempt is useless."""
+        if self._is_further or not self.dialer.is_final(error):
+            return False
+        if not self._started.done():
+            self._started.set_exception(error)
+        self._calls.end(error)
+        return True
+
+    async def _use(self, connect_s: float) -> None:
+        """Connect to the current host, and use the connection until it ends."""
+        from websockets.exceptions import ConnectionClosed
+
+        (host, port), calls = self.place, self._calls
+        socket = await self.dialer.connect(host, port, connect_s)
+        ending = socket.end_when_silent(self._would_go_elsewhere, lambda: calls.sent_bytes)
+        guard = asyncio.create_task(ending)
+        try:
+            welcome = await self.greet(socket, f"{host}:{port}", connect_s)
+            self.socket, self.trouble = socket, None
+            socket.on_message = self._received
+            calls.attach(welcome)
+            if not self._started.done():
+                self._started.set_result(None)
+            if self._away:
+                self._away = False
+                _log(logging.INFO, "connected to %s again", self.address)
+            while True:
+                calls.receive(await socket.recv(decode=False))
+        except ConnectionClosed as error:
+            if guard.done():
+                self.trouble = TimeoutError(f"{host} does not answer")
+            elif self.socket is None or self.trouble is None:  # else the cause is already recorded
+                self.trouble = error
+        except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+            raise ConnectionLost(f"{host}:{port} sent an invalid message: {error}") from None
+        finally:
+            guard.cancel()
+            if self.socket is None:  # the server has not answered, so do not wait for it
+                socket.transport.abort()
+            self.socket = None
+            calls.detach()
+            await socket.end()
+
+    def _received(self, data: BytesLike) -> bool:
+        """Handle a message. Returns False if it raises an error that must end the connection."""
+        try:
+            self._calls.receive(data)
+        except Exception:  # noqa: BLE001  (`_use` receives the message, and raises it again)
+            return False
+        return True
+
+    def _would_go_elsewhere(self) -> bool:
+        """Whether calls are waiting that another node could answer. A job cannot be moved."""
+        if len(self.address.hosts) == 1 and self._caller is None:
+            return False
+        kinds = self._calls.kinds_in_flight()
+        return (self.blocking_call_waits() or bool(kinds)) and "job" not in kinds
+
+    def _report_lost(self) -> None:
+        """Log a lost connection now, because an idle follower makes no call that would fail."""
+        now = self._calls.loop.time()
+        if not self._away and now >= self._reported + _OFTEN_S:
+            self._away, self._reported = True, now
+            why = str(self.trouble or "the server has ended it")
+            text = "the connection to %s was lost (%s): calls, followers and consumers wait for it"
+            _log(logging.WARNING, text, self.address, why)
+
+
+def _log(level: int, text: str, *values: object) -> None:
+    """Log on a thread: a user's handler may call the database, which waits for this loop."""
+    start_thread(logger.log, level, text, *map(str, values))
