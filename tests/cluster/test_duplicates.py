@@ -86,7 +86,7 @@ def test_a_second_node_never_starts_its_log_server(
     clone = clone_c(cluster)
     monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates.GONE_S", 0)
     monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates._ASK_S", 60)
-    monkeypatch.setattr(LogServer, "_spawn", lambda *_: pytest.fail("nats-server was started"))
+    monkeypatch.setattr(LogServer, "_launch", lambda *_: pytest.fail("nats-server was started"))
     for data in ("clone", "empty"):
         with pytest.raises(InvalidConfig, match="name c runs"), join(clone, tmp_path / data):
             pass
@@ -106,7 +106,7 @@ def test_the_status_names_a_node_that_runs_twice(cluster: Cluster, tmp_path: Pat
     server.start()
     try:
         wait_until(lambda: is_named("a") and is_named("c"))
-        wait_until(server.has_met_its_name)
+        wait_until(server.group.has_met_its_name)
         with pytest.raises(InvalidConfig, match="name c runs"):
             Checks(server).wait()
     finally:

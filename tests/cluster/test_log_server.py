@@ -117,7 +117,7 @@ def test_copies_of_the_logs_that_an_administrator_has_made_stay(make: Make) -> N
         shutil.copytree(server.folder / "streams", copy)
     server.stop()
     server.start()
-    assert server.generation == 1
+    assert server.data.generation == 1
     assert server.begin_again(2)
     assert [copy for copy in copies if not (copy / "server_name").exists()] == []
     assert not (server.folder / "streams").exists()
@@ -126,7 +126,7 @@ def test_copies_of_the_logs_that_an_administrator_has_made_stay(make: Make) -> N
     (server.folder / "streams-7").rename(server.folder / "streams-seven")
     again = make(one())
     again.start()
-    assert again.generation == 2
+    assert again.data.generation == 2
 
 
 def test_a_server_that_is_killed_is_started_again(make: Make) -> None:
@@ -271,8 +271,8 @@ def test_a_server_of_another_cluster_cannot_connect(make: Make, other: dict[str,
     ours.start()
     theirs.start()
     log = ours.folder / "nats-server.log"
-    until(lambda: REFUSED.search(log.read_text()) or len(ours.missing()) < 2)
-    assert [member.name for member in ours.missing()] == ["b", "c"]
+    until(lambda: REFUSED.search(log.read_text()) or len(ours.group.missing()) < 2)
+    assert [member.name for member in ours.group.missing()] == ["b", "c"]
     with pytest.raises(LeaderUnavailable, match=r"no connection to b \(127.0.0.1:\d+\), c "):
         ours.wait_until_formed(0)
 
@@ -284,7 +284,7 @@ def test_three_servers_form_a_cluster(make: Make) -> None:
         server.start()
     for server in servers:
         server.wait_until_formed(60)
-        assert server.missing() == ()
+        assert server.group.missing() == ()
 
 
 @pytest.mark.slow  # the group takes seconds to accept a server

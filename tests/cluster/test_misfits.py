@@ -139,7 +139,7 @@ def test_two_nodes_of_one_name(make: Make, tmp_path: Path, monkeypatch: pytest.M
     second = make((Member("a", LOOPBACK, *free_ports(2)), *members[1:]), "a", folder="more/a")
     second.start()
     # the first one hears of it from the others, and `wait` waits for those only
-    wait_until(lambda: nodes[0].server.server_name in second.connected())
+    wait_until(lambda: nodes[0].server.server_name in second.group.connected())
     with pytest.raises(InvalidConfig, match="another node with the name a runs"):
         Checks(second).wait()
     wait_until(lambda: group_size(second) == 4)
@@ -171,7 +171,7 @@ def test_a_log_server_that_does_not_sync_is_refused_also_at_a_later_start(
     def careless(*given: Any) -> str:
         return configuration(*given).replace("sync_interval: always", 'sync_interval: "2m"')
 
-    monkeypatch.setattr("pyesdb.cluster.nats.supervisor.configuration", careless)
+    monkeypatch.setattr("pyesdb.cluster.nats.data.configuration", careless)
     with pytest.raises(InvalidConfig, match="before they are on the disk"), join(alone, data_dir):
         pass
 

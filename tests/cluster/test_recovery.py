@@ -176,8 +176,8 @@ def test_a_server_that_was_away_does_not_bring_back_logs_that_were_given_up(make
             assert servers[name].begin_again(2)
             assert not servers[name].begin_again(2)
         servers["c"].start()
-        wait_until(lambda: len(servers["c"].refusing()) == 2)
-        assert not servers["a"].connected() & {servers["c"].server_name}
+        wait_until(lambda: len(servers["c"].group.refusing()) == 2)
+        assert not servers["a"].group.connected() & {servers["c"].server_name}
         servers["c"].begin_again(2)
         servers["a"].wait_until_formed(60)
         wait_until(lambda: sizes(logs) == [])
@@ -193,7 +193,8 @@ def test_a_node_that_is_left_of_an_earlier_cluster_does_not_end_the_logs(
     """Its logs began twice, and it has the same name and secret."""
     asked: list[int] = []
     cluster = cluster_of("shop", "a", three(), SECRET)
-    server: Any = SimpleNamespace(cluster=cluster, generation=2, begin_again=asked.append)
+    data = SimpleNamespace(generation=2)
+    server: Any = SimpleNamespace(cluster=cluster, data=data, begin_again=asked.append)
     rest: Any = None
     with pyesdb.open(tmp_path / "b") as db:
         identity = node_of(db).database
@@ -210,6 +211,7 @@ class Servers:
 
     def __init__(self, cluster: Any) -> None:
         self.cluster = cluster
+        self.group = self.data = self
         self.generation = 1
         self.formed = False
 
@@ -285,7 +287,7 @@ def test_a_second_operator_does_not_end_the_new_logs_of_the_first(recovery: Any)
 
     recovery._copies = meanwhile
     assert recovery.recover().logs == ()
-    assert recovery._server.generation == 2
+    assert recovery._server.data.generation == 2
     assert recovery._replication.made == []
 
 

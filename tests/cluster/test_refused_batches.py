@@ -17,7 +17,7 @@ import pyesdb
 from pyesdb import LeaderUnavailable, NewEvent, OutcomeUnknown, Unavailable
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.nats import supervisor
+from pyesdb.cluster.nats import data
 from pyesdb.cluster.nats.connection import (
     LOG_FULL,
     NO_MESSAGE,
@@ -152,9 +152,9 @@ def test_the_error_codes_are_those_of_nats_server(
         five = {"name": "five", "num_replicas": 5}
         assert code_of(connection, "STREAM.CREATE.five", five) == NO_SERVERS
 
-    usual = supervisor.configuration
+    usual = data.configuration
     monkeypatch.setattr(
-        supervisor,
+        data,
         "configuration",
         lambda *given: usual(*given).replace(f"max_file: {given[1].max_file}", "max_file: 1MB"),
     )
@@ -194,12 +194,12 @@ def test_a_log_is_full_when_no_majority_of_its_servers_has_space(
 SMALL_LIMIT = """
 import sys
 from pyesdb.cli import main
-from pyesdb.cluster.nats import supervisor
-usual = supervisor.configuration
+from pyesdb.cluster.nats import data
+usual = data.configuration
 def small(cluster, kept, *places):
     kept.max_file = 1 << 20
     return usual(cluster, kept, *places)
-supervisor.configuration = small
+data.configuration = small
 del sys.argv[1:4]
 sys.exit(main())
 """

@@ -72,7 +72,7 @@ def test_all_is_not_well_until_the_new_replicas_have_the_log() -> None:
 def moving(placement: Placement, streams: Any) -> tuple[MovingLogs, Mock, Mock]:
     """The duty of node a, its node, and what it asks JetStream."""
     others = {f"{name}-1" for name in placement.nodes[1:]}
-    server = Mock(server_name="a-1", connected=lambda: others, emptied=frozenset())
+    server = Mock(server_name="a-1", group=Mock(connected=lambda: others, emptied=frozenset()))
     server.cluster.node = "a"
     node, connection = Mock(), Mock()
     node.catalog.placement = lambda: placement.rules
@@ -99,7 +99,7 @@ def test_a_log_that_does_not_answer_stops_no_other() -> None:
     duty, _, asked = moving(placed("       ", drained="d", own=5), streams)
     duty.move()
     assert asked.call_args.args[1]["num_replicas"] == 5
-    assert not duty._server.emptied  # the other log may be on d
+    assert not duty._server.group.emptied  # the other log may be on d
 
 
 def test_the_settings_of_a_node_can_take_over_a_directory_and_look_at_it(tmp_path: Path) -> None:

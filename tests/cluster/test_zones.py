@@ -22,6 +22,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import MovingLogs, next_change
 from pyesdb.cluster.upkeep.zones import Zones
 from pyesdb.embedded.database import node_of
+from pyesdb.model.administration import DrainNode
 from pyesdb.node.lifecycle.nodes import set_drained, set_zone
 from pyesdb.node.lifecycle.stores import create_store
 from pyesdb.node.replicas import reconciler
@@ -310,7 +311,7 @@ def test_copies_and_log_follow_the_setting_replicas(five: Five) -> None:
     db.save_template("t", replicas=5)
     arrive(5)
     with pytest.raises(RequestError, match=r"'shop' has 5 copies.*lower its setting replicas"):
-        overview(five.nodes).drain("a", drained=True)
+        overview(five.nodes).answer(DrainNode("a", drained=True))
     assert db.update_store("shop", replicas=3).origin("replicas") == "store"
     arrive(3)
     wait_until(lambda: are_equal(five.nodes, "shop"))

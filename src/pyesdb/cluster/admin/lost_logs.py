@@ -85,7 +85,7 @@ class Recovery:
 
     def report(self) -> None:
         """Log that the logs are lost, if all nodes run and still have no majority."""
-        lost = not self._server.missing() and not self._server.has_majority()
+        lost = not self._server.group.missing() and not self._server.group.has_majority()
         if lost and self._reported:  # twice, because an election takes a while
             logger.error(
                 "the log servers have no majority, though all nodes run, so nothing can be stored: "
@@ -98,9 +98,9 @@ class Recovery:
         match request:
             case DescribeLogs():
                 own = node_of(self._database).database
-                return self._server.generation if request.database in ("", own) else 0
+                return self._server.data.generation if request.database in ("", own) else 0
             case ListLogServers():
-                return self._server.remote_servers()
+                return self._server.group.remote_servers()
             case PlanRecovery():
                 return self.plan()
             case RecoverLogs():
@@ -112,7 +112,7 @@ class Recovery:
 
     def plan(self) -> LogRecovery:
         """What `recover` would do. Raises Unavailable while a node does not answer."""
-        if missing := self._server.missing():
+        if missing := self._server.group.missing():
             names = " and ".join([member.name for member in missing])
             raise Unavailable(
                 f"no connection to {names}, and the logs may be there: start all nodes first. If a "
@@ -124,7 +124,7 @@ class Recovery:
     def recover(self) -> LogRecovery:
         """Make new logs for all stores that have none. Several operators may do this at once."""
         with self._recovering:
-            generation = self._server.generation
+            generation = self._server.data.generation
             plan = self.plan()
             if plan.logs and plan.all_anew:
                 self._server.begin_again(generation + 1)  # unless another operator has meanwhile
@@ -165,7 +165,7 @@ class Recovery:
         began = time.monotonic()
         while True:
             patience_s = PATIENCE_S
-            if self._server.has_majority():
+            if self._server.group.has_majority():
                 patience_s = _MOVING_S
                 try:  # a log that does not answer is not lost
                     logs = self._replication.sizes(self._replication.streams(whole=True))

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from pyesdb.cluster.admin.drain import drain, stores_left
 from pyesdb.cluster.admin.upgrade import upgrade
 from pyesdb.cluster.certificates import certificate_problem, certificate_warnings
 from pyesdb.cluster.logs.comparison import compared
@@ -45,7 +46,6 @@ from pyesdb.model.results import (
     StoreFigures,
     VerifyResult,
 )
-from pyesdb.node.lifecycle.nodes import set_drained
 from pyesdb.telemetry.clock import now_us
 
 if TYPE_CHECKING:
@@ -110,67 +110,12 @@ class Overview:
         if isinstance(request, DescribeCluster):
             return self.describe(request.stores)
         if isinstance(request, DrainNode):
-            return self.drain(request.node, drained=request.drained)
+            self._check_name(request.node)
+            node, placement = node_of(self._database), self._replication.placement
+            return drain(node, self._cluster, placement, request.node, drained=request.drained)
         if isinstance(request, UpgradeCluster):
             return upgrade(self._cluster, self._peers, self._database)
         return self.verify(request.node, request.store_id, on_progress)
-
-    # -- nodes that leave
-
-    def drain(self, name: str, *, drained: bool) -> None:
-        """Let a node give its stores to the others, or take that back; raises RequestError."""
-        self._check_name(name)
-        node = node_of(self._database)
-        known = [other for other, found in node.catalog.nodes().items() if found.drained]
-        left = {one.name for one in self._cluster.members}.difference(known, [name])
-        replicas = max(self._cluster.replicas, self._replication.placement.log_replicas_min)
-        if drained and len(left) < replicas:
-            raise RequestError(
-                f"stores or their logs have {replicas} copies, and without node {name} only "
-                f"{len(left)} nodes are left: add nodes first"
-            )
-        for record in node.catalog.records().values() if drained else ():
-            if record.exists and (count := node.config_of(record).replicas) > len(left):
-                raise RequestError(
-                    f"store {record.store_id!r} has {count} copies, and without node {name} only "
-                    f"{len(left)} nodes are left: add nodes first, or lower its setting replicas"
-                )
-        set_drained(node, name, drained=drained)
-
-    def _left(
-        self, answers: Mapping[str, list[CopyState] | PyesdbError], logs: Mapping[int, LogSize]
-    ) -> dict[str, int]:
-        """How many stores each drained node still has, with their logs.
-
-        The catalog stays there to the end, but not its log. A log that does not answer may be
-        there. A node that does not answer has the stores that the others have not copied yet.
-        """
-        catalog = node_of(self._database).catalog
-        ready = {one.incarnation for one in catalog.records().values() if one.ready} | {0}
-        having = {
-            (node, copy.incarnation)
-            for node, answer in answers.items()
-            if isinstance(answer, list)
-            for copy in answer
-            if not copy.problem
-        }
-        missing = {
-            incarnation
-            for incarnation in ready - {0}
-            for host in self._replication.placement.hosts(incarnation)
-            if (host, incarnation) not in having
-        }
-        found: dict[str, int] = {}
-        for name in [name for name, one in catalog.nodes().items() if one.drained]:
-            answer = answers.get(name)
-            if isinstance(answer, list):
-                stores = {copy.incarnation for copy in answer if copy.incarnation}
-            else:
-                stores = set(missing)
-            stores |= {log.incarnation for log in logs.values() if name in log.nodes}
-            stores |= ready - logs.keys()
-            found[name] = len(stores)
-        return found
 
     def figures(
         self, own: list[StoreFigures], visible: Callable[[str], bool]
@@ -186,8 +131,6 @@ class Overview:
                     if visible(each.store_id):
                         found.setdefault(each.store_id, each)
         return [found[store_id] for store_id in sorted(found)]
-
-    # -- one copy
 
     def verify(self, node: str, store_id: str, on_progress: OnProgress | None) -> VerifyResult:
         """Verify the file of a store on a node."""
@@ -208,8 +151,6 @@ class Overview:
         if node not in names:
             known = ", ".join(names)
             raise RequestError(f"{node!r:.80} is not one of the nodes of this cluster: {known}")
-
-    # -- everything
 
     def describe(self, pattern: str) -> ClusterState:
         """The state of the nodes, and of the stores whose ids match a pattern."""
@@ -236,8 +177,8 @@ class Overview:
             changed = (before ^ self._ready()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
         nodes = [self._node(member, seen.get(member.name)) for member in self._cluster.members]
-        left = self._left(copies, logs)
         placement = self._replication.placement
+        left = stores_left(node_of(self._database), placement, copies, logs)
         certificates = self._certificates(seen)
         duplicates = find_duplicates(self._cluster, running, self._peers)
         for place, node in enumerate(nodes):
@@ -333,8 +274,7 @@ class Overview:
     def _node(self, member: Member, answer: _Seen | PyesdbError | None) -> NodeState:
         address = f"{in_url(member.host)}:{member.port}"
         if answer is None:  # this one
-            backend: DatabaseBackend = self._backend(member.name)
-            own = backend.administer(DescribeServer())
+            own = self._backend(member.name).administer(DescribeServer())
             return NodeState(member.name, address, None, own.version, 0.0, "", machine=own.machine)
         if isinstance(answer, PyesdbError):
             seen = self._seen.get(member.name)

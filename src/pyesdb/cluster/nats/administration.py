@@ -7,37 +7,38 @@ from typing import Any
 import nats
 from nats.errors import Error
 
+from pyesdb.cluster.nats.configuration import SYSTEM_USER, Kept
 from pyesdb.cluster.nats.connection import microseconds
 from pyesdb.telemetry.clock import now_us
 
 TIMEOUT_S = 5.0
 
 
-def remove_server(url: str, user: str, password: str, peer: str) -> str:
+def remove_server(kept: Kept, peer: str) -> str:
     """Remove a server that will not come back; streams get another replica for it.
 
     Returns "" or why it was not possible now.
     """
     try:
-        answer = asyncio.run(_request(url, user, password, "SERVER.REMOVE", {"peer_id": peer}))
+        answer = asyncio.run(_remove(kept, peer))
     except (OSError, Error, ValueError) as error:
         return str(error) or type(error).__name__
     return "" if answer.get("success") else str(answer.get("error"))
 
 
-def clocks(url: str, user: str, password: str, count: int) -> dict[str, float]:
+def clocks(kept: Kept, count: int) -> dict[str, float]:
     """How many seconds the clock of each server is ahead, by its name; waits for `count` answers.
 
     What may be the time on the way counts as no difference.
     """
     try:
-        return asyncio.run(_clocks(url, user, password, count))
+        return asyncio.run(_clocks(kept, count))
     except (OSError, Error, ValueError, KeyError):
         return {}
 
 
-async def _clocks(url: str, user: str, password: str, count: int) -> dict[str, float]:
-    client = await _connect(url, user, password)
+async def _clocks(kept: Kept, count: int) -> dict[str, float]:
+    client = await _connect(kept)
     found: dict[str, float] = {}
     try:
         inbox = client.new_inbox()
@@ -55,16 +56,17 @@ async def _clocks(url: str, user: str, password: str, count: int) -> dict[str, f
     return found
 
 
-async def _connect(url: str, user: str, password: str) -> Any:
+async def _connect(kept: Kept) -> Any:
+    password = kept.system_password
     return await nats.connect(  # pyright: ignore[reportUnknownMemberType]
-        url, user=user, password=password, allow_reconnect=False, connect_timeout=2
+        kept.url, user=SYSTEM_USER, password=password, allow_reconnect=False, connect_timeout=2
     )
 
 
-async def _request(url: str, user: str, password: str, api: str, body: object) -> dict[str, Any]:
-    client = await _connect(url, user, password)
+async def _remove(kept: Kept, peer: str) -> dict[str, Any]:
+    client = await _connect(kept)
     try:
-        answer = await client.request(f"$JS.API.{api}", json.dumps(body).encode(), TIMEOUT_S)
-        return json.loads(answer.data)
+        body = json.dumps({"peer_id": peer}).encode()
+        return json.loads((await client.request("$JS.API.SERVER.REMOVE", body, TIMEOUT_S)).data)
     finally:
         await client.close()

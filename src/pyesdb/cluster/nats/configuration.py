@@ -47,6 +47,11 @@ class Kept(msgspec.Struct):
     """How often the logs of the cluster have begun, the first time included (`log_generation`)."""
 
     @property
+    def url(self) -> str:
+        """The address for clients on this machine."""
+        return f"nats://{LOOPBACK}:{self.port}"
+
+    @property
     def monitor(self) -> Monitor:
         """Its monitoring port. The path is derived, so the file needs no further field."""
         digest = sha256(f"monitoring {self.system_password}".encode()).hexdigest()

@@ -1,16 +1,57 @@
 """Finds the process that listens on a TCP port, so that an error can name it."""
 
+import errno
 import os
 import socket
 import subprocess
 import sys
+import time
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 
+from pyesdb.cluster.members import Cluster, in_url, listen_host
+from pyesdb.model.errors import Fault
+from pyesdb.sqlite.locks import command_of
+
+PORT_S = 1.0
+"""How long a server that was ended may still hold its port."""
 _LISTENING = "0A"
 """The state of a listening socket in /proc/net/tcp."""
 _LSOF_S = 5.0
+
+
+def wait_for_log_port(cluster: Cluster) -> None:
+    """Raise Fault if another program holds the log port. nats-server would notice only later."""
+    host, port = listen_host(cluster.own.host), cluster.own.log_port
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    end = time.monotonic() + PORT_S
+    while cluster.others:
+        try:
+            socket.create_server((host, port), family=family).close()
+            return
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                return
+        if time.monotonic() >= end:
+            raise Fault(f"nats-server did not start: {in_use(host, port)}")
+        time.sleep(0.05)
+
+
+def in_use(host: str, port: int) -> str:
+    """The message for an address at which another process listens."""
+    what = f"{in_url(host)}:{port}: address already in use"
+    pids = holders_of(host, port)
+    if not pids:
+        return (
+            f"{what} by a process that this user cannot see. Find it as root with "
+            f"`lsof -iTCP:{port}`, and stop it"
+        )
+    holders = " and ".join([f"process {pid} ({command_of(pid)})" for pid in pids])
+    return (
+        f"{what} by {holders}. A nats-server keeps running when its node is killed, even if the "
+        f"directory is deleted. If nothing needs it, stop it: `kill {' '.join(map(str, pids))}`"
+    )
 
 
 def holders_of(host: str, port: int) -> list[int]:

@@ -12,7 +12,6 @@ import time
 from typing import TYPE_CHECKING
 
 from pyesdb.cluster.members import in_url
-from pyesdb.cluster.nats.administration import clocks
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.upkeep.duplicates import second_node
 from pyesdb.model.errors import InvalidConfig
@@ -56,7 +55,7 @@ class Checks:
         end = time.monotonic() + CONNECTED_S
         looked = time.monotonic()  # most connect at once, and need no look
         while time.monotonic() < end:
-            silent = set(self.server.missing()) - set(self.server.refusing())
+            silent = set(self.server.group.missing()) - set(self.server.group.refusing())
             if not silent:
                 break
             if time.monotonic() - looked > _REACHED_S:
@@ -67,13 +66,13 @@ class Checks:
         self.check()
         self.check_clock()
         # a clone gets this far if the other nodes could not be asked (`duplicates`)
-        if self.server.has_met_its_name():
+        if self.server.group.has_met_its_name():
             raise second_node(self.server.cluster.node)
 
     def check(self) -> None:
         """Raise InvalidConfig if another secret or a second node of this name is found."""
         cluster = self.server.cluster
-        refusing = self.server.refusing()
+        refusing = self.server.group.refusing()
         if refusing and not self._follow():
             self._differ(
                 refusing,
@@ -81,13 +80,13 @@ class Checks:
                 "give all nodes the same --cluster and the same content of --cluster-secret-file. "
                 "If they have, one has the directory of an earlier cluster: give it an empty one",
             )
-        for name in self.server.connected():
+        for name in self.server.group.connected():
             if node_of(name) == cluster.node and name != self.server.server_name:
                 raise second_node(cluster.node)
 
     def check_clock(self) -> None:
         """Raise InvalidConfig if the clock of this node differs from those of most others."""
-        ahead = self._clocks()
+        ahead = self.server.group.clocks()
         differing = [each for each in self._others if abs(ahead.get(each.name, 0)) > CLOCK_S]
         if differing:
             seconds = ahead[differing[0].name]
@@ -100,16 +99,8 @@ class Checks:
 
     def is_clock_wrong(self) -> bool:
         """Whether a majority of all nodes agrees on another time than this one has."""
-        ahead = self._clocks()
+        ahead = self.server.group.clocks()
         return is_outvoted([ahead.get(each.name, 0.0) for each in self._others])
-
-    def _clocks(self) -> dict[str, float]:
-        """How many seconds the clock of each node that answers is ahead."""
-        found = clocks(
-            self.server.url, self.server.system_user, self.server.system_password,
-            len(self.server.connected()) + 1,
-        )  # fmt: skip
-        return {node_of(name): seconds for name, seconds in found.items()}
 
     def report(self) -> None:
         """Log what would keep this node from starting."""

@@ -58,7 +58,7 @@ class MovingLogs:
         rules = self._node.catalog.placement()
         drained = rules.drained
         self._server.take_no_logs(yes=self._server.cluster.node in drained)
-        running = {self._server.cluster.node, *map(node_of, self._server.connected())}
+        running = {self._server.cluster.node, *map(node_of, self._server.group.connected())}
         if (rules, running) == self._settled_for and time.monotonic() < self._settled_until:
             return
         self._settled_until = 0.0
@@ -66,7 +66,7 @@ class MovingLogs:
             streams, is_whole = self._streams()
             if is_whole:
                 having = {name for stream in streams for name in nodes_of(stream)}
-                self._server.emptied = drained - having
+                self._server.group.emptied = drained - having
             own = self._server.server_name
             led = [one for one in streams if one.get("cluster", {}).get("leader") == own]
             if not all(self._has_its_replicas(one, running) for one in led):

@@ -1,0 +1,68 @@
+"""Drains a node, which moves its stores to the others, and counts the stores that it still has."""
+
+from collections.abc import Mapping
+
+from pyesdb.cluster.logs.replication import LogSize
+from pyesdb.cluster.members import Cluster
+from pyesdb.cluster.placement import Placement
+from pyesdb.model.errors import PyesdbError, RequestError
+from pyesdb.model.results import CopyState
+from pyesdb.node.lifecycle.nodes import set_drained
+from pyesdb.node.node import Node
+
+
+def drain(node: Node, cluster: Cluster, placement: Placement, name: str, *, drained: bool) -> None:
+    """Mark a node as drained, or undo that. Raises RequestError if too few nodes would remain."""
+    known = [other for other, found in node.catalog.nodes().items() if found.drained]
+    left = {one.name for one in cluster.members}.difference(known, [name])
+    replicas = max(cluster.replicas, placement.log_replicas_min)
+    if drained and len(left) < replicas:
+        raise RequestError(
+            f"stores or their logs have {replicas} copies, and without node {name} only "
+            f"{len(left)} nodes are left: add nodes first"
+        )
+    for record in node.catalog.records().values() if drained else ():
+        if record.exists and (count := node.config_of(record).replicas) > len(left):
+            raise RequestError(
+                f"store {record.store_id!r} has {count} copies, and without node {name} only "
+                f"{len(left)} nodes are left: add nodes first, or lower its setting replicas"
+            )
+    set_drained(node, name, drained=drained)
+
+
+def stores_left(
+    node: Node,
+    placement: Placement,
+    answers: Mapping[str, list[CopyState] | PyesdbError],
+    logs: Mapping[int, LogSize],
+) -> dict[str, int]:
+    """How many stores each drained node still has, with their logs.
+
+    The catalog stays on the node to the end, but its log does not. A log that does not answer
+    counts. A node that does not answer has the stores that the others have not copied yet.
+    """
+    ready = {one.incarnation for one in node.catalog.records().values() if one.ready} | {0}
+    having = {
+        (name, copy.incarnation)
+        for name, answer in answers.items()
+        if isinstance(answer, list)
+        for copy in answer
+        if not copy.problem
+    }
+    missing = {
+        incarnation
+        for incarnation in ready - {0}
+        for host in placement.hosts(incarnation)
+        if (host, incarnation) not in having
+    }
+    found: dict[str, int] = {}
+    for name in [name for name, one in node.catalog.nodes().items() if one.drained]:
+        answer = answers.get(name)
+        if isinstance(answer, list):
+            stores = {copy.incarnation for copy in answer if copy.incarnation}
+        else:
+            stores = set(missing)
+        stores |= {log.incarnation for log in logs.values() if name in log.nodes}
+        stores |= ready - logs.keys()
+        found[name] = len(stores)
+    return found

@@ -1,0 +1,171 @@
+"""The folder of a node's nats-server: its name, its streams, its configuration and its output.
+
+server.json     name, ports and passwords
+nats.conf       the configuration, written at each start
+certificate.pem, authority.pem   checked copies of the files for TLS, while the node runs
+nats-server.log, .pid, .out
+streams/        its data, and in server_name the server that wrote it. Generation 2: streams-2/
+"""
+
+import os
+import re
+import secrets
+import shutil
+import socket
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from pyesdb.cluster.certificates import CheckedCopy
+from pyesdb.cluster.members import Cluster
+from pyesdb.cluster.nats.configuration import Kept, configuration, new_server_name
+from pyesdb.cluster.nats.process import CONFIGURATION
+from pyesdb.cluster.private_files import write_private
+from pyesdb.model.errors import DatabaseLocked, Fault, InvalidConfig
+from pyesdb.sqlite.locks import LockFile, command_of
+from pyesdb.telemetry.log import logger
+
+MAX_FILE_MIN = 16 << 30
+"""The lowest limit for all logs together. A smaller disk fills up first."""
+_GENERATION = re.compile(r"streams-([0-9]{1,4})")
+
+
+class ServerData:
+    """The files of one nats-server. Only the process that holds the lock may change them."""
+
+    def __init__(self, cluster: Cluster, folder: Path) -> None:
+        self._cluster, self._folder = cluster, folder
+        self.file, self.log = folder / CONFIGURATION, folder / "nats-server.log"
+        self.out = folder / "nats-server.out"
+        self.generation = 1
+        """The generation of the logs (`log_generation`)."""
+        self.began = 0
+        """The size of nats-server.log when the node, or this generation, started."""
+        self._lock: LockFile | None = None
+        self.certificate: CheckedCopy | None = None
+        if cluster.tls is not None and cluster.others:
+            self.certificate = CheckedCopy(cluster.tls, cluster.own.host, folder)
+
+    def lock(self) -> None:
+        """Create and lock the folder. Raises DatabaseLocked if another process uses it."""
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        lock = LockFile(self._folder / "lock")
+        if not lock.try_acquire(self):
+            pid = lock.holder() or 0
+            lock.close()
+            command = command_of(pid)
+            raise DatabaseLocked(
+                f"the log server in {self._folder} belongs to process {pid} ({command}): stop it "
+                "first",
+                pid=pid,
+                host=socket.gethostname(),
+                command=command,
+            )
+        self._lock = lock
+
+    def unlock(self) -> None:
+        """Release the folder, if this object has locked it."""
+        if self._lock is not None:
+            if self.certificate is not None:
+                self.certificate.delete()
+            self._lock.release(self)
+            self._lock.close()
+            self._lock = None
+
+    def load(self) -> Kept:
+        """Read server.json, or create it. A server that has lost its streams gets a new name."""
+        path = self._folder / "server.json"
+        try:
+            kept = msgspec.json.decode(path.read_bytes(), type=Kept)
+        except FileNotFoundError:
+            kept = Kept("", 0, 0, secrets.token_urlsafe(32), secrets.token_urlsafe(32), 0)
+            found = map(_GENERATION.fullmatch, os.listdir(self._folder))
+            kept.generation = max([1, *(int(name[1]) for name in found if name)])
+        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            message = f"{path} is damaged ({error}): delete it, and a new one is written"
+            raise Fault(message) from error
+        is_alone = len(self._cluster.members) == 1
+        if kept.is_alone not in (None, is_alone):  # its streams would be lost
+            raise InvalidConfig(
+                f"the cluster {self._cluster.name} was started with one node, whose logs others "
+                f"cannot share: delete {self._folder}, start all nodes, then make new logs by "
+                "`pyesdb cluster recover`"
+                if kept.is_alone
+                else f"the cluster {self._cluster.name} was started with several nodes, and cannot "
+                "change to one: start a new cluster, and give it the backups of this one"
+            )
+        kept.is_alone = is_alone
+        self.generation = kept.generation = max(kept.generation, self.generation)
+        streams, name = self._streams(self.generation), ""
+        if (streams / "jetstream").is_dir():
+            with suppress(FileNotFoundError):
+                name = (streams / "server_name").read_text("utf-8")
+        if not name or name != kept.server_name:
+            if kept.server_name:
+                logger.warning("the streams of %s are lost: it joins anew", kept.server_name)
+            kept.server_name = name = new_server_name(self._cluster.node)
+            (streams / "jetstream").mkdir(mode=0o700, parents=True, exist_ok=True)
+            write_private(streams / "server_name", name)
+            self._save(kept)
+        return kept
+
+    def _save(self, kept: Kept) -> None:
+        write_private(self._folder / "server.json", msgspec.json.encode(kept).decode())
+
+    def _streams(self, generation: int) -> Path:
+        return self._folder / ("streams" if generation == 1 else f"streams-{generation}")
+
+    def make_room(self, kept: Kept) -> None:
+        """Delete the streams of earlier generations, and raise the limit to fit the free space."""
+        for former in map(self._streams, range(1, self.generation)):
+            if former.exists():  # nothing else: an administrator may have made copies beside them
+                shutil.rmtree(former.resolve())
+        free = shutil.disk_usage(self._folder).free
+        used = sum(map(size_of, self._streams(self.generation).rglob("*")))
+        kept.max_file = max(kept.max_file, MAX_FILE_MIN, used + free // 4 * 3)
+
+    def configure(self, program: Path, kept: Kept, *, save: bool = True) -> str:
+        """Write the configuration, and with `save` server.json. Returns what `validate` returns."""
+        if save:
+            self._save(kept)
+        cluster, streams = self._cluster, self._streams(self.generation)
+        if self.certificate is not None:
+            cluster = cluster._replace(tls=self.certificate.tls)
+        write_private(self.file, configuration(cluster, kept, self._folder, streams))
+        return self.validate(program)
+
+    def validate(self, program: Path) -> str:
+        """Let the program check its configuration, and return the digest. Raises InvalidConfig."""
+        command = [program, "-t", "-c", self.file]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        said = f"{done.stdout}{done.stderr}".strip()
+        found = re.search(r"sha256:[0-9a-f]{64}", said)
+        if done.returncode or not found:
+            raise InvalidConfig(f"nats-server refuses its configuration: {said:.500}")
+        return found[0]
+
+    def reason(self, start: int = 0) -> str:
+        """Why the server has ended: the last error that it logged since `start`, or its output."""
+        if errors := re.findall(r"\[(?:FTL|ERR)\] (.*)", self.logged(start)):
+            return errors[-1]
+        with suppress(OSError):
+            if said := self.out.read_text("utf-8", "replace").strip():
+                return said[:500]
+        return f"see {self.log}"
+
+    def logged(self, start: int) -> str:
+        """The end of nats-server.log, from the offset `start` on."""
+        with suppress(OSError), open(self.log, "rb") as log:
+            if start <= size_of(self.log):  # else the file was rotated
+                log.seek(max(start, size_of(self.log) - 65536))
+            return log.read().decode("utf-8", "replace")
+        return ""
+
+
+def size_of(path: Path) -> int:
+    """The size of a file; 0 if it does not exist."""
+    with suppress(FileNotFoundError):
+        return path.stat().st_size
+    return 0

@@ -1,0 +1,151 @@
+"""Which nats-servers are in the group, as the server of this node sees it."""
+
+import re
+import socket
+from contextlib import suppress
+from typing import Any
+
+from pyesdb.cluster.members import Cluster, Member, in_url
+from pyesdb.cluster.nats.administration import clocks, remove_server
+from pyesdb.cluster.nats.configuration import Kept, node_of
+from pyesdb.cluster.nats.data import ServerData
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.model.results import RemoteLogServer
+from pyesdb.telemetry.log import logger
+
+_REFUSED = re.compile(
+    r"(\S+) - rid:\d+ - (?:Route Error 'Authorization Violation'|.*Cluster Name Conflict)"
+)
+"""Matches the address of a server that has refused this one. Incoming routes have other ports."""
+
+
+class ServerGroup:
+    """The nats-servers of all nodes. `kept` and `data` belong to the running one of this node."""
+
+    def __init__(self, cluster: Cluster, kept: Kept, data: ServerData) -> None:
+        self._cluster, self._kept, self._data = cluster, kept, data
+        self.emptied: frozenset[str] = frozenset()
+        """Nodes that were drained, and whose servers have no logs any more."""
+
+    def _state(self) -> dict[str, Any]:
+        return (self._kept.monitor.ask("/jsz") or {}).get("meta_cluster") or {}
+
+    def has_majority(self) -> bool:
+        """True if the group has a leader, and more than half of its servers run."""
+        if not self._cluster.others:
+            return True
+        group = self._state()
+        others: list[dict[str, Any]] = group.get("replicas") or []
+        running = 1 + sum(1 for each in others if not each.get("offline"))
+        return bool(group.get("leader")) and 2 * running > int(group.get("cluster_size", 0))
+
+    def is_formed(self, state: dict[str, Any]) -> bool:
+        """True if streams can be used. `state` is the answer to /jsz."""
+        if state.get("disabled") or not state.get("config"):
+            return False
+        group: dict[str, Any] = state.get("meta_cluster") or {}
+        size = len(self._cluster.members)
+        if size > 1 and not (group.get("leader") and group.get("cluster_size") == size):
+            return False
+        with suppress(OSError), socket.create_connection((LOOPBACK, self._kept.port), 1):
+            return True  # it listens for clients as soon as it has opened all streams
+        return False
+
+    def tidy(self) -> bool:
+        """Remove former servers from the group. Returns True if there were none."""
+        if not self._cluster.others:
+            return True
+        group = self._state()
+        if not group.get("leader"):
+            return False
+        if group.get("cluster_size") == len(self._cluster.members) and not self.emptied:
+            return True
+        self._remove_former(group)
+        return False
+
+    def _remove_former(self, group: dict[str, Any]) -> None:
+        """Remove the servers of nodes that were replaced or lost their data.
+
+        They count for the majority. If every member has a connected server, each offline server
+        is a former one. A member that was drained may have left, too.
+        """
+        replicas: list[dict[str, Any]] = group.get("replicas") or []
+        online = sorted([node_of(str(one["name"])) for one in replicas if not one.get("offline")])
+        left = self.emptied.difference(online)
+        if online != [member.name for member in self._cluster.others if member.name not in left]:
+            return
+        if any(member.name not in left for member in self.missing()):
+            return
+        for former in replicas:
+            if former.get("offline"):
+                why = remove_server(self._kept, str(former["peer"]))
+                logger.info("removing the server %s: %s", former["name"], why or "done")
+
+    def missing(self) -> tuple[Member, ...]:
+        """The other members to whose servers this one has no connection."""
+        found = set(map(node_of, self.connected()))
+        return tuple([member for member in self._cluster.others if member.name not in found])
+
+    def connected(self) -> set[str]:
+        """The names of the servers to which this one has connections."""
+        return {server.name for server in self.remote_servers()}
+
+    def remote_servers(self) -> list[RemoteLogServer]:
+        """The servers to which this one has connections. Two of them may have the same name."""
+        routes: list[Any] = (self._kept.monitor.ask("/routez") or {}).get("routes") or []
+        found = {
+            route.get("remote_id"): RemoteLogServer(str(route["remote_name"]), str(route.get("ip")))
+            for route in routes
+            if route.get("remote_name")  # else the handshake is not over
+        }
+        return list(found.values())
+
+    def clocks(self) -> dict[str, float]:
+        """How many seconds the clock of each node that answers is ahead."""
+        found = clocks(self._kept, len(self.connected()) + 1)
+        return {node_of(name): seconds for name, seconds in found.items()}
+
+    def has_met_its_name(self) -> bool:
+        """True if a server with the same name has connected to this one since the node started."""
+        return "Remote server has a duplicate name" in self._data.logged(self._data.began)
+
+    def refusing(self) -> list[Member]:
+        """The other members whose servers belong to another cluster, or have another secret."""
+        places = set(_REFUSED.findall(self._data.logged(self._data.began)))
+        return [member for member in self.missing() if places & _places(member)]
+
+    def why_unformed(self, state: dict[str, Any] | None, timeout_s: float) -> str:
+        """The message for a group that has not formed in time. `state` is the answer to /jsz."""
+        name, log = self._cluster.name, self._data.log
+        late = f"the log servers of the cluster {name!r} were not ready within {timeout_s:g} s: "
+        if state is None:
+            return f"{late}that of this node does not answer; see {log}"
+        if state.get("disabled"):
+            return f"{late}that of this node cannot use its disk: {self._data.reason()}"
+        if missing := self.missing():
+            return late + no_connection(missing)
+        group: dict[str, Any] = state.get("meta_cluster") or {}
+        size, leader = group.get("cluster_size"), group.get("leader")
+        return (
+            f"{late}all are connected; their group has {size} servers and "
+            f"{f'the leader {leader}' if leader else 'no leader'}. See {log}. If most nodes "
+            "have lost their logs, `pyesdb cluster recover` makes new ones. If no node has stores "
+            f"yet, stop all and delete the directory {log.parent.name} of each"
+        )
+
+
+def no_connection(missing: tuple[Member, ...]) -> str:
+    """The message for members whose servers are not connected."""
+    places = ", ".join([f"{each.name} ({in_url(each.host)}:{each.log_port})" for each in missing])
+    return (
+        f"no connection to {places}. Start these nodes with the same cluster name, secret and list "
+        "of nodes, and check that the ports can be reached"
+    )
+
+
+def _places(member: Member) -> set[str]:
+    """The addresses of a member's server, as nats-server logs them."""
+    with suppress(OSError):
+        found = socket.getaddrinfo(member.host, member.log_port, type=socket.SOCK_STREAM)
+        return {f"{in_url(str(address[0]))}:{member.log_port}" for *_, address in found}
+    return set()
