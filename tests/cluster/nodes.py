@@ -22,7 +22,7 @@ from pyesdb import Database
 from pyesdb.cluster.logs.comparison import has_all
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Member, cluster_of
-from pyesdb.cluster.nats.connection import Connection
+from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
@@ -96,7 +96,7 @@ class Nodes:
         given = {"durability": "fsync", "timeout": 15.0, "config": None, "exclusive": False}
         given |= {name: options[name] for name in given if name in options}
         for name, server in zip(self.names, cycle(self._servers or log_servers())):
-            connection = Connection(server.url, server.user, server.password)
+            connection = NatsConnection(server.url, server.user, server.password)
             connection.open(10)
             placement = Placement(self.names, name, 3)
             replication = Replication(connection, placement, self, self.prefix)
@@ -125,7 +125,7 @@ class Nodes:
         """Close for good, and delete the logs: each idle one would slow down all later tests."""
         self.close()
         server = (self._servers or log_servers())[0]
-        connection = Connection(server.url, server.user, server.password)
+        connection = NatsConnection(server.url, server.user, server.password)
         connection.open(10)
 
         async def delete() -> None:

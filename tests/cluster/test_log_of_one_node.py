@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.nats.connection import Connection
+from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import log_scrubbing
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
@@ -20,7 +20,7 @@ def test_they_are_checked_for_lost_entries_too(monkeypatch: pytest.MonkeyPatch) 
     unused: Any = None
     with ExitStack() as stack:
         [server] = start_log_servers("a", stack)
-        connection = Connection(server.url, server.user, server.password)
+        connection = NatsConnection(server.url, server.user, server.password)
         connection.open(60)
         stack.callback(connection.close)
         logs = Replication(connection, Placement("a", "a", 1), unused)

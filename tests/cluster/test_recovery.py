@@ -22,7 +22,7 @@ from pyesdb.cluster.admin import lost_logs
 from pyesdb.cluster.admin.lost_logs import Recovery, chosen
 from pyesdb.cluster.logs.replication import LogSize, Replication
 from pyesdb.cluster.members import cluster_of
-from pyesdb.cluster.nats.connection import Connection
+from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.process import process_of
 from pyesdb.cluster.nats.supervisor import end_left_server
 from pyesdb.cluster.placement import Placement
@@ -165,7 +165,7 @@ def test_a_server_that_was_away_does_not_bring_back_logs_that_were_given_up(make
     for server in servers.values():
         server.start()
     servers["a"].wait_until_formed(60)
-    connection = Connection(servers["a"].url, servers["a"].user, servers["a"].password)
+    connection = NatsConnection(servers["a"].url, servers["a"].user, servers["a"].password)
     connection.open(10)
     peers: Any = None
     logs = Replication(connection, Placement("abc", "a", 3), peers)

@@ -23,7 +23,7 @@ from pyesdb.cluster.nats.connection import (
     NO_MESSAGE,
     NO_SERVERS,
     NO_STREAM,
-    Connection,
+    NatsConnection,
     StreamError,
 )
 from pyesdb.log.contract import State
@@ -136,7 +136,7 @@ def test_a_log_with_all_its_replicas_is_not_checked_for_each_batch(whole: dict[s
     run(test)
 
 
-def code_of(connection: Connection, what: str, body: dict[str, Any] | None = None) -> int:
+def code_of(connection: NatsConnection, what: str, body: dict[str, Any] | None = None) -> int:
     with pytest.raises(StreamError) as raised:
         connection.call(connection.ask(what, body, 60), 60)
     return raised.value.number
@@ -147,7 +147,7 @@ def test_the_error_codes_are_those_of_nats_server(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member = log_servers()[0]
-    with closing(Connection(member.url, member.user, member.password)) as connection:
+    with closing(NatsConnection(member.url, member.user, member.password)) as connection:
         connection.open(60)
         five = {"name": "five", "num_replicas": 5}
         assert code_of(connection, "STREAM.CREATE.five", five) == NO_SERVERS
@@ -161,7 +161,7 @@ def test_the_error_codes_are_those_of_nats_server(
     server = make(one())
     server.start()
     server.wait_until_formed(60)
-    with closing(Connection(server.url, server.user, server.password)) as connection:
+    with closing(NatsConnection(server.url, server.user, server.password)) as connection:
         connection.open(60)
         assert code_of(connection, "STREAM.INFO.log") == NO_STREAM
         assert code_of(connection, "STREAM.DELETE.log") == NO_STREAM

@@ -15,7 +15,7 @@ import pytest
 from pyesdb import Unavailable
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats import stopped_replicas
-from pyesdb.cluster.nats.connection import Connection
+from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import process_of
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicas
@@ -145,7 +145,7 @@ def test_restarts_become_rare_while_the_error_returns(servers: Servers) -> None:
 def test_a_replica_counts_for_the_majority_again_after_a_write_error() -> None:
     with ExitStack() as stack:
         a, b, c = start_log_servers("abc", stack)
-        connection = stack.enter_context(closing(Connection(c.url, c.user, c.password)))
+        connection = stack.enter_context(closing(NatsConnection(c.url, c.user, c.password)))
         connection.open(60)
 
         def answers(subject: str, body: bytes) -> bool:

@@ -25,7 +25,7 @@ from pyesdb.cluster.logs.catalog_log import (
 )
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import cluster_of
-from pyesdb.cluster.nats.connection import Connection
+from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.keys import Key
@@ -138,7 +138,7 @@ class Interrupted:
 def replication(program: Path) -> Iterator[Replication]:
     del program
     server = log_servers()[0]
-    connection = Connection(server.url, server.user, server.password)
+    connection = NatsConnection(server.url, server.user, server.password)
     connection.open(10)
     peers: Any = None
     found = Replication(connection, Placement("abc", "a", 3), peers, f"taken{uuid4().hex}")

@@ -32,7 +32,7 @@ from pyesdb.cluster.logs.catalog_log import (
     others_with_stores,
 )
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.nats.connection import Connection
+from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.peers import Peers
 from pyesdb.cluster.placement import Placement
@@ -78,7 +78,7 @@ class Joined(NamedTuple):
     heartbeats: Heartbeats
 
 
-class Identity(msgspec.Struct):
+class DirectoryOwner(msgspec.Struct):
     """Whose directory this is: the content of cluster.json. Written once."""
 
     cluster: str
@@ -225,9 +225,9 @@ def _start(server: LogServer, peers: Peers, base: Path, stack: ExitStack) -> Non
         give_back(base)
 
 
-def _connect(server: LogServer, stack: ExitStack) -> Connection:
+def _connect(server: LogServer, stack: ExitStack) -> NatsConnection:
     """Connect to the log server, which must sync each entry."""
-    connection = Connection(server.url, server.user, server.password)
+    connection = NatsConnection(server.url, server.user, server.password)
     connection.open(_CONNECT_S)
     stack.callback(connection.close)
     server.check_sync()
@@ -235,7 +235,7 @@ def _connect(server: LogServer, stack: ExitStack) -> Connection:
 
 
 def _find_logs(
-    replication: Replication, connection: Connection, cluster: Cluster, base: Path
+    replication: Replication, connection: NatsConnection, cluster: Cluster, base: Path
 ) -> bool:
     """Find the logs of the stores, or make those of a new cluster. False if they do not answer."""
     known = directory.known(base)
@@ -257,12 +257,12 @@ def _find_logs(
 
 def _identify(cluster: Cluster, base: Path) -> None:
     """Write whose directory this is, or compare it."""
-    path, wanted = base / directory.CLUSTER_FILES[0], Identity(cluster.name, cluster.node)
+    path, wanted = base / directory.CLUSTER_FILES[0], DirectoryOwner(cluster.name, cluster.node)
     with typed_errors(path):
         with suppress(FileExistsError):
             write_private(path, msgspec.json.encode(wanted).decode(), replace=False)
         try:
-            found = msgspec.json.decode(path.read_bytes(), type=Identity)
+            found = msgspec.json.decode(path.read_bytes(), type=DirectoryOwner)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise Corrupt(f"{path} is damaged ({error}): restore it from a backup") from None
     if found != wanted:

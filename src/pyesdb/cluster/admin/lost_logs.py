@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
     from pyesdb.cluster.logs.replication import Replication
     from pyesdb.cluster.members import Cluster
-    from pyesdb.cluster.nats.connection import Connection
+    from pyesdb.cluster.nats.connection import NatsConnection
     from pyesdb.cluster.nats.supervisor import LogServer
     from pyesdb.cluster.peers import Peers
     from pyesdb.model.results import RemoteLogServer
@@ -69,7 +69,7 @@ class Recovery:
         self,
         cluster: Cluster,
         server: LogServer,
-        connection: Connection,
+        connection: NatsConnection,
         replication: Replication,
         peers: Peers,
         database: Database,

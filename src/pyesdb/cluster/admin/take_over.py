@@ -47,7 +47,7 @@ from pyesdb.telemetry.log import logger
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import Replication
     from pyesdb.cluster.members import Cluster
-    from pyesdb.cluster.nats.connection import Connection
+    from pyesdb.cluster.nats.connection import NatsConnection
     from pyesdb.config.load import Config
     from pyesdb.node.catalog.catalog import Record
 
@@ -242,7 +242,7 @@ def _planned(base: Path) -> list[Taken]:
 
 
 def check_new(
-    replication: Replication, connection: Connection, cluster: Cluster, base: Path
+    replication: Replication, connection: NatsConnection, cluster: Cluster, base: Path
 ) -> None:
     """Raise InvalidConfig if the cluster, or another node, has stores."""
     if find_catalog(replication) is not None:

@@ -13,7 +13,7 @@ from uuid import uuid4
 import msgspec
 
 from pyesdb.cluster.logs.replication import BEGINS
-from pyesdb.cluster.nats.connection import API_S, NO_STREAM, Connection, StreamError
+from pyesdb.cluster.nats.connection import API_S, NO_STREAM, NatsConnection, StreamError
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.node.catalog.incarnations import random_beginning
@@ -47,7 +47,7 @@ class Presence(msgspec.Struct):
     """Whether a new cluster is to begin with its stores. It may have lost them since."""
 
 
-def answer_others(connection: Connection, cluster: Cluster, base: Path) -> None:
+def answer_others(connection: NatsConnection, cluster: Cluster, base: Path) -> None:
     """Tell others whether this node has stores, or should have, from now on."""
 
     async def answer(message: Msg) -> None:
@@ -57,12 +57,12 @@ def answer_others(connection: Connection, cluster: Cluster, base: Path) -> None:
     connection.call(connection.subscribe(_SUBJECT, answer), API_S)
 
 
-def others_with_stores(connection: Connection, cluster: Cluster, timeout_s: float) -> list[str]:
+def others_with_stores(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[str]:
     """The other nodes that have stores; raises Unavailable unless all nodes answer in time."""
     return [one.node for one in _others(connection, cluster, timeout_s) if one.has_stores]
 
 
-def _others(connection: Connection, cluster: Cluster, timeout_s: float) -> list[Presence]:
+def _others(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[Presence]:
     """What all other nodes say, by name."""
     names = {member.name for member in cluster.members}
     end = time.monotonic() + timeout_s
@@ -121,7 +121,7 @@ def _make_catalog(replication: Replication, cluster: Cluster) -> str:
 
 
 def find_or_make_catalog(
-    replication: Replication, connection: Connection, cluster: Cluster, timeout_s: float
+    replication: Replication, connection: NatsConnection, cluster: Cluster, timeout_s: float
 ) -> str:
     """The identity of the cluster's database, whose catalog has a log when this returns.
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from nats.aio.msg import Msg
 
-    from pyesdb.cluster.nats.connection import Connection
+    from pyesdb.cluster.nats.connection import NatsConnection
 
 _SUBJECT = "pyesdb.full"
 EVERY_S = 1.0
@@ -30,7 +30,7 @@ VALID_S = 5.0
 class FullServers:
     """Announces that this node's server is full, and receives the announcements of all nodes."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: NatsConnection) -> None:
         self._connection = connection
         self._heard: dict[str, float] = {}
         """When each node last said that it is full (monotonic seconds)."""

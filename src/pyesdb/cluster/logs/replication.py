@@ -19,7 +19,7 @@ from pyesdb.cluster.nats.connection import (
     API_S,
     NO_SERVERS,
     NO_STREAM,
-    Connection,
+    NatsConnection,
     StreamError,
     microseconds,
     stored,
@@ -118,7 +118,7 @@ class Replication:
 
     def __init__(
         self,
-        connection: Connection,
+        connection: NatsConnection,
         placement: Placement,
         peers: CopySource,
         prefix: str = "pyesdb",

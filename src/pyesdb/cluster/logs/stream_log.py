@@ -61,7 +61,7 @@ class StreamLog:
 
     def __init__(
         self,
-        connection: c.Connection,
+        connection: c.NatsConnection,
         pool: Executor,
         stream: str,
         subject: str,

@@ -55,7 +55,7 @@ class Stored(NamedTuple):
     body: bytes
 
 
-class Connection:
+class NatsConnection:
     """Requests to the nats-server of this node."""
 
     def __init__(self, url: str, user: str, password: str) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pyesdb.cluster.nats.connection import API_S, Connection
+from pyesdb.cluster.nats.connection import API_S, NatsConnection
 from pyesdb.model.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ MISSED_MAX = 3
 class Heartbeats:
     """Sends the beats of this node, and counts the missed ones of all nodes, its own too."""
 
-    def __init__(self, connection: Connection, cluster: Cluster) -> None:
+    def __init__(self, connection: NatsConnection, cluster: Cluster) -> None:
         self._connection = connection
         self._own = cluster.node.encode()
         self._missed = {member.name.encode(): MISSED_MAX + 1 for member in cluster.members}

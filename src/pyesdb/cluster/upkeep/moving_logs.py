@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
     from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.nats.connection import Connection
+    from pyesdb.cluster.nats.connection import NatsConnection
     from pyesdb.cluster.nats.supervisor import LogServer
     from pyesdb.cluster.placement import Placement
     from pyesdb.node.context import Context
@@ -43,7 +43,7 @@ class MovingLogs:
     """What one node does for that."""
 
     def __init__(
-        self, server: LogServer, connection: Connection, replication: Replication, node: Context
+        self, server: LogServer, connection: NatsConnection, replication: Replication, node: Context
     ) -> None:
         self._server = server
         self._connection = connection
