@@ -1,1 +1,1 @@
-"""A cluster: nodes that each have a copy of the stores, and a common log for every store."""
+"""A cluster: nodes that keep replicas of the stores, and a replicated log for every store."""

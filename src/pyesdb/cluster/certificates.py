@@ -24,7 +24,7 @@ class Tls(NamedTuple):
     key: Path
     """The same file, if it has both."""
     ca: Path | None
-    """Certificates of the authority; None: those of the system."""
+    """Certificates of the authority; None means the system's trust store."""
 
 
 def check_tls(tls: Tls, host: str, *, is_alone: bool = False) -> Checked:
@@ -73,7 +73,7 @@ class CheckedCopy:
         self._write(texts)
 
     def renew(self, validate: Callable[[], object]) -> bool:
-        """Copy the files if they have changed and pass the check; returns whether it did.
+        """Copy the files if they have changed and pass the check. Returns True if it did.
 
         `validate` raises an error if nats-server cannot read the new copy.
         """
@@ -98,7 +98,7 @@ class CheckedCopy:
             file.unlink(missing_ok=True)
 
     def _read(self) -> dict[Path, str]:
-        """The text that each file of the copy is to have."""
+        """The text that each file of the copy should have."""
         cert, key, ca = self._given
         texts = {self.tls.cert: "\n".join([_text(file) for file in dict.fromkeys((cert, key))])}
         if ca is not None and self.tls.ca is not None:

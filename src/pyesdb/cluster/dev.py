@@ -42,7 +42,7 @@ class Plan(msgspec.Struct):
     """The content of cluster.json."""
 
     ports: dict[str, tuple[int, int]]
-    """Of each node: for clients, and for the logs."""
+    """The two ports of each node: for clients, and for the logs."""
 
 
 class _Error(msgspec.Struct):
@@ -81,7 +81,7 @@ class LocalNode:
         return [pid for pid in found if pid is not None]
 
     def last_words(self) -> str:
-        """The last line of its log. Of an error, which the node prints as JSON, the message."""
+        """The last line of its output. If that is an error in JSON, only the message."""
         lines = self.log.read_text("utf-8", "replace").strip().splitlines()
         if not lines:
             return "its log is empty"
@@ -94,7 +94,7 @@ class LocalNode:
 class LocalCluster:
     """Starts the nodes of a cluster on loopback, watches them, and stops them.
 
-    `count`: how many; None: as many as the directory has, or three.
+    `count`: the number of nodes; None means as many as the directory has, or three.
     """
 
     def __init__(self, folder: Path, count: int | None = None) -> None:
@@ -108,7 +108,7 @@ class LocalCluster:
 
     @property
     def url(self) -> str:
-        """The address of the cluster: those of all nodes."""
+        """The address of the cluster, which lists all nodes."""
         places = [f"{LOOPBACK}:{member.port}" for member in self.members]
         return f"pyesdb://{','.join(places)}"
 
@@ -154,7 +154,7 @@ class LocalCluster:
         self._reap(node)
 
     def _reap(self, node: LocalNode) -> None:
-        """Wait for the end of a node, and watch it no more."""
+        """Wait until a node has exited, and stop watching it."""
         assert node.process.stdout is not None
         self._events.unregister(node.process.stdout)
         node.process.wait()

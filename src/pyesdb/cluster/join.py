@@ -2,7 +2,7 @@
 
     cluster.json   the cluster and the node that the directory belongs to
     log/           the nats-server of the node
-    pyesdb.json, stores/, ...   its copies of the stores
+    pyesdb.json, stores/, ...   its replicas of the stores
 
 A new node finds the identity of the database in the log of the catalog (`catalog_log`). The node
 that makes that log chooses it, so the nodes of a new cluster may start in any order.
@@ -65,11 +65,11 @@ FORMING_S = 600.0
 """How long a new node waits for the others."""
 _CONNECT_S = 30.0
 CLEAN_EVERY_S = 60.0
-"""How often to look whether another node has scavenged a store."""
+"""How often to check whether another node has scavenged a store."""
 
 
 class Joined(NamedTuple):
-    """What a node has of its cluster."""
+    """The parts of a node that has joined its cluster."""
 
     database: Database
     overview: Overview
@@ -89,7 +89,7 @@ class DirectoryOwner(msgspec.Struct):
 def join(
     cluster: Cluster, place: str | PathLike[str], config: Config | None = None
 ) -> Generator[Joined]:
-    """The stores of a cluster, as this node has them, and the others, for the duration of a block.
+    """Join a cluster and open this node's stores, for the duration of a block.
 
     Raises InvalidConfig, InvalidTarget (the directory belongs to something else), Unavailable.
     """
@@ -256,7 +256,7 @@ def _find_logs(
 
 
 def _identify(cluster: Cluster, base: Path) -> None:
-    """Write whose directory this is, or compare it."""
+    """Record which node owns the directory, or check the existing record."""
     path, wanted = base / directory.CLUSTER_FILES[0], DirectoryOwner(cluster.name, cluster.node)
     with typed_errors(path):
         with suppress(FileExistsError):

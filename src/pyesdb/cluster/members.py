@@ -1,4 +1,4 @@
-"""Who belongs to a cluster: the nodes, their addresses, and the secret that they share."""
+"""The members of a cluster: the nodes, their addresses, and the secret that they share."""
 
 import re
 import socket
@@ -18,9 +18,9 @@ LOG_PORT = 2116
 
 SECRET_MIN = 16
 REPLICAS = 3
-"""How many nodes have a copy of a store, unless it or `--replicas` says otherwise."""
+"""How many nodes have a replica of a store, unless it or `--replicas` says otherwise."""
 REPLICAS_MAX = 5
-"""JetStream has no more copies of a log."""
+"""JetStream supports at most this many replicas of a stream."""
 
 _NAME = re.compile(r"[a-z][a-z0-9_-]{0,62}\Z")
 _ZONE = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}\Z")
@@ -50,27 +50,27 @@ class Cluster(NamedTuple):
 
     name: str
     node: str
-    """The name of the own node."""
+    """The name of this node."""
     members: tuple[Member, ...]
     """All nodes, by name."""
     secret: Secret
     tls: Tls | None = None
     """None: the nodes talk in clear."""
     take_over: bool = False
-    """Whether the cluster, if it is new, begins with the stores of the own node's directory."""
+    """Whether the cluster, if it is new, begins with the stores of this node's directory."""
     replicas: int = 1
-    """How many nodes have a copy of a store without the setting `replicas`."""
+    """How many nodes have a replica of a store without the setting `replicas`."""
     zone: str = ""
-    """Where the own node is; "" if that is not known. The catalog has those of the others."""
+    """The zone of this node; "" if unknown. The catalog has the zones of the others."""
 
     @property
     def own(self) -> Member:
-        """The own node."""
+        """This node."""
         return next(member for member in self.members if member.name == self.node)
 
     @property
     def others(self) -> tuple[Member, ...]:
-        """All nodes but the own one."""
+        """All nodes except this one."""
         return tuple([member for member in self.members if member.name != self.node])
 
 
@@ -169,8 +169,9 @@ def in_url(host: str) -> str:
 def listen_host(host: str) -> str:
     """Where a node listens: at its own address if that is one of this machine.
 
-    Otherwise at all of them: behind a translated address, and for a name, which may mean loopback
-    here and the address of a network elsewhere. That includes IPv6 if the others need it.
+    Otherwise it listens at all addresses: behind a translated address, and for a name, which may
+    mean loopback here and the address of a network elsewhere. That includes IPv6 if the others need
+    it.
     """
     if host == "localhost":
         return host

@@ -29,7 +29,7 @@ T = TypeVar("T")
 _TIMEOUT_S = 15.0
 _POLL_S = 0.05
 _LEFT_ALONE = 3
-"""A node that did not answer is not asked again for so many times as long as that took."""
+"""A node that did not answer is skipped for this multiple of the time that the attempt took."""
 SILENT = f"it does not answer: {Remedy.START_NODE}"
 
 
@@ -59,7 +59,7 @@ class Peers:
     def ask(self, member: Member, request: Request[T], timeout_s: float = _TIMEOUT_S) -> T:
         """The answer of another node to a short request; raises Unavailable and others.
 
-        One that does not run delays what is done for many stores only now and then.
+        A node that is down is skipped for a while, so it does not delay the work for every store.
         """
         began = time.monotonic()
         if began < self._silent.get(member.name, 0.0) and not self._is_connected(member):
@@ -78,11 +78,11 @@ class Peers:
     def copies(
         self, member: Member, store_id: str | None = None, *, durable: bool = False
     ) -> list[CopyState]:
-        """The copies that another node has; raises Unavailable and others."""
+        """The replicas that another node has; raises Unavailable and others."""
         return self.ask(member, ListCopies(store_id, durable))
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
-        """Write a backup of another node's copy into a new file; raises Unavailable."""
+        """Write a backup of another node's replica into a new file; raises Unavailable."""
         for member in self._having(store_id, incarnation):
             try:
                 self.database(member).copy_store(store_id, path)
@@ -97,10 +97,10 @@ class Peers:
         )
 
     def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
-        """Whether all of these other nodes keep a copy that has everything of `copy`.
+        """Whether all of these other nodes keep a replica that contains everything in `copy`.
 
-        Each must say that it keeps it: a node that was started with another list of nodes may be
-        about to delete its own.
+        Each must confirm that it keeps the store: a node that was started with another list of
+        nodes may be about to delete its own.
         """
         wanted = ListCopies(copy.store_id, durable=True, marks=True)
         for member in self._cluster.others:
@@ -116,7 +116,7 @@ class Peers:
     def wait_for_copies(
         self, store_id: str, incarnation: int, hosts: Collection[str], count: int, wait_s: float
     ) -> None:
-        """Wait until so many of these other nodes have a copy; raises Unavailable."""
+        """Wait until the given number of these other nodes have a replica; raises Unavailable."""
         end = time.monotonic() + wait_s
         while sum(one.name in hosts for one in self._having(store_id, incarnation)) < count:
             if time.monotonic() >= end:
@@ -127,7 +127,7 @@ class Peers:
             time.sleep(_POLL_S)
 
     def _having(self, store_id: str, incarnation: int) -> list[Member]:
-        """The other nodes with a copy, the newest first: the log may lack what follows an older."""
+        """The other nodes with a replica, newest first: the log may not reach an older one."""
         found: list[tuple[int, Member]] = []
         for member in self._cluster.others:
             with suppress(PyesdbError):
@@ -149,7 +149,7 @@ class Peers:
         try:
             found = self._open.get(member.name)
             if found is None or found.connection.link.ended:
-                if found is not None:  # it has refused this node for good, as it was then
+                if found is not None:  # its refusal was final, but may no longer apply
                     found.close()
                 found = open_server(self._address(member), _TIMEOUT_S, read_only=False)
                 self._open[member.name] = found
@@ -174,8 +174,8 @@ class Peers:
     def addresses(self, incarnation: int | None) -> list[Address]:
         """The other nodes, in the order in which they are asked for a store.
 
-        It is the same on all nodes, so that clients of different nodes meet on one copy. Those that
-        do not keep it come last: they may still have one.
+        It is the same on all nodes, so that clients of different nodes meet on one replica. Nodes
+        that do not keep it come last: they may still have one.
         """
         hosts = () if incarnation is None else self._placement.hosts(incarnation)
         last = len(hosts)
@@ -194,7 +194,7 @@ class Peers:
         return self._placement.keeps(incarnation)
 
     def close(self) -> None:
-        """End all connections. One that is being made ends when it is there."""
+        """End all connections. A connection that is being opened ends as soon as it is open."""
         self._closed = True
         for database in list(self._open.values()):
             database.close()

@@ -1,11 +1,11 @@
-"""Which nodes keep a copy of each store.
+"""Which nodes keep a replica of each store.
 
-Every node computes the same from the names of the nodes (rendezvous hashing) and the rules in the
-catalog. A node that is added or removed moves only the copies that it gets or had. The catalog is
-on all nodes.
+Every node computes the same result from the names of the nodes (rendezvous hashing) and the rules
+in the catalog. A node that is added or removed moves only the replicas that it gets or had. The
+catalog is on all nodes.
 
-Invariant: no zone gets another copy of a store while a zone that has a free node has fewer. A node
-without a zone counts as a zone of its own, so without zones only the hash decides.
+Invariant: no zone gets another replica of a store while a zone that has a free node has fewer. A
+node without a zone counts as a zone of its own, so without zones only the hash decides.
 """
 
 from collections import Counter
@@ -25,7 +25,7 @@ class Placement:
         self.nodes = tuple(sorted(nodes))
         self.own = own
         self.replicas = replicas
-        """How many copies a store has without the setting `replicas`."""
+        """How many replicas a store has without the setting `replicas`."""
         self.rules = PlacementRules()
         self._known: dict[int, tuple[str, ...]] = {}
 
@@ -36,25 +36,25 @@ class Placement:
             self._known = {}  # last: see `_ranked`
 
     def hosts(self, incarnation: int) -> tuple[str, ...]:
-        """The nodes that keep a store, in the order in which its calls look for one.
+        """The nodes that keep a store, in the order in which its calls try them.
 
-        It goes by the store's history, so a store that is recovered under another id stays.
+        The incarnation decides, so a store that is recovered under another id stays.
         """
         if incarnation == 0:
             return self.nodes
         return self._ranked(incarnation)[: self.replicas_of(incarnation)]
 
     def replicas_of(self, incarnation: int) -> int:
-        """How many nodes have a copy of a store other than the catalog."""
+        """How many nodes have a replica of a store other than the catalog."""
         wanted = self.rules.replicas.get(incarnation)
         return self.replicas if wanted is None else self._possible(wanted)
 
     def counts(self) -> set[int]:
-        """The numbers of copies that stores have, and the default."""
+        """The numbers of replicas that stores have, and the default."""
         return {self.replicas, *map(self._possible, set(self.rules.replicas.values()))}
 
     def _possible(self, wanted: int) -> int:
-        """No more copies than there are nodes for: a backup or the trash may ask for more."""
+        """No more replicas than there are nodes for: a backup or the trash may ask for more."""
         most = len(self.taking)
         return min(wanted, most - 1 + most % 2)
 
@@ -65,12 +65,12 @@ class Placement:
         return [node for node in self.nodes if node not in drained] or self.nodes
 
     def keeps(self, incarnation: int) -> bool:
-        """Whether the own node keeps a store."""
+        """Whether this node keeps a store."""
         return self.own in self.hosts(incarnation)
 
     def _ranked(self, incarnation: int) -> tuple[str, ...]:
-        """All nodes that take stores. A store with n copies is on the first n."""
-        known = self._known  # first, so that a result of former rules never gets into a new one
+        """All nodes that take stores. A store with n replicas is on the first n."""
+        known = self._known  # first, so that a result of old rules never enters the new cache
         found = known.get(incarnation)
         if found is None:
             ranked = sorted(self.taking, key=lambda node: _weight(node, incarnation), reverse=True)
@@ -99,7 +99,7 @@ class Placement:
 
     @property
     def log_replicas_min(self) -> int:
-        """How many servers have the log of a store with one copy.
+        """How many servers have the log of a store with one replica.
 
         JetStream replaces a lost only replica by an empty one, from which a node would make an
         empty store.
@@ -107,7 +107,7 @@ class Placement:
         return min(3, len(self.nodes))
 
     def log_replicas(self, incarnation: int) -> int:
-        """How many servers have a log. That of the catalog has as many as any store."""
+        """How many servers have a log. The catalog's log has as many as any store."""
         copies = self.counts() if incarnation == 0 else [self.replicas_of(incarnation)]
         return max(*copies, self.log_replicas_min)
 
@@ -119,7 +119,7 @@ class Placement:
     def log_hosts(
         self, incarnation: int, count: int, order: Callable[[str], tuple[bool, ...]] | None = None
     ) -> tuple[str, ...]:
-        """The nodes for a log with so many replicas: those of its store.
+        """The nodes for a log with this many replicas: the nodes of its store.
 
         `order`: which nodes of a zone to take first instead, as a key for sorting.
         """
@@ -158,7 +158,7 @@ class Placement:
         return tuple(found)
 
     def _weakness(self, count: int) -> str:
-        """Why stores with so many copies do not survive the loss of a zone; "" if they do."""
+        """Why stores with this many replicas do not survive the loss of a zone; "" if they do."""
         if count == 1:
             return "stores with one copy do not survive the loss of its zone"
         hosts = self.log_hosts(0, count)

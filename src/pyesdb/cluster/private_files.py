@@ -13,7 +13,7 @@ def write_private(path: Path, text: str, *, replace: bool = True) -> None:
 
     Without `replace`, raises FileExistsError if there is one. Two processes may do this at once.
     """
-    # by this prefix a directory knows its own
+    # a directory recognizes its own temporary files by this prefix
     draft = path.with_name(f".pyesdb.{path.name}.{uuid4().hex}")
     descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:

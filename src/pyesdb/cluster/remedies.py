@@ -38,7 +38,7 @@ class Remedy(StrEnum):
         "the directory of each, start them, and run `pyesdb cluster recover`"
     )
 
-    # -- copies
+    # -- replicas
     SAVE_AND_REPLACE_COPY = (
         "stop node {node}, and save its copy on its machine: `pyesdb store backup {store} FILE "
         "--data DIRECTORY`. Only then remove stores/{store} from its directory, and start it: it "
@@ -65,13 +65,13 @@ class Remedy(StrEnum):
 
 
 def replacing(store_id: str, node: str) -> str:
-    """How a node gets another copy of a store, without the loss of its own."""
+    """How a node gets another replica of a store, without the loss of its own."""
     remedy = Remedy.SAVE_AND_REPLACE_ALL if store_id == SYSTEM else Remedy.SAVE_AND_REPLACE_COPY
     return remedy.format(node=node, store=store_id)
 
 
 def without_advice(error: str) -> str:
-    """The error of a copy without its advice, which is meant for a database with a single copy.
+    """The error of a replica without its advice, which is meant for a database without replicas.
 
     A backup that is restored over a store of a cluster would discard the newer events of all nodes.
     """

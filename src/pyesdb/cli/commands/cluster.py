@@ -1,4 +1,4 @@
-"""`pyesdb cluster`: looks at a cluster; runs one on this machine, to see what failures do."""
+"""`pyesdb cluster`: inspects a cluster, or runs one on this machine, to see what failures do."""
 
 import shlex
 import signal

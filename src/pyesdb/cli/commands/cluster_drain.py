@@ -1,4 +1,4 @@
-"""`pyesdb cluster drain`: empties a node before it is switched off for good."""
+"""`pyesdb cluster drain`: empties a node before it is switched off permanently."""
 
 import time
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pyesdb.model.results import ClusterState
 
 SHOWN = 20
-"""So many stores are shown without a pattern. Those with a problem come first."""
+"""How many stores are shown without a pattern. Those with a problem come first."""
 
 
 def _pattern(value: str | None) -> str:
@@ -139,7 +139,7 @@ def _status(node: ClusterNode) -> str:
 
 
 def _cells(store: ClusterStore, names: Iterable[str]) -> list[str]:
-    """A word for the copy on each node: nothing for a node that is to have none."""
+    """A word for the copy on each node: nothing for a node that should have none."""
     words = {copy.node: _word(copy) for copy in store.copies}
     return [words.get(name, "unknown" if name in store.hosts else "") for name in names]
 
@@ -187,7 +187,7 @@ def _problems(found: ClusterStatus, most: int) -> Iterable[str]:
 
 
 def _remedy(store_id: str, copy: ClusterCopy) -> str:
-    """What to do about a copy. Nodes of former releases do not say it."""
+    """What to do about a copy. Nodes of former releases do not report it."""
     return copy.remedy or (replacing(store_id, copy.node) if copy.equal is False else "")
 
 

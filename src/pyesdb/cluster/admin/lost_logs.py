@@ -1,15 +1,15 @@
-"""New logs for stores that have copies, and whose logs were lost on a majority of the nodes.
+"""New logs for stores whose files exist, but whose logs a majority of the nodes has lost.
 
-Only an operator begins this, because the newest entries may be lost with the logs. For each store
-the newest copy is the one to go on with. If histories differ, it is the newest one of the history
-that most nodes have. The new log begins after its last entry, and the other nodes copy what they
-lack. If the log servers have no majority, those of all nodes begin again (`log_generation`).
+Only an operator starts this, because the newest entries may be lost with the logs. For each store
+the newest replica is the one that continues. If histories differ, it is the newest one of the
+history that most nodes have. The new log begins after its last entry, and the other nodes fetch
+what they lack. If the log servers have no majority, all of them start empty (`log_generation`).
 
-All nodes must run: otherwise a node that is down may have the logs, or a newer copy. It may be
-interrupted at any moment. Then it is begun again, and leaves the logs that exist as they are.
+All nodes must run: otherwise a node that is down may have the logs, or a newer replica. Recovery
+may be interrupted at any moment. When it runs again, it leaves the existing logs as they are.
 
-Invariants: a log is made only if there is none; it begins after an entry that is on a disk; no copy
-with another history follows it.
+Invariants: a log is made only if there is none; it begins after an entry that is on a disk; no
+replica with another history follows it.
 """
 
 from __future__ import annotations
@@ -50,14 +50,14 @@ Request = DescribeLogs | ListLogServers | PlanRecovery | RecoverLogs | SetCopyAs
 
 PATIENCE_S = 20.0
 """How long logs must be without a majority to count as lost. An election takes up to 8 s, and a
-leader that was cut off may take itself for one for 19 s."""
+leader that was cut off may consider itself the leader for 19 s."""
 _MOVING_S = 60.0
-"""The same while the log servers have a majority: then they give the logs that a server has lost to
-it again, or to others, which takes half a minute."""
+"""The wait while the log servers have a majority. They then restore the logs that a server has
+lost, on that server or on others, which takes half a minute."""
 FORMING_S = 120.0
 _ANSWER_S = 10.0
 _COPIES_S = 60.0
-"""How long a node may take to list its copies, for which it opens and syncs each file."""
+"""How long a node may take to list its replicas, for which it opens and syncs each file."""
 _AGAIN_S = 0.5
 REPORT_EVERY_S = 60.0
 
@@ -134,7 +134,7 @@ class Recovery:
                     raise Unavailable(
                         "the new log servers have no majority at the moment: try again"
                     )
-                plan = self._planned(existing, all_anew=True)  # there may be entries since
+                plan = self._planned(existing, all_anew=True)  # entries may have arrived since
             for log in sorted(plan.logs, key=_catalog_last):
                 if log.node:
                     self._begin(log)
@@ -185,14 +185,14 @@ class Recovery:
                 if copy.incarnation not in existing:
                     copies.setdefault((copy.store_id, copy.incarnation), {})[node] = copy
         for record in node_of(self._database).catalog.records().values():
-            if record.ready and record.incarnation not in existing:  # also if no node has a copy
+            if record.ready and record.incarnation not in existing:  # even if no node has a replica
                 copies.setdefault((record.store_id, record.incarnation), {})
         empty = {member.name for member in self._cluster.members} - found.keys()
         logs = tuple([chosen(*key, copies[key]) for key in sorted(copies)])
         return LogRecovery(logs, tuple(sorted(empty)), all_anew)
 
     def _copies(self) -> dict[str, list[CopyState]]:
-        """The copies of all nodes that have stores, on their disks."""
+        """The replicas of all nodes that have stores, on their disks."""
         wanted = ListCopies(durable=True, marks=True, removed=True)
         having = others_with_stores(self._connection, self._cluster, _ANSWER_S)
         answers = ask_each(
@@ -209,19 +209,19 @@ class Recovery:
 
 
 def _catalog_last(log: NewLog) -> tuple[bool, str]:
-    """New nodes wait for the log of the catalog, and then need the others."""
+    """Sort the catalog last: new nodes wait for its log, and then need the other logs."""
     return log.store_id == SYSTEM, log.store_id
 
 
 def chosen(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> NewLog:
-    """Where the new log of a store begins. `copies`: those that there are, by node."""
+    """Where the new log of a store begins. `copies`: its existing replicas, by node."""
     readable = {node: copy for node, copy in copies.items() if copy.chain}
     if not readable:
         return NewLog(store_id, incarnation, "", 0)
     whole = {node: copy for node, copy in readable.items() if not copy.problem} or readable
 
     def rank(node: str) -> tuple[int, int]:
-        """How many copies have the history of this one as far as they go, and its length."""
+        """How many replicas are this one or an earlier state of it, and its last entry."""
         return sum(_leads_to(copy, whole[node]) for copy in whole.values()), whole[node].entry
 
     best = max(sorted(whole), key=rank)
@@ -236,5 +236,5 @@ def chosen(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> 
 
 
 def _leads_to(copy: CopyState, other: CopyState) -> bool:
-    """Whether a copy is the other one, or an earlier state of it."""
+    """Whether a replica is the other one, or an earlier state of it."""
     return copy.entry <= other.entry and same_history(copy, other) is not False

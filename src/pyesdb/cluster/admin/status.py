@@ -58,26 +58,26 @@ if TYPE_CHECKING:
 ASK_S = 3.0
 """How long another node may take to answer."""
 COPIES_S = 15.0
-"""The same for a list of its copies, for which it may have to open a thousand files."""
+"""How long it may take to list its replicas, for which it may have to open a thousand files."""
 WATCH_S = 5.0
 """How often the other nodes are asked whether they run."""
 AGAIN_S = 1.0
-"""After this time a copy must have what the log had."""
+"""After this time a replica must have what the log had."""
 
 
 class _Seen(NamedTuple):
-    """What another node has said of itself."""
+    """What another node has reported about itself."""
 
     version: str
     clock_offset: float
     answered: int
-    """When (us)."""
+    """When it answered (us)."""
     machine: int
     certificate: CertificateState | None
 
 
 class Overview:
-    """Answers for the cluster, and knows since when nodes do not answer."""
+    """Answers requests about the cluster, and records when each node last answered."""
 
     def __init__(
         self, cluster: Cluster, replication: Replication, peers: Peers, database: Database
@@ -93,7 +93,7 @@ class Overview:
         """The certificate that the server of this node uses."""
 
     def running(self) -> AbstractContextManager[None]:
-        """Ask the other nodes now and then, for the duration of a block."""
+        """Ask the other nodes periodically, for the duration of a block."""
         return in_background(self._run, "pyesdb-overview", self._stopped)
 
     def _run(self) -> None:
@@ -120,7 +120,7 @@ class Overview:
     def figures(
         self, own: list[StoreFigures], visible: Callable[[str], bool]
     ) -> list[StoreFigures]:
-        """The figures of all visible stores: `own` ones, and of the others what their nodes say."""
+        """The figures of all visible stores: the `own` ones, and what other nodes report."""
         found = {each.store_id: each for each in own}
         if min(self._replication.placement.counts()) < len(self._cluster.members):
             wanted = ListFigures()
@@ -159,7 +159,7 @@ class Overview:
         logs: dict[int, LogSize] = {}
         problem, missing = "", f"it has no log. If that lasts, {Remedy.RECOVER}"
         before = self._ready()
-        try:  # before the copies, which then have at least this
+        try:  # before the replicas, so that they should have at least these entries
             logs = {log.incarnation: log for log in self._replication.sizes()}
         except Unavailable:
             missing = ""
@@ -170,10 +170,10 @@ class Overview:
         copies = self._copies(running)
         stores = self._stores(pattern, copies, logs, missing)
         if any(copy.problem for store in stores for copy in store.copies):
-            time.sleep(AGAIN_S)  # a copy that is only late has caught up then
+            time.sleep(AGAIN_S)  # a replica that is only late has caught up then
             copies = self._copies(running)
             stores = self._stores(pattern, copies, logs, missing)
-        if not problem:  # the list of logs may lack those of stores that came or went meanwhile
+        if not problem:  # the list of logs may lack stores that were created or removed meanwhile
             changed = (before ^ self._ready()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
         nodes = [self._node(member, seen.get(member.name)) for member in self._cluster.members]
@@ -211,7 +211,7 @@ class Overview:
         return {record.incarnation for record in records if record.ready}
 
     def _short_of_nodes(self) -> list[str]:
-        """A warning for each store that has fewer copies than its setting says."""
+        """A warning for each store that has fewer replicas than its setting says."""
         placement = self._replication.placement
         return [
             f"store {record.store_id} has {found} of its {wanted} copies, because there are too "
@@ -223,7 +223,7 @@ class Overview:
         ]
 
     def _copies(self, others: Sequence[Member]) -> dict[str, list[CopyState] | PyesdbError]:
-        """The copies of this node and of others, by node."""
+        """The replicas of this node and of others, by node."""
         asked = ListCopies(marks=True)
         found = ask_each(others, lambda one: self._peers.ask(one, asked, COPIES_S), COPIES_S)
         return {**found, self._cluster.node: self._backend(self._cluster.node).administer(asked)}
@@ -235,7 +235,7 @@ class Overview:
         logs: Mapping[int, LogSize],
         missing: str,
     ) -> tuple[ReplicatedStore, ...]:
-        """Compare the copies of all nodes that have answered, and that keep a store or have it.
+        """Compare the replicas of all nodes that have answered, and that keep a store or have it.
 
         `missing`: what to say of a store without a log.
         """

@@ -1,15 +1,15 @@
-"""Begins a new cluster with the stores of an existing directory, which becomes that of this node.
+"""Starts a new cluster with the stores of an existing directory, which this node then uses.
 
 Everything stays as it is, the catalog included: the positions there are the incarnations of the
 stores, and it has the access tokens and the audit. Each log begins after the store's last entry.
 
 1. The directory is open, exclusively, until all nodes are there. Nothing is changed.
-2. The stores are written down (`PLAN`), and pyesdb.json says that the directory belongs to a node.
+2. The stores are listed in `PLAN`, and pyesdb.json says that the directory belongs to a node.
    From now on no other program opens it, so no file changes before its log exists.
-3. The logs are made, that of the catalog last: the other nodes wait for it.
+3. The logs are created, the catalog's log last, because the other nodes wait for it.
 
-After a crash the next start goes on, before step 2 from the beginning. There is a way back until
-the log of the catalog is made (`give_back`).
+After a crash the next start resumes, or starts over if step 2 was not done. This can be undone
+until the log of the catalog is made (`give_back`).
 
 Invariant: a log begins after an entry that is on the disk.
 """
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from pyesdb.node.catalog.catalog import Record
 
 PLAN = ".pyesdb.take-over.json"
-"""It is there while logs are missing, and empty once only that of the catalog may be."""
+"""It exists while logs are missing, and is empty once only the catalog's log may be missing."""
 _ANSWER_S = 60.0
 """How long the other nodes may take to answer once their servers are connected."""
 _SHOWN = 5
@@ -64,7 +64,7 @@ class Taken(msgspec.Struct):
     store_id: str
     incarnation: int
     file: str
-    """Its path in the directory: one that was removed is in the trash."""
+    """Its path in the directory. A removed store is in the trash."""
 
 
 class TakeOver:
@@ -106,7 +106,7 @@ class TakeOver:
         self._database.close()
 
     def finish(self) -> None:
-        """Let the directory be that of a node. `make_logs` must follow."""
+        """Turn the directory into a node's directory. `make_logs` must follow."""
         self._sync_appends()
         plan = msgspec.json.encode(self._stores).decode()
         write_private(self._base / PLAN, plan)
@@ -114,7 +114,7 @@ class TakeOver:
         self.close()
 
     def _find(self) -> list[Taken]:
-        """All stores, also those in the trash. Raises InvalidTarget."""
+        """All stores, including the trash. Raises InvalidTarget."""
         node = self._database.node
         found: list[Taken] = []
         encrypted: list[str] = []
@@ -169,7 +169,7 @@ class TakeOver:
 
 
 def _forget_server(folder: Path) -> None:
-    """Delete the log server of an earlier try. It counts on others that may be gone for good."""
+    """Delete the log server of an earlier attempt. It expects servers that may never come back."""
     if folder.exists():
         end_left_server(folder)
         shutil.rmtree(folder)
@@ -183,8 +183,8 @@ def is_unfinished(base: Path) -> bool:
 def make_logs(base: Path, replication: Replication) -> None:
     """Make the logs of a directory that was taken over. It may be called again after an error.
 
-    Raises InvalidConfig if the cluster has got another database meanwhile. Then the directory is
-    again as it was.
+    Raises InvalidConfig if the cluster has another database by now. The directory is then
+    restored to its former state.
     """
     plan, marker = base / PLAN, directory.known(base)
     assert marker is not None

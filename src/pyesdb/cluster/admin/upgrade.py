@@ -1,7 +1,7 @@
 """Raises the machine version of a cluster, once every node knows the new one.
 
 The version of the cluster is that of its catalog. Each store follows with its next command, through
-its own log (`Applier.due`), so all copies change their rules at the same entry.
+its own log (`Applier.due`), so all replicas change their rules at the same entry.
 
 Invariant: no node raises the version of the catalog by itself.
 """
@@ -50,7 +50,7 @@ def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrad
 
 
 def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, ServerState]:
-    """What each node says of itself now. An earlier answer may be that of another release."""
+    """Ask every node for its state. An earlier answer may have come from another release."""
     answers = ask_each(cluster.others, lambda one: peers.ask(one, DescribeServer(), _ASK_S), _ASK_S)
     if silent := [name for name, found in answers.items() if isinstance(found, PyesdbError)]:
         raise Unavailable(

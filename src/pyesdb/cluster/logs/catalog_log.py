@@ -1,7 +1,7 @@
 """The log of the catalog: a new node finds it, and the nodes of a new cluster make it.
 
-It is made only when every node has said that it has no stores. Otherwise it was lost, or the node
-that has stores is about to make the logs of all of them (`take_over`).
+It is made only when every node has confirmed that it has no stores. Otherwise it was lost, or the
+node that has stores is about to make the logs of all of them (`take_over`).
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ _SUBJECT = "pyesdb.nodes"
 _ANSWER_S = 2.0
 _AGAIN_S = 0.5
 _PATIENCE_S = 10.0
-"""After this time a node says what it waits for."""
+"""After this time a node logs what it waits for."""
 
 
 class Presence(msgspec.Struct):
-    """What a node says of itself."""
+    """What a node reports about itself."""
 
     node: str
     has_stores: bool
@@ -48,7 +48,7 @@ class Presence(msgspec.Struct):
 
 
 def answer_others(connection: NatsConnection, cluster: Cluster, base: Path) -> None:
-    """Tell others whether this node has stores, or should have, from now on."""
+    """From now on, answer other nodes that ask whether this one has, or should have, stores."""
 
     async def answer(message: Msg) -> None:
         presence = Presence(cluster.node, is_database(base), cluster.take_over)
@@ -63,7 +63,7 @@ def others_with_stores(connection: NatsConnection, cluster: Cluster, timeout_s: 
 
 
 def _others(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[Presence]:
-    """What all other nodes say, by name."""
+    """The reports of all other nodes, sorted by name."""
     names = {member.name for member in cluster.members}
     end = time.monotonic() + timeout_s
     while True:
@@ -89,7 +89,7 @@ def find_catalog(replication: Replication) -> dict[str, str] | None:
 
 
 def left_logs(replication: Replication) -> list[LogSize]:
-    """Logs of stores although there is no catalog: of a take-over that was given up.
+    """The logs that an abandoned take-over has left: logs of stores without a catalog.
 
     Raises Unavailable if one does not answer.
     """
@@ -108,7 +108,7 @@ def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
 
 
 def _make_catalog(replication: Replication, cluster: Cluster) -> str:
-    """Make the log of the catalog, for an empty database. Returns the identity of that."""
+    """Make the log of the catalog, for an empty database. Returns the database's identity."""
     if left := left_logs(replication):
         first = cluster.members[0].name
         if cluster.node != first:  # two nodes could delete new logs of the same names

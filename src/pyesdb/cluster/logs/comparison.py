@@ -1,6 +1,6 @@
-"""Compares the copies that the nodes of a cluster have of a store, with its log and each other.
+"""Compares the replicas that the nodes of a cluster have of a store, with its log and each other.
 
-Copies of a store in use are never at the same entry. So each is compared with what the log had a
+Replicas of a store in use are never at the same entry. So each is compared with what the log had a
 moment before, and with the chains of the others at an entry that both have.
 """
 
@@ -29,7 +29,7 @@ def compared(
 ) -> ReplicatedStore:
     """A store (id and incarnation), of which the running `nodes` should have the `copies`.
 
-    `problem`: what is wrong with the log if that is None. `hosts`: who keeps it, running or not.
+    `problem`: what is wrong with the log if that is None. `hosts`: its nodes, running or not.
     """
     last = log.last if log else max([copy.entry for copy in copies.values()], default=0)
     found = [_compared(node, copies, last) for node in nodes]
@@ -81,7 +81,7 @@ def _compared(node: str, copies: Mapping[str, CopyState], last: int) -> NodeCopy
     if copy is None:
         return NodeCopy(node, 0, last, None, "there is no copy yet")
     lag = max(0, last - copy.entry)
-    same = {  # a copy that the log contradicts casts no doubt on others
+    same = {  # a replica that the log contradicts casts no doubt on others
         name: same_history(copy, other)
         for name, other in copies.items()
         if name != node and other.cause != CopyState.MISFIT
@@ -104,7 +104,7 @@ def _remedy_for(
     *,
     is_complete: bool,
 ) -> str:
-    """What to do about a copy with a problem. `is_complete`: all nodes of the store are `found`."""
+    """The remedy for a replica's problem. `is_complete`: all nodes of the store are `found`."""
     cause = copies[one.node].cause
     has_whole = any(not other.problem for other in found)
     may_have_whole = any(other.entry and not other.cause for other in copies.values())
@@ -125,14 +125,14 @@ def _remedy_for(
 
 
 def has_all(one: CopyState, other: CopyState) -> bool:
-    """Whether a copy that can be used has everything that another one has."""
+    """Whether a replica that can be used has every entry of another one."""
     if one.incarnation != other.incarnation or one.problem or one.entry < other.entry:
         return False
     return other.entry == 0 or bool(same_history(one, other))
 
 
 def same_history(one: CopyState, other: CopyState) -> bool | None:
-    """Whether two copies have the same history; None: they have no entry to compare."""
+    """Whether two replicas have the same history; None: they have no entry to compare."""
     common = one.marks.keys() & other.marks.keys()
     if not common:
         return None

@@ -33,7 +33,7 @@ class FullServers:
     def __init__(self, connection: NatsConnection) -> None:
         self._connection = connection
         self._heard: dict[str, float] = {}
-        """When each node last said that it is full (monotonic seconds)."""
+        """When each node last announced that it is full (monotonic seconds)."""
 
     def start(self, node: str, is_full: Callable[[], bool]) -> None:
         """Run until the connection is closed. `is_full` must not block."""

@@ -44,7 +44,7 @@ started is unknown to it for a moment."""
 _CHECK_S = 2.0
 """How often to compare the last entries of all logs with what has arrived."""
 _CHECKED_PER_S = 25
-"""With more logs that is done less often, unless a leader or the connection has changed."""
+"""With more logs they are compared less often, unless a leader or the connection has changed."""
 STALE_S = 10.0
 """How long a log may be without a majority before its copy is called stale: an election is over."""
 _ANSWERED_NS = 3 * 10**9
@@ -69,7 +69,7 @@ class LogSize(NamedTuple):
     nodes: frozenset[str] = frozenset()
     """The nodes whose servers have it."""
     lacking: int = 0
-    """How many more replicas it is to get: their number was raised, or nodes were missing."""
+    """How many more replicas it should get: their number was raised, or nodes were missing."""
     is_crowded: bool = False
     """Whether one zone has more of its replicas than it must."""
     is_moving: bool = False
@@ -81,7 +81,7 @@ class LogSize(NamedTuple):
 
 
 class _Outage(NamedTuple):
-    """The time in which this node has found no majority of a log."""
+    """A period in which this node has found no majority of a log."""
 
     since: int
     """When it last found one (us)."""
@@ -101,11 +101,11 @@ class CopySource(Protocol):
     def wait_for_copies(
         self, store_id: str, incarnation: int, hosts: Collection[str], count: int, wait_s: float
     ) -> None:
-        """Wait until so many of these other nodes have a copy; raises Unavailable."""
+        """Wait until the given number of these other nodes have a copy; raises Unavailable."""
         ...
 
     def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
-        """Whether all of these other nodes keep a copy that has everything of `copy`."""
+        """Whether all of these other nodes keep a copy that contains everything in `copy`."""
         ...
 
 
@@ -141,7 +141,7 @@ class Replication:
         """Since when JetStream has too few servers for new logs, by their number of replicas."""
 
     def start(self) -> None:
-        """Take the entries that the servers send on."""
+        """Subscribe to the entries that the servers republish."""
         self._connection.on_connected = self._check_soon
         for subject, take in (f"{self._prefix}.new.*", self._arrived), (_ELECTED, self._elected):
             self._connection.call(self._connection.subscribe(subject, take), API_S)
@@ -354,9 +354,9 @@ class Replication:
         return found
 
     def streams(self, *, whole: bool = False) -> list[dict[str, Any]]:
-        """What JetStream says of the logs of all stores; raises Unavailable.
+        """What JetStream reports about the logs of all stores; raises Unavailable.
 
-        With `whole` also if some logs do not answer at the moment. Else these are left out.
+        Logs that do not answer are left out; with `whole`, they raise Unavailable instead.
         """
         found = self._connection.call(self._list(whole=whole), 4 * API_S)
         return [one for one in found if one["config"]["name"].startswith(f"{self._prefix}-")]
@@ -383,7 +383,7 @@ class Replication:
             del self._logs[log.stream]
 
     async def _arrived(self, message: Msg) -> None:
-        """Pass an entry on. No exception may leave this, because the library ends with it."""
+        """Pass an entry to its log. An escaping exception would stop the library."""
         try:
             log = self._logs.get(f"{self._prefix}-{message.subject.rpartition('.')[2]}")
             if log is not None:
@@ -444,7 +444,7 @@ class Replication:
         return 2 * len(self.full_servers.nodes() & nodes) >= len(nodes)
 
     def _note(self, without_majority: Iterable[str], new: _Outage) -> None:
-        """Go on with the outages of these logs, or begin them. All others are over."""
+        """Continue or begin the outages of these logs. All other outages are over."""
         found = {name: self._outages.get(name, new) for name in without_majority}
         self._outages = {
             name: one._replace(is_long=one.is_long or new.noticed - one.noticed >= STALE_S)
@@ -452,7 +452,7 @@ class Replication:
         }
 
     async def _list(self, *, whole: bool = False) -> list[dict[str, Any]]:
-        """What JetStream says of all streams."""
+        """What JetStream reports about all streams."""
         streams: list[dict[str, Any]] = []
         offset = 0
         while True:
@@ -498,9 +498,9 @@ def _is_heard(replica: Mapping[str, Any]) -> bool:
 
 
 def has_majority(stream: Mapping[str, Any]) -> bool:
-    """Whether a log has a leader that hears most of its replicas.
+    """Whether a log has a leader that reaches most of its replicas.
 
-    A leader that is cut off goes on calling itself so for up to 20 s.
+    A leader that is cut off keeps calling itself the leader for up to 20 s.
     """
     group = stream.get("cluster")
     if group is None:  # one node alone

@@ -1,11 +1,11 @@
 """The log of one store, over a stream of JetStream: a `log.contract.Log`.
 
-A batch is one message, and the message's number is that of its entry. The servers send each new
-message on as soon as it is committed. That may lose one, so a gap is filled from the stream.
+A batch is one message, and the message's number is the entry's number. The servers republish each
+new message as soon as it is committed. That can drop a message, so a gap is filled from the stream.
 
 Everything but `deliver` happens on the connection's thread. Invariants:
 - Entries are delivered in order and without a gap.
-- An acknowledgement means nothing but that the entry will come.
+- An acknowledgement only means that the entry will arrive.
 - In a cluster of several nodes, no batch is sent to a leader that is the only replica.
 """
 
@@ -37,8 +37,8 @@ _AGAIN_S, _AGAIN_MAX_S = 0.05, 0.5
 _LATE_S = 0.05
 """How long an acknowledged entry may take to arrive before it is read from the stream."""
 _FULL_REFUSALS = 3
-"""After so many refusals in a row the log is full. A leader without space steps down, and the next
-one may have space."""
+"""After this many refusals in a row the log is full. A leader without space steps down, and the
+next one may have space."""
 _PAIR = 2
 _OLD_ANSWERS_S = 30.0
 _WAITING_MAX = 2048
@@ -83,7 +83,7 @@ class StreamLog:
         """The highest number that this node knows of."""
         self._ready: list[c.Stored] = []
         self._early: dict[int, c.Stored] = {}
-        """Entries that came before another one that is missing."""
+        """Entries that arrived while an earlier one is still missing."""
         self._times: dict[int, int] = {}
         """When the latest entries were made, by number. Another time means another entry."""
         self._compared = False
@@ -193,7 +193,7 @@ class StreamLog:
         return None
 
     async def _info(self) -> dict[str, Any]:
-        """What JetStream says of the stream; raises Unavailable."""
+        """What JetStream reports about the stream; raises Unavailable."""
         found = await self._connection.ask(f"STREAM.INFO.{self.stream}")
         is_changing = "desired" in found.get("cluster", {})
         self._may_be_alone = is_changing or found.get("config", {}).get("num_replicas") == _PAIR
@@ -202,7 +202,7 @@ class StreamLog:
     async def _has(self, applied: int, clock: int) -> bool:
         """Whether the stream's entry `applied` may be the one that was applied here.
 
-        If the stream was cut and went on, another entry has its number, and a later time.
+        If the stream was cut and then grew, another entry has its number, and a later time.
         """
         while True:
             try:
@@ -215,7 +215,7 @@ class StreamLog:
             await asyncio.sleep(_AGAIN_MAX_S)
 
     def arrived(self, message: c.Stored) -> None:
-        """Take a message that a server has sent on."""
+        """Accept a message that a server has republished."""
         self._last = max(self._last, message.number)
         if self._deliver is None:
             return
@@ -260,7 +260,7 @@ class StreamLog:
         pause = _AGAIN_S
         while self._compared and self._deliver is not None and self._next <= self._last:
             if len(self._ready) >= _WAITING_MAX:
-                return  # `_called` goes on
+                return  # `_called` continues
             before = self._next
             for message in await self._connection.read(self.stream, before):
                 self._early.setdefault(message.number, message)
@@ -346,7 +346,8 @@ class StreamLog:
     def works(self) -> None:
         """Note that the stream has a leader, so that the store sends batches again.
 
-        After an outage that is longer than the life of a batch, none is left that would find out.
+        After an outage that is longer than the life of a batch, no batch is left that would notice
+        the leader.
         """
         refuses = self._standing.state in (State.NO_LEADER, State.FULL)
         if refuses and self._compared and all(task.done() for task in self._sending.values()):
@@ -376,7 +377,7 @@ class StreamLog:
                 found = msgspec.json.decode(answer)
             except LeaderUnavailable:
                 self._stand_refused()
-            except Unavailable as error:  # it may have become an entry: the same again does no harm
+            except Unavailable as error:  # it may have become an entry: a repeat does no harm
                 logger.debug("%s: %s", self.stream, error)
             else:
                 if "error" not in found:
@@ -418,7 +419,7 @@ class StreamLog:
         self._stand(State.FULL if self._full_refusals >= _FULL_REFUSALS else State.NO_LEADER)
 
     def _stand(self, state: State, error: PyesdbError | None = None) -> None:
-        """Take another standing, and tell the store.
+        """Change the state of the log, and notify the store.
 
         An error, and a state in which this copy does not fit the log, stay until it is compared.
         """
@@ -450,7 +451,7 @@ class StreamLog:
 
 
 def _task(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    """Begin some work, and log an error that it did not expect."""
+    """Start a task, and log any unexpected error in it."""
     task = asyncio.create_task(work)
     task.add_done_callback(_report)
     return task

@@ -29,7 +29,7 @@ def remove_server(kept: Kept, peer: str) -> str:
 def clocks(kept: Kept, count: int) -> dict[str, float]:
     """How many seconds the clock of each server is ahead, by its name; waits for `count` answers.
 
-    What may be the time on the way counts as no difference.
+    A difference that the round trip could explain counts as 0.
     """
     try:
         return asyncio.run(_clocks(kept, count))

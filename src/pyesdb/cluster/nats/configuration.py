@@ -18,7 +18,7 @@ from pyesdb.model.access import Secret
 
 USER = "pyesdb"
 SYSTEM_USER = "system"
-"""May administer the servers, such as remove one from the cluster for good."""
+"""May administer the servers, such as remove one from the cluster permanently."""
 
 NO_STREAMS = "!jetstream"
 """A server with this tag gets no new streams."""
@@ -29,10 +29,10 @@ from it must be slow."""
 
 
 class Kept(msgspec.Struct):
-    """What a node keeps of its server, so that it finds it again."""
+    """What a node stores about its server, so that it can find the server again."""
 
     server_name: str
-    """New when its streams were lost: the others would take an empty server for a complete one."""
+    """New when its streams were lost, or the others would assume that it has all entries."""
     port: int
     monitor_port: int
     password: str
@@ -42,7 +42,7 @@ class Kept(msgspec.Struct):
     takes_no_logs: bool = False
     """Whether its node is drained, so that no new streams are placed there."""
     is_alone: bool | None = None
-    """Whether it has no others. Its streams cannot be read in the other case."""
+    """Whether its cluster has one node. Its streams become unreadable if that changes."""
     generation: int = 1
     """How often the logs of the cluster have begun, the first time included (`log_generation`)."""
 
@@ -82,7 +82,7 @@ def _tag_of(node: str) -> str:
 
 @lru_cache(maxsize=8)
 def route_password(name: str, secret: str) -> str:
-    """What the servers of a cluster identify with: other names and secrets have another one."""
+    """The password with which servers authenticate to each other. It depends on name and secret."""
     salt = f"pyesdb cluster {name}: routes of logs".encode()
     return pbkdf2_hmac("sha256", secret.encode("utf-8"), salt, _ROUNDS).hex()
 
@@ -151,7 +151,7 @@ cluster {{
 
 
 def _tls(tls: Tls | None) -> str:
-    """Both sides of a route show their certificate, as nats-server has it between servers."""
+    """The TLS block of the routes. nats-server makes both sides show their certificate."""
     if tls is None:
         return ""
     ca = "" if tls.ca is None else f"    ca_file: {_text(tls.ca.absolute())}\n"

@@ -1,6 +1,6 @@
 """A node's connection to its nats-server, on a thread with an event loop of its own.
 
-Only requests, publishing and one subscription are used. What JetStream stores is asked for with its
+Only requests, publishing and one subscription are used. Stored messages are read with JetStream's
 JSON requests, because the library's consumers do not notice a missing message.
 """
 
@@ -39,7 +39,7 @@ class StreamError(Unavailable):
     """JetStream has refused a request."""
 
     number: int = 0
-    """The number of the error there."""
+    """JetStream's error code."""
 
 
 StreamError.code = Unavailable.code  # users see it as Unavailable
@@ -65,7 +65,7 @@ class NatsConnection:
         self._thread = threading.Thread(target=self._run, name="pyesdb-log", daemon=True)
         self._closing = False
         self.on_connected: Callable[[], None] = lambda: None
-        """Called on the thread of the connection when it is there again."""
+        """Called on the thread of the connection after a reconnect."""
 
     def open(self, timeout_s: float) -> None:
         """Connect; raises Unavailable."""
@@ -110,11 +110,11 @@ class NatsConnection:
     # -- from other threads
 
     def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        """Begin some work on the connection's thread."""
+        """Start a coroutine on the connection's thread."""
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
     def call(self, work: Coroutine[Any, Any, T], timeout_s: float) -> T:
-        """The result of some work; raises Unavailable if it takes too long."""
+        """Run a coroutine and return its result; raises Unavailable if it takes too long."""
         found = self.start(work)
         try:
             return found.result(timeout_s)
@@ -234,7 +234,7 @@ class NatsConnection:
 
 
 def stored(message: Msg) -> Stored:
-    """A message of a stream, as its server sends it on."""
+    """A message of a stream, as its server republishes it."""
     headers = message.headers or {}
     time = microseconds(headers["Nats-Time-Stamp"])
     return Stored(int(headers["Nats-Sequence"]), time, message.data)

@@ -1,4 +1,4 @@
-"""What a nats-server says about itself, through its monitoring port on loopback.
+"""Reads the state of a nats-server through its monitoring port on loopback.
 
 The port has no authentication, and it shows the ids of all stores. So the server answers only below
 a secret path, which other users of the machine do not know.

@@ -6,14 +6,14 @@ from random import choice
 
 LOOPBACK = "127.0.0.1"
 OF_NODES, OF_LOG_SERVERS = range(20_000, 26_000), range(26_000, 32_768)
-"""From here they are chosen. Systems take higher ones for connections, at any moment, so a server
+"""The ranges to choose from. Systems use higher ports for connections, at any moment, so a server
 that begins a little later, or starts again, would often find its port taken. For the same reason
-a log server does not choose its own ports where those of a node that starts later may be."""
+a log server does not choose its own ports in the range that a node may need later."""
 _TRIES = 100
 
 
 def free_ports(*wanted: int, among: range = OF_NODES) -> list[int]:
-    """Free ports: the wanted ones, or others for those that are taken or 0."""
+    """Return the wanted ports, with a free one in place of each that is taken or 0."""
     with ExitStack() as stack:
         ports: list[int] = []
         for port in wanted:
@@ -31,7 +31,7 @@ def free_ports(*wanted: int, among: range = OF_NODES) -> list[int]:
 
 
 def _is_free(trial: socket.socket, port: int) -> bool:
-    """Whether a socket gets a port, which it has then."""
+    """Bind a socket to a port. Returns False if the port is taken."""
     try:
         trial.bind((LOOPBACK, port))
     except OSError:

@@ -54,7 +54,7 @@ def end_process(folder: Path, pid: int) -> None:
 
 
 def _arguments(pid: int) -> list[bytes]:
-    """The command line of a process; empty if it has ended, even while its parent is not told."""
+    """The command line of a process; empty if it has ended, even if it is still a zombie."""
     if os.path.isdir("/proc/self"):
         try:
             with open(f"/proc/{pid}/cmdline", "rb") as file:

@@ -22,7 +22,7 @@ _REMEDY = (
 
 
 def find_program(given: str | os.PathLike[str] | None = None) -> tuple[Path, str]:
-    """The program and its version: the given one, that of PYESDB_NATS_SERVER, or an installed one.
+    """The program and its version: the given one, PYESDB_NATS_SERVER, or an installed one.
 
     Raises InvalidConfig if there is none, or none that is new enough.
     """

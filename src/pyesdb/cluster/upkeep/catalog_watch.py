@@ -49,7 +49,7 @@ class CatalogWatch:
         self._peers = peers
         self._stopped = threading.Event()
         self._reason: PyesdbError | None = None
-        """Why the process was told to end."""
+        """Why the process must end."""
         self._entries: dict[str, int] = {}
         """How far the catalog of each other node was at the last check."""
         self._follows = True
@@ -78,7 +78,7 @@ class CatalogWatch:
                 return
             except PyesdbError as error:
                 logger.warning("the catalog cannot be checked: %s", error)
-            except Exception:  # noqa: BLE001  (this thread must go on)
+            except Exception:  # noqa: BLE001  (this thread must keep running)
                 logger.exception("checking the catalog")
 
     def check(self) -> None:

@@ -1,8 +1,8 @@
 """Compares a node with the others: its secret, its name and its clock.
 
-A node that does not fit would serve only old copies, or disturb the others, so it does not start.
+A node that does not fit would serve only old replicas, or disturb the others, so it does not start.
 Later differences are logged, and a node with a wrong clock leaves its work to the others. If only a
-few of the others differ from this node, it is they who do not fit.
+few of the others differ from this node, those nodes are the ones that do not fit.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pyesdb.cluster.nats.supervisor import LogServer
 
 CLOCK_S = 5.0
-"""How much clocks may differ. The time of an event is that of the node that leads its log."""
+"""How much clocks may differ. An event gets its time from the leader of its log."""
 CONNECTED_S = 15.0
 """How long the server of another node may take to connect, if it can be reached."""
 EVERY_S = 60.0
@@ -38,7 +38,7 @@ _POLL_S = 0.1
 class Checks:
     """What a node knows of the others through its nats-server.
 
-    `follow`: begins the logs of this node again if others have; returns whether it did. Until then
+    `follow`: deletes this node's logs if others have newer ones, and then returns True. Until then
     the others refuse its server, too.
     """
 
@@ -53,7 +53,7 @@ class Checks:
         Raises InvalidConfig if this node does not fit.
         """
         end = time.monotonic() + CONNECTED_S
-        looked = time.monotonic()  # most connect at once, and need no look
+        looked = time.monotonic()  # most connect at once, and need no probe
         while time.monotonic() < end:
             silent = set(self.server.group.missing()) - set(self.server.group.refusing())
             if not silent:
@@ -85,7 +85,7 @@ class Checks:
                 raise second_node(cluster.node)
 
     def check_clock(self) -> None:
-        """Raise InvalidConfig if the clock of this node differs from those of most others."""
+        """Raise InvalidConfig if the clock of this node differs from most other clocks."""
         ahead = self.server.group.clocks()
         differing = [each for each in self._others if abs(ahead.get(each.name, 0)) > CLOCK_S]
         if differing:
@@ -98,7 +98,7 @@ class Checks:
             )
 
     def is_clock_wrong(self) -> bool:
-        """Whether a majority of all nodes agrees on another time than this one has."""
+        """Whether a majority of all nodes agrees on a time that differs from this node's."""
         ahead = self.server.group.clocks()
         return is_outvoted([ahead.get(each.name, 0.0) for each in self._others])
 

@@ -1,7 +1,7 @@
-"""Reads all pages of this node's copies after its start and once a day, to find damage early.
+"""Reads all pages of this node's replicas after its start and once a day, to find damage early.
 
-Damage in old events is met by no call. Without this it would stay until each copy has some, and
-then none could replace the others.
+No call meets damage in old events. Without this check it would stay until each replica has some,
+and then none could replace the others.
 """
 
 from __future__ import annotations
@@ -24,27 +24,27 @@ if TYPE_CHECKING:
 
 EVERY_S = 24 * 3600.0
 AGAIN_S = 600.0
-"""When a check is repeated that could not be finished."""
+"""How soon to repeat a check that could not be finished."""
 LOOK_S = 5.0
-"""How often to look for copies that are due."""
+"""How often to check for replicas that are due."""
 PAUSE_S = 0.05
-"""After each MiB, so that calls have the disk and the interpreter."""
+"""The pause after each MiB, so that calls get the disk and the interpreter."""
 _SUSPECTS = 1000
-"""How many pages are read again at most. Those that were being written look damaged at first."""
+"""How many pages are read again at most. Pages that were being written look damaged at first."""
 
 
 class Scrubbing:
-    """A thread that checks one copy after the other. A damaged one is replaced by the node."""
+    """A thread that checks one replica after the other. A damaged one is replaced by the node."""
 
     def __init__(self, node: Node, placement: Placement) -> None:
         self._placement = placement
         self._node = node
         self._stopped = threading.Event()
         self._due: dict[int, float] = {}
-        """When to read the copies again that were read lately, by incarnation."""
+        """When each recently checked replica is due again, by incarnation."""
 
     def running(self) -> AbstractContextManager[None]:
-        """Check the copies for the duration of a block."""
+        """Check the replicas for the duration of a block."""
         return in_background(self._run, "pyesdb-scrubbing", self._stopped)
 
     def _run(self) -> None:
@@ -53,11 +53,11 @@ class Scrubbing:
                 self.scrub()
             except PyesdbError as error:
                 logger.debug("the copies are not checked now: %s", error)
-            except Exception:  # noqa: BLE001  (this thread must go on)
+            except Exception:  # noqa: BLE001  (this thread must keep running)
                 logger.exception("checking the copies")
 
     def scrub(self) -> None:
-        """Check all copies that are due."""
+        """Check all replicas that are due."""
         node, now = self._node, time.monotonic()
         self._due = {incarnation: due for incarnation, due in self._due.items() if due > now}
         for copy in [node.system, *map(node.running, node.catalog.records())]:

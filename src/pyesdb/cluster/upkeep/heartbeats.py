@@ -1,4 +1,4 @@
-"""How many nodes this one does not hear through the log servers.
+"""Counts the nodes that this one cannot reach through the log servers.
 
 A node whose log server hangs, or is cut off from others, still answers its clients, but cannot
 store their events. The node reports this number to them, and they move to a node with a lower one.
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _SUBJECT = "pyesdb.heartbeat"
 BEAT_S = 1.0
 MISSED_MAX = 3
-"""Beats are counted instead of time, because a node that was paused has heard nothing meanwhile."""
+"""Beats are counted instead of time, because a paused node has received nothing meanwhile."""
 
 
 class Heartbeats:
@@ -43,7 +43,7 @@ class Heartbeats:
         self._connection.start(self._beat())
 
     def report_to(self, tell: Callable[[int], None]) -> None:
-        """Call a function with the number of nodes that are not heard, now and at each beat."""
+        """Call a function with the number of unreachable nodes, now and at each beat."""
         self._tell = tell
         self._connection.soon(self._report)
 

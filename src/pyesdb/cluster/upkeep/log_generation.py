@@ -1,8 +1,8 @@
-"""Lets a node delete its logs when an operator has begun new ones on another node (`recovery`).
+"""Lets a node delete its logs when an operator has created new ones on another node (`lost_logs`).
 
-Each generation of logs has log servers of its own, which never connect to those of another one. So
-a node that was away cannot bring back logs that were given up. Only nodes with the same database
-count: one of an earlier cluster, with the same name and secret, must not end these logs.
+Each generation of logs has log servers of its own, which never connect to another generation's
+servers. So a node that was away cannot bring back logs that were given up. Only nodes with the same
+database count: one of an earlier cluster, with the same name and secret, must not end these logs.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _ASK_S = 3.0
 
 
 class LogGeneration:
-    """Compares the generation of the logs with that of the other nodes.
+    """Compares the generation of the logs with the other nodes' generation.
 
     `base`: the directory of this node.
     """
@@ -40,7 +40,7 @@ class LogGeneration:
         self._stopped = threading.Event()
 
     def follow(self) -> bool:
-        """Begin again if another node has; returns whether this node did."""
+        """Delete this node's logs if another node has a newer generation. Returns True if so."""
         known = directory.known(self._base)
         joined = known is not None and known.format == directory.CLUSTERED
         request = DescribeLogs(known.database if known and joined else "")
@@ -53,12 +53,12 @@ class LogGeneration:
         return self._server.begin_again(max(begun, default=0))
 
     def following(self) -> AbstractContextManager[None]:
-        """Do that now and then, for the duration of a block."""
+        """Call `follow` periodically, for the duration of a block."""
         return in_background(self._run, "pyesdb-log-generation", self._stopped)
 
     def _run(self) -> None:
         while not self._stopped.wait(EVERY_S):
             try:
                 self.follow()
-            except Exception:  # noqa: BLE001  (this thread must go on)
+            except Exception:  # noqa: BLE001  (this thread must keep running)
                 logger.exception("comparing the generation of the logs")

@@ -1,6 +1,6 @@
 """Reads all logs after the start of a node and once a day, to find entries that a replica has lost.
 
-nats-server leaves out an entry whose checksum is wrong. It neither says so nor copies it again.
+nats-server leaves out an entry whose checksum is wrong. It neither reports nor restores that entry.
 Such a gap does no harm while other replicas have the entry, or when no node needs it any more. So
 it is reported, and the log is shortened past it as soon as all nodes have applied that entry.
 """
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 
 EVERY_S = 24 * 3600.0
 CHECK_S = 30.0
-"""When to begin, and how often to try again what was not possible."""
+"""The delay before the first check, and between retries."""
 REPAIR_AGAIN_S = 600.0
 """All nodes examine all their copies for each attempt, and a node may be down for days."""
 READS = 4
 """How often each part of a log is read for each of its replicas. A random one answers, so one
 pass of one node misses a replica in about one of a hundred cases."""
 PAUSE_S = 0.05
-"""Before each read, which has 1 MiB at most."""
+"""The pause before each read, which has 1 MiB at most."""
 
 
 class LogScrubbing:
@@ -58,7 +58,7 @@ class LogScrubbing:
                     self._repair_due = time.monotonic() + REPAIR_AGAIN_S
             except PyesdbError as error:
                 logger.debug("the logs are not checked now: %s", error)
-            except Exception:  # noqa: BLE001  (this thread must go on)
+            except Exception:  # noqa: BLE001  (this thread must keep running)
                 logger.exception("checking the logs")
 
     def scrub(self) -> None:

@@ -1,4 +1,4 @@
-"""Keeps the logs on the servers that are to have them.
+"""Keeps the logs on the servers that should have them.
 
 The replicas of a log leave a node that is drained, their number follows the setting `replicas`,
 and they are spread over the zones. A log that was made while nodes were missing gets its other
@@ -40,7 +40,7 @@ _REPLICAS_TO_LEAVE = 3
 
 
 class MovingLogs:
-    """What one node does for that."""
+    """Moves, grows and shrinks the logs that this node's server leads."""
 
     def __init__(
         self, server: LogServer, connection: NatsConnection, replication: Replication, node: Context
@@ -54,7 +54,7 @@ class MovingLogs:
         """The rules and the running nodes with which no log had to move."""
 
     def move(self) -> None:
-        """Bring the logs in line that this node's server leads."""
+        """Make the next change to each log that this node's server leads."""
         rules = self._node.catalog.placement()
         drained = rules.drained
         self._server.take_no_logs(yes=self._server.cluster.node in drained)
@@ -70,7 +70,7 @@ class MovingLogs:
             own = self._server.server_name
             led = [one for one in streams if one.get("cluster", {}).get("leader") == own]
             if not all(self._has_its_replicas(one, running) for one in led):
-                self._node.system.catch_up(API_S)  # this node's catalog may be late
+                self._node.system.catch_up(API_S)  # this node's catalog may lag
                 rules = self._node.catalog.placement()  # which the placement follows now
             for stream in led:
                 self._fit(stream, running)
@@ -91,7 +91,7 @@ class MovingLogs:
             logger.debug("the logs get no other leader now: %s", error)
 
     def _streams(self) -> tuple[list[dict[str, Any]], bool]:
-        """The logs that answer, and whether all do. One whose only node is down stops no other."""
+        """The logs that answer, and whether all do. A silent log does not hold up the others."""
         try:
             return self._replication.streams(whole=True), True
         except Unavailable:
@@ -138,7 +138,7 @@ def is_misplaced(stream: dict[str, Any], placement: Placement) -> bool:
 def possible_replicas(
     stream: dict[str, Any], placement: Placement, running: Collection[str]
 ) -> int:
-    """How many replicas a log is to have now: it gets new ones only on nodes that run."""
+    """How many replicas a log should have now: it gets new ones only on nodes that run."""
     nodes = nodes_of(stream).union(set(running).intersection(placement.taking))
     most = max(stream["config"]["num_replicas"], len(nodes))
     return min(placement.log_replicas(incarnation_of(stream)), most)
@@ -147,7 +147,7 @@ def possible_replicas(
 def next_change(
     stream: dict[str, Any], placement: Placement, running: Collection[str]
 ) -> dict[str, Any] | None:
-    """The settings of a log's stream that are to change now; None for none.
+    """The settings of a log's stream that must change now; None if there are none.
 
     JetStream refuses to move a stream and to change its number of replicas at once.
     """
@@ -170,7 +170,7 @@ def next_change(
 
 
 def leaving_server(stream: dict[str, Any], drained: Collection[str]) -> str | None:
-    """The server that a log leaves next: that of a drained node, if all others have the log.
+    """The server that a log leaves next: a drained node's server, if all others have the log.
 
     One after the other: a new replica must have the log before the next one leaves. A log with
     fewer than three must grow first. JetStream would replace an only replica by an empty one, and

@@ -1,9 +1,9 @@
 """Removes entries from the logs that every node has applied.
 
-A log is only the way of entries to the copies. So it is shortened when it has grown, and once a
-day, because it may have events that were erased from the copies since. That makes them unreadable,
-but nats-server may keep their bytes. The log of the catalog stays whole while it is small, so that
-a new node can read it from the beginning.
+A log only carries entries to the stores. So it is shortened when it has grown, and once a day,
+because it may have events that were erased from the stores since. That makes them unreadable, but
+nats-server may keep their bytes. The log of the catalog stays whole while it is small, so that a
+new node can read it from the beginning.
 
 Invariant: what is removed has been applied and synced by a majority of the nodes that keep the
 store, and below STUCK_BYTES by all of them that run.
@@ -35,18 +35,18 @@ TURN_US = 60_000_000
 GROWN_BYTES = 16 << 20
 """A log that is larger than this is shortened."""
 FULL_BYTES = 256 << 20
-"""Up to this size a log keeps what a node needs that does not run. Beyond it, such a node copies
+"""Up to this size a log keeps the entries that a stopped node needs. Beyond it, such a node copies
 the store from another one when it is back."""
 STUCK_BYTES = 4 << 30
-"""The same for a node that runs. It may be copying a large store; but if its copy has stopped, the
-log must not fill the disks of all nodes."""
+"""The limit for a running node. That node may be copying a large store; but if its replica has
+stopped, the log must not fill the disks of all nodes."""
 CATALOG_BYTES = 64 << 20
 """When the log of the catalog is shortened. Each lookup of a missing store adds an entry to it."""
 KEPT = 1_000
-"""How many applied entries a log keeps, so that a node that is a little late needs no copy."""
+"""How many applied entries a log keeps, so that a slightly lagging node need not copy the store."""
 PAUSE_US = 600_000_000
-"""When a smaller log is looked at again that could not be shortened, because all nodes examine all
-their copies for that. A node may be down for days, and a removed store in the trash for weeks."""
+"""The pause before a smaller log that could not be shortened is tried again: all nodes examine all
+their replicas for that. A node may be down for days, and a removed store in the trash for weeks."""
 AGE_US = 24 * 3600 * 1_000_000
 """Entries of this age are removed, however small the log is."""
 
@@ -63,10 +63,10 @@ class Truncation:
         self._database = database
         self._stopped = threading.Event()
         self._later: dict[int, int] = {}
-        """When (us) to look again at a log that could not be shortened, by incarnation."""
+        """When (us) to retry a log that could not be shortened, by incarnation."""
 
     def running(self) -> AbstractContextManager[None]:
-        """Shorten logs now and then, for the duration of a block."""
+        """Shorten logs periodically, for the duration of a block."""
         return in_background(self._run, "pyesdb-truncation", self._stopped)
 
     def _run(self) -> None:
@@ -75,7 +75,7 @@ class Truncation:
                 self.truncate()
             except PyesdbError as error:
                 logger.debug("the logs are not shortened now: %s", error)
-            except Exception:  # noqa: BLE001  (this thread must go on)
+            except Exception:  # noqa: BLE001  (this thread must keep running)
                 logger.exception("shortening the logs")
 
     def truncate(self) -> None:
@@ -102,7 +102,7 @@ class Truncation:
                 del self._later[log.incarnation]
 
     def remove_up_to(self, entries: Mapping[LogSize, int]) -> list[LogSize]:
-        """Shorten each log past its entry; returns those of which a node may still need it."""
+        """Shorten each log past its entry; returns the logs whose entry a node may still need."""
         applied = self._applied()
         left: list[LogSize] = []
         for log, entry in entries.items():
@@ -140,7 +140,7 @@ def _entries(copies: list[CopyState]) -> dict[int, int]:
 
 
 def needed_from(log: LogSize, hosts: Collection[str], applied: dict[str, dict[int, int]]) -> int:
-    """The first entry that a log must keep. `applied`: of the nodes that run, by incarnation."""
+    """The first entry that a log must keep. `applied`: what each running node has applied."""
     entries = {
         node: found.get(log.incarnation, 0)
         for node, found in applied.items()

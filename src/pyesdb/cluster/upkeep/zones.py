@@ -1,7 +1,7 @@
 """Records the zone of a node in the catalog, and logs a layout that a lost zone would stop.
 
 Each node knows only its own zone, from `--zone`. Through the catalog all nodes learn of it at once,
-so they agree on where stores are, also in the middle of a rolling restart.
+so they agree on where stores are, even in the middle of a rolling restart.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Zones:
             logger.warning("the zone of this node is recorded later: %s", error)
 
     def check(self) -> None:
-        """Record it, and log new warnings. The catalog may have been out of date at the start."""
+        """Record the zone, and log new warnings. The catalog may have been stale at the start."""
         self.record()
         warnings = self._placement.warnings()
         for warning in warnings:
