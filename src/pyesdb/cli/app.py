@@ -131,7 +131,7 @@ def _exit_help() -> str:
 @click.version_option(pyesdb.__version__, prog_name="pyesdb", message="%(prog)s %(version)s")
 @common_options
 def main() -> None:
-    """Event stores, many in one place.
+    """Manage and use event stores.
 
     Start with `pyesdb demo`. Without --data and --url, PYESDB_URL names the server, or
     PYESDB_DATA_DIR the directory.

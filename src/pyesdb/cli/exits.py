@@ -28,20 +28,25 @@ TABLE: tuple[Exit, ...] = (
     Exit(OK, "done"),
     Exit(
         FAILED,
-        "a check, or one of many stores, failed; the system refused; or a defect (traceback)",
+        "a check or one of several stores failed, a system call failed, or a bug occurred "
+        "(traceback)",
     ),
     Exit(
         USAGE,
-        "the call or its input is wrong: correct it; nothing was stored, or the message counts it",
+        "the command or its input is invalid; nothing was stored unless the message says so",
         pyesdb.RequestError,
     ),
     Exit(3, "there is no such database, store or stream", pyesdb.NotFound),
     Exit(4, "the state is not what was expected: read and decide again", pyesdb.ConflictError),
     Exit(5, "not allowed", pyesdb.AccessDenied),
-    Exit(6, "not now; nothing was stored; the same call may work later", pyesdb.Unavailable),
-    Exit(7, "not known whether it was stored: check before you repeat it", pyesdb.OutcomeUnknown),
-    Exit(8, "what the call was using was removed or has ended", pyesdb.Ended),
-    Exit(9, "something is broken", pyesdb.Fault),
+    Exit(
+        6,
+        "temporarily unavailable; nothing was stored; the same call may work later",
+        pyesdb.Unavailable,
+    ),
+    Exit(7, "the write may have been stored: check before you repeat it", pyesdb.OutcomeUnknown),
+    Exit(8, "a resource that the command was using was removed or has ended", pyesdb.Ended),
+    Exit(9, "damaged data, or another fault", pyesdb.Fault),
     Exit(INTERRUPTED, "interrupted (Ctrl-C)"),
     Exit(CLOSED_PIPE, "the reader of the output has exited, as `head` does"),
 )

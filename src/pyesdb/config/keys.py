@@ -164,7 +164,9 @@ Reader = tuple[Look, str, Callable[[], str]]
 def _unknown_placeholder(pattern: str, known: str, name: str) -> str:
     for found in _PLACEHOLDER.findall(pattern):
         if found != known:
-            return f"encryption.{name} has {found}, but only {known} stands for the id of a store"
+            return (
+                f"encryption.{name} has {found}, but only {known} is replaced by the id of a store"
+            )
     return ""
 
 

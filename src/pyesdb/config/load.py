@@ -23,9 +23,9 @@ Config = Mapping[str, Any] | str | PathLike[str]
 PREFIX = "PYESDB_"
 PLACES = {
     "PYESDB_URL": "what open() without a target opens",
-    "PYESDB_DATA_DIR": "the same, a directory; PYESDB_URL goes first",
+    "PYESDB_DATA_DIR": "the directory that open() without a target opens, unless PYESDB_URL is set",
     "PYESDB_TOKEN": "the access token for a server whose address has none",
-    "PYESDB_TOKEN_FILE": "instead, a file with that token; it is read for each connection",
+    "PYESDB_TOKEN_FILE": "or a file with that token, which is read for each connection",
     "PYESDB_STORE_ID": 'the id of the default store ("default")',
     "PYESDB_CONFIG": "the TOML file that is read when open() gets no config",
     "PYESDB_CLUSTER_SECRET_FILE": "the file with the secret that the nodes of a cluster share",

@@ -35,8 +35,8 @@ def _durability(value: object) -> str:
 def _replicas(value: object) -> int:
     if type(value) is not int or value not in (1, 3, 5):
         raise InvalidConfig(
-            f"replicas must be 1, 3 or 5, not {value!r:.60}: more than half of the copies must "
-            "answer, so an even number survives no more failures than one less"
+            f"replicas must be 1, 3 or 5, not {value!r:.60}: a majority of the replicas must "
+            "answer, so an even number survives no more failures than the odd number below it"
         )
     return value
 
@@ -124,13 +124,18 @@ def _labels(value: object) -> list[str]:
 TABLE = (
     Setting("timeout", timeout_s, 15.0, "deadline of a call, at most 120 s"),
     Setting(
-        "durability", _durability, "fsync", '"fsync": answered after fsync; "os": survives a kill'
+        "durability",
+        _durability,
+        "fsync",
+        '"fsync": a write returns after fsync; "os": a write survives a killed process, but '
+        "not a power cut",
     ),
     Setting(
         "replicas",
         _replicas,
         None,
-        "nodes with a copy, in a cluster only: 1, 3 or 5; by default as `serve --replicas` says",
+        "number of replicas, in a cluster only: 1, 3 or 5; by default the value of `serve "
+        "--replicas`",
     ),
     Setting("max_events", _number("max_events", 1, _MANY), None, "events a store may hold"),
     Setting("max_bytes", _number("max_bytes", 1, _MANY), None, "bytes of events, as encoded"),
@@ -192,7 +197,7 @@ PROCESS = (
         "max_stores",
         _number("max_stores", 1, _MANY),
         None,
-        "stores in the directory at most, when one is created through this handle",
+        "maximum number of stores in the directory; checked when this handle creates one",
     ),
     Setting(
         "max_open_stores",
@@ -212,7 +217,10 @@ PROCESS = (
 
 SERVER = (
     Setting(
-        "backup_to", _directory, None, "directory for backups of all stores; else there are none"
+        "backup_to",
+        _directory,
+        None,
+        "directory for backups of all stores; without it, there are no scheduled backups",
     ),
     Setting("backup_every", _backup_every, 86400.0, "how old the newest backup of a store may get"),
     Setting("backup_keep", _number("backup_keep", 1, 10_000), 7, "backups of each store to keep"),
@@ -240,7 +248,7 @@ def unknown(name: object, known: Iterable[str]) -> str:
     """The message for an unknown setting, with the most similar known one."""
     known = list(known)
     near = get_close_matches(str(name), known, 1, 0.5)
-    hint = f"did you mean {near[0]!r}?" if near else f"known are {', '.join(known)}"
+    hint = f"did you mean {near[0]!r}?" if near else f"the settings are {', '.join(known)}"
     return f"unknown setting {name!r:.60}: {hint}"
 
 

@@ -127,7 +127,7 @@ def _list(name: str, text: str) -> Any:
             return json.loads(text)
         except (ValueError, RecursionError):
             raise InvalidConfig(
-                f'{name} must be a JSON list like ["a", "b"] or words between commas, '
-                f"not {text!r:.60}"
+                f'{name} must be a JSON list like ["a", "b"] or a comma-separated list, not '
+                f"{text!r:.60}"
             ) from None
     return [word.strip() for word in text.split(",") if word.strip()]

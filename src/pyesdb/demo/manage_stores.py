@@ -94,7 +94,12 @@ def remove_an_airline(run: Run) -> Step:
         f"{gone}, {run.counted[carrier].types.total():,} events in {aircraft:,} streams, gone in "
         f"{seconds:.2f} s; {len(others)} other stores untouched",
         f'db.remove_store("{gone}")',
-        [f'db.store("{gone}").info() raises StoreNotFound, a handle from before StoreRemoved'],
+        [
+            (
+                f'db.store("{gone}").info() raises StoreNotFound, and an older handle raises '
+                "StoreRemoved"
+            )
+        ],
         {"store": gone, "others": len(others), "seconds": seconds},
         "; ".join(wrong),
     )
@@ -125,7 +130,7 @@ def read_the_audit(run: Run) -> Step:
     ]
     removed = [event for event in trail if event.type == "StoreRemoved"]
     return Step(
-        "Read the audit: the catalog of stores is events too",
+        "Read the audit: the catalog of stores also consists of events",
         ", ".join(f"{number} {kind}" for kind, number in kinds.most_common()),
         f'db.audit(store_id="{run.removed}")',
         [f"{event.created:%H:%M:%S.%f}Z  {event.type}  {run.removed}" for event in trail[-3:]],

@@ -109,7 +109,7 @@ def claim(db: pyesdb.Database, source: Source) -> bool:
             return _same(first, source)
     if set(stores) - {OPERATIONS, "default"} or not _empty(db, stores):
         raise click.UsageError(
-            "this directory is a database, but not one of the demo: give --data a new directory"
+            "this directory is a database, but not the demo's. Use a new directory for --data"
         )
     operations = db.create_store(OPERATIONS, exist_ok=True)
     operations.append(
@@ -124,8 +124,8 @@ def _same(first: pyesdb.RecordedEvent, source: Source) -> bool:
     if first.json()["source"] == source.name:
         return True
     raise click.UsageError(
-        f"this directory has the demo with other {first.json()['title']}: "
-        "give --data another directory"
+        f"this directory has the demo with other {first.json()['title']}. Use another directory "
+        "for --data"
     )
 
 

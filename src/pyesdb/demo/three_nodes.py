@@ -144,13 +144,13 @@ def _load(run: Run, cluster: LocalCluster) -> Step:
     after = run.stored()
     wrong = "" if after == run.expected.events else f"stored {after:,} of {run.expected.events:,}"
     return Step(
-        "Load the flights, kill the node that takes them, start it again",
+        "Load the flights, kill the node that receives them, start it again",
         figure,
         'pyesdb.open("pyesdb://HOST-A,HOST-B,HOST-C")',
         [
             *([f"{before:,} events from an earlier run are not stored again"] if before else []),
             f"node {name} and its log server killed with SIGKILL at {outage.killed_at:,} events",
-            f"the loaders went on with the other nodes, after at most {outage.pause:.1f} s",
+            f"the loaders continued with the other nodes, after at most {outage.pause:.1f} s",
             f"node {name} started again at {outage.again_at:,} events",
             "an append_many per airline and week, each answered after fsync on two of three nodes",
         ],
@@ -235,7 +235,7 @@ def _end(reporter: Reporter, seconds: float, wrong: int, kept: Path | None) -> N
         "What to try next",
         figure,
         f"pyesdb cluster dev --data {kept or 'DIR'}",
-        ["start the nodes, kill some of them, and look: pyesdb cluster status --url ADDRESS"],
+        [("start the nodes, kill some of them, and check: pyesdb cluster status --url ADDRESS")],
         {"seconds": seconds, "wrong_steps": wrong, "data": str(kept) if kept else None},
         "see above" if wrong else "",
     )

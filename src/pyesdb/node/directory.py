@@ -128,7 +128,7 @@ def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
     except PermissionError as error:
         raise AccessDenied(f"{base} cannot be used: {error}; check its owner and mode") from error
     except (NotADirectoryError, FileExistsError) as error:
-        raise InvalidTarget(f"{base} is not a directory: give a directory") from error
+        raise InvalidTarget(f"{base} is not a directory. Specify a directory") from error
     except OSError as error:
         if error.errno == errno.ENAMETOOLONG:
             raise InvalidTarget(f"the path {str(base)!r:.80}... is too long: shorten it") from None
@@ -149,8 +149,8 @@ def join(base: Path, database: str) -> None:
     found = _marker(base) or _make(base, Marker(CLUSTERED, database))
     if found != Marker(CLUSTERED, database):
         raise InvalidTarget(
-            f"{base} holds another database than this cluster: give an empty directory to a new "
-            "node"
+            f"{base} holds another database than this cluster. Start a new node with an empty "
+            "directory"
         )
 
 
@@ -180,7 +180,7 @@ def set_format(base: Path, database: str, form: int = FORMAT) -> None:
 def _marker(base: Path) -> Marker | None:
     base = StrictPath(base)
     if base.exists() and not base.is_dir():
-        raise InvalidTarget(f"{base} is a file: give a directory")
+        raise InvalidTarget(f"{base} is a file. Specify a directory")
     content = _marker_bytes(base)
     if content is None:
         if not base.exists() or all(map(_may_precede, os.listdir(base))):
@@ -196,8 +196,8 @@ def _marker(base: Path) -> Marker | None:
         raise Corrupt(f"{base / MARKER} is damaged ({error}): restore it from a backup") from error
     if found.format > FORMAT and found.format != CLUSTERED:
         raise NewerFormat(
-            f"{base} has format {found.format} ({MARKER}), this pyesdb knows {FORMAT}: upgrade "
-            "pyesdb"
+            f"{base} has format {found.format} ({MARKER}), but this pyesdb supports format "
+            f"{FORMAT}: upgrade pyesdb"
         )
     return found
 

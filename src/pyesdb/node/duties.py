@@ -29,7 +29,9 @@ class Duty:
         try:
             self.function()
         except Exception as error:  # noqa: BLE001  (the other duties must run)
-            logger.warning("duty %r: %s: %s", self.name, type(error).__name__, error)
+            logger.warning(
+                "periodic task %r failed: %s: %s", self.name, type(error).__name__, error
+            )
 
 
 class Duties:
@@ -59,7 +61,9 @@ class Duties:
         try:
             threading.Thread(target=self._run, name="pyesdb-duties", daemon=True).start()
         except RuntimeError as error:  # no thread is available: the next `add` tries again
-            logger.warning("periodic tasks are delayed, no thread could be started: %s", error)
+            logger.warning(
+                "periodic tasks are delayed, because no thread could be started: %s", error
+            )
 
     def run(self, name: str) -> None:
         """Run a duty now, on this thread."""

@@ -58,8 +58,8 @@ def check(base: Path, *, exists: bool, allowed: bool) -> None:
     )
     if exists and found.kind not in ALWAYS_REFUSED:
         warnings.warn(
-            f"{risk}: events may be lost. Move the directory to a local disk while no process has "
-            'it open; file_system="any" ends this warning',
+            f"{risk}: events may be lost. Move the directory to a local disk while no process "
+            'has it open; file_system="any" turns this warning off',
             RuntimeWarning,
             stacklevel=4,
         )

@@ -165,5 +165,7 @@ def _shorten_log(node: Context, store: StoreRuntime, how: Callable[[Compacting],
             deadline = time.monotonic() + _QUIET_S
             return while_quiet(node, store, deadline, lambda: how(file))
     except PyesdbError as error:  # its file has no room to grow, or the store is busy
-        logger.info("the log of store %s was not shortened: %s", store.store_id, error)
+        logger.info(
+            "the write-ahead log of store %s could not be truncated: %s", store.store_id, error
+        )
         return False

@@ -265,8 +265,8 @@ class Node(Context):
             record = self._wait_until_ready(record, wait_s)
         if record is None:
             raise StoreNotFound(
-                f"there is no store {store_id!r}: create_store({store_id!r}) makes it, "
-                "list_stores() shows what there is"
+                f"there is no store {store_id!r}: create_store({store_id!r}) creates it, "
+                "list_stores() shows the existing stores"
             )
         if not record.ready:
             raise StoreNotFound(record.gone())
@@ -359,15 +359,19 @@ class Node(Context):
         record = None if runtime is self.system else self._existing_record(runtime)
         if self.replication and (record or runtime is self.system) and self._in_place(runtime):
             return StoreStarting(
-                f"store {runtime.store_id!r} was copied from another node a moment ago, or its log "
-                "is lost. Nothing was stored. Try again; `pyesdb cluster status` says what is wrong"
+                f"store {runtime.store_id!r} was copied from another node a moment ago, or its "
+                "log is lost. Nothing was stored. Try again; `pyesdb cluster status` shows the "
+                "cause"
             )
         moving = replace_directory.pending(runtime.path.parent)
         if record and (moving or not reconcile.matches(self, record)):
             self._wait_until_ready(record)
             return StoreStarting(f"store {runtime.store_id!r} was being recovered: try again")
         if record and self._in_place(runtime):
-            return StoreStarting(f"store {runtime.store_id!r} went and came back: try again")
+            return StoreStarting(
+                f"the files of store {runtime.store_id!r} were moved or replaced during the "
+                "call: try again"
+            )
         if runtime is self.system:
             return lost(runtime.path)
         if record:
@@ -402,7 +406,10 @@ class Node(Context):
         """Raise AccessDenied if the database was opened read-only."""
         self.check()
         if self.read_only:
-            raise AccessDenied("the database was opened with read_only=True: open it without")
+            raise AccessDenied(
+                "the database was opened with read_only=True: to write, open it without "
+                "read_only=True"
+            )
 
     def shut(self, error: PyesdbError, *, unlock: bool) -> None:
         """Close everything; `unlock`: no other node of this process shares the database's lock."""

@@ -185,7 +185,9 @@ class _Emptying:
         except Unavailable as error:
             if self._wanted:
                 raise
-            logger.warning("store %s was not shortened: %s", self._runtime.store_id, error)
+            logger.warning(
+                "the file of store %s could not be shrunk: %s", self._runtime.store_id, error
+            )
             return False
 
     def _rewrite(self, file: Compacting) -> bool:

@@ -67,7 +67,7 @@ class BackupSchedule:
             row, _ = back_up_one(self._db, self._directory, store_id, self._keep, self._going)
             done.append(store_id)
             if row.error:
-                logger.error("backup of store %s: %s", store_id, row.error)
+                logger.error("The backup of store %s failed: %s", store_id, row.error)
             if row.info is None:
                 self._due[info.incarnation] = now_us() / 1e6 + min(RETRY_S, self._every_s)
             else:

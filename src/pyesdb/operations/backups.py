@@ -200,6 +200,6 @@ def back_up_one(
             old.unlink(missing_ok=True)
             deleted.append(str(old))
     except OSError as error:
-        error_text = f"an old backup stays: {error}"
+        error_text = f"an old backup could not be deleted: {error}"
         return BackedUp(store_id, info, tuple(deleted), error_text), False
     return BackedUp(store_id, info, tuple(deleted)), False

@@ -239,9 +239,9 @@ def _check_space(place: Path, wanted: float) -> None:
     free = shutil.disk_usage(place).free
     if free < SPACE_LEFT + wanted:
         raise pyesdb.DiskFull(
-            f"{free >> 20:,} MiB are free at {place}, and it may take "
-            f"{int(SPACE_LEFT + wanted) >> 20:,} MiB: nothing was left there; free some space, or "
-            "measure for fewer seconds"
+            f"{free >> 20:,} MiB are free at {place}, but the benchmark may need "
+            f"{int(SPACE_LEFT + wanted) >> 20:,} MiB: nothing was left in the directory. Free "
+            "some space, or measure for fewer seconds"
         )
 
 

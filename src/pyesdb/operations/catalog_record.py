@@ -105,8 +105,8 @@ def read(directory: Path, database: str) -> CatalogRecord | None:
         found = msgspec.json.decode(content, type=_File)
         if found.version > VERSION:
             raise pyesdb.NewerFormat(
-                f"{path} is a record of version {found.version}, and this pyesdb knows {VERSION}. "
-                "Upgrade pyesdb."
+                f"{path} is a record of version {found.version}, but this pyesdb supports "
+                f"version {VERSION}. Upgrade pyesdb."
             )
         if sha256(found.record).hexdigest() != found.sha256:
             raise _damaged(path, "its checksum is wrong")

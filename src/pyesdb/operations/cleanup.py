@@ -40,7 +40,7 @@ class CleanUp:
             )
         ages = [age for age in (self.idle_for, self.older_than) if age is not None]
         if not ages:
-            raise pyesdb.InvalidConfig("a policy needs idle_for or older_than: say which stores")
+            raise pyesdb.InvalidConfig("a policy needs idle_for or older_than to select the stores")
         for age in ages:
             if not isinstance(age, timedelta) or age <= timedelta(0):  # pyright: ignore[reportUnnecessaryIsInstance]
                 raise pyesdb.InvalidConfig(f"an age must be a positive timedelta, not {age!r:.60}")

@@ -104,8 +104,8 @@ def open_stopped_node(
         )
     except pyesdb.DatabaseLocked:
         raise pyesdb.AccessDenied(
-            f"{base} belongs to a node of a cluster that runs. Use its server, pyesdb://HOST. To "
-            "read the copies of this very node, stop it first."
+            f"{base} belongs to a cluster node that is running. Use its server, pyesdb://HOST. "
+            "To read the replicas of this node, stop it first."
         ) from None
     return pyesdb.Database(EmbeddedDatabase(Opened(node, keys, {}, None), default))
 

@@ -72,8 +72,8 @@ def _open_files() -> Iterator[Finding]:
     yield Finding(
         "environment", "hint",
         f"a process may open {soft:,} files: at most {soft // 8:,} stores stay open at once",
-        f"raise it: `ulimit -n {min(65536, hard) if hard > 0 else 65536}`, or LimitNOFILE= of the "
-        "service",
+        f"raise the limit: `ulimit -n {min(65536, hard) if hard > 0 else 65536}`, or "
+        "LimitNOFILE= of the service",
     )  # fmt: skip
 
 
@@ -93,9 +93,9 @@ def disk(base: Path) -> Iterator[Finding]:
     space = shutil.disk_usage(base)
     free = f"{space.free / (1 << 30):,.1f} GiB are free on the disk ({kind_of_file_system(base)})"
     if space.free < FREE_LEAST:
-        yield Finding("disk", "problem", free, "free some: appends will raise DiskFull")
+        yield Finding("disk", "problem", free, "free some space, or appends will raise DiskFull")
     elif space.free < space.total * FREE_LITTLE:
-        yield Finding("disk", "hint", free, "less than 5 %: free some space soon")
+        yield Finding("disk", "hint", free, "less than 5 % is left: free some space soon")
     else:
         yield Finding("disk", "ok", free)
     yield from _fsync(base)
@@ -141,7 +141,10 @@ def _fsync(base: Path) -> Iterator[Finding]:
     what = f"an fsync takes {middle:.2f} ms"
     if middle > FSYNC_SLOW_MS:
         yield Finding(
-            "disk", "hint", what, 'each commit waits for one: append in batches, or durability="os"'
+            "disk",
+            "hint",
+            what,
+            'each commit waits for an fsync: append in batches, or set durability="os"',
         )
     else:
         yield Finding("disk", "ok", what)

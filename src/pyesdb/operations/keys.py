@@ -25,6 +25,6 @@ def check_keys(db: pyesdb.Database, store_ids: Iterable[str]) -> Iterator[Findin
     if plain:
         yield Finding(
             "stores", "hint", f"not encrypted, although there are keys: {first_few(plain)}",
-            "give them keys (`pyesdb key new`), then `pyesdb store rekey` encrypts them; "
+            "create keys for them (`pyesdb key new`), then encrypt them with `pyesdb store rekey`; "
             "encryption.required = false marks this as intended",
         )  # fmt: skip

@@ -125,7 +125,7 @@ class Restore:
         elif not (self.record.catalog.guarded or self.record.catalog.templates):
             return
         elif self._target is None:
-            reason = "The server is too old for that. Upgrade it, and repeat the restore."
+            reason = "The server is too old to restore them. Upgrade it, and repeat the restore."
         else:
             reason = "Repeat the restore with the token of an administrator."
         if self.backups:

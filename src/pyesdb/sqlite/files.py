@@ -263,7 +263,9 @@ def check_format(connection: Connection, path: Path) -> None:
     if found == FORMAT:
         return
     if isinstance(found, int) and found > FORMAT:
-        raise NewerFormat(f"{path} has format {found}, this pyesdb knows {FORMAT}: upgrade pyesdb")
+        raise NewerFormat(
+            f"{path} has format {found}, but this pyesdb supports format {FORMAT}: upgrade pyesdb"
+        )
     raise Corrupt(f"{path} is not a pyesdb store (format {found}): restore a backup")
 
 

@@ -48,9 +48,9 @@ _FIRST_S = 0.01
 thread inside SQLite may wait for another one that the fork keeps out."""
 
 _UNTOLD = (
-    "no hook of Python's was called: configure the server to call them (uWSGI: "
-    "py-call-uwsgi-fork-hooks = true), or load the application after the fork (uWSGI: "
-    "lazy-apps = true)"
+    "Python's fork hooks were not called: configure the server to call them (uWSGI: "
+    "py-call-uwsgi-fork-hooks = true), or load the application after the fork (uWSGI: lazy-apps "
+    "= true)"
 )
 
 _mark = fork_mark()

@@ -23,7 +23,7 @@ def checked_path(path: object) -> Path:
     if not isinstance(given, str):
         raise RequestError(f"path must be a str or a path, not {path!r:.60}")
     if not given or "\0" in given:
-        raise RequestError(f"path {given!r:.60} names no file: give the path of a file")
+        raise RequestError(f"path {given!r:.60} does not name a file. Specify the path of a file")
     check_local_file(given)
     return Path(os.path.abspath(given))
 
@@ -33,7 +33,7 @@ def check_new(target: Path) -> None:
     if os.path.lexists(target):
         raise taken(target)
     if not target.parent.is_dir():
-        raise RequestError(f"{target.parent} is no directory: create it, or give another path")
+        raise RequestError(f"{target.parent} is not a directory. Create it, or use another path")
 
 
 def put(part: Path, target: Path) -> None:
@@ -54,4 +54,4 @@ def put(part: Path, target: Path) -> None:
 
 def taken(target: Path) -> RequestError:
     """The error for a path that exists."""
-    return RequestError(f"{target} exists, and a backup overwrites nothing: give another path")
+    return RequestError(f"{target} exists, and a backup never overwrites a file. Use another path")

@@ -65,10 +65,10 @@ class CopyCheck:
             if problem := self._problem():
                 lock.close_if_unused()
                 return Corrupt(
-                    f"{self._path} was copied while it was in use, and the copy is not whole "
+                    f"{self._path} was copied while it was in use, and the copy is inconsistent "
                     f"({problem}): make another copy with `pyesdb store backup --all --dir "
-                    "DIRECTORY`, or while no process has the database open. To read what this copy "
-                    "has, open it with read_only=True"
+                    "DIRECTORY`, or while no process has the database open. To read what this "
+                    "copy has, open it with read_only=True"
                 )
         if recorded != found:
             self._write(lock, found)

@@ -282,7 +282,7 @@ class StoreRuntime:
             try:
                 notify_consumers(self.changes.groups, entry.commands)
             except Exception:  # noqa: BLE001  (the entry is stored, and its calls must be answered)
-                logger.exception("notifying the consumers of store %s", self.store_id)
+                logger.exception("notifying the consumers of store %s failed", self.store_id)
         if self.applier.owes and self._tidying is None:
             self._tidy()
 

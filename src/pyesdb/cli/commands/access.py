@@ -13,8 +13,8 @@ _name = click.argument("name")
 def access() -> None:
     """Access tokens for clients of `pyesdb serve`.
 
-    They say which stores a client may use. The commands work on the directory, also while a
-    server offers it.
+    A token defines which stores a client may use. The commands work on the directory, even while a
+    server is running on it.
     """
 
 
@@ -25,19 +25,20 @@ def access() -> None:
     "stores",
     multiple=True,
     metavar="PATTERN",
-    help="The stores: an id, or a pattern such as 'tenant-*'. May be given several times.",
+    help="A store id, or a pattern such as 'tenant-*' (repeatable).",
 )
 @click.option(
     "--may",
     required=True,
     metavar="RIGHTS",
-    help="read, write, manage (includes both), admin (includes everything); several with commas.",
+    help="read, write, manage (includes both), admin (includes everything). Separate several "
+    "with commas.",
 )
 @click.option(
     "--calls-per-second",
     type=click.IntRange(min=1),
     metavar="N",
-    help="Limit the calls of all its clients together.",
+    help="Rate limit, shared by all clients that use the token.",
 )
 @database_options
 def add(name: str, stores: tuple[str, ...], may: str, calls_per_second: int | None) -> None:
@@ -46,7 +47,7 @@ def add(name: str, stores: tuple[str, ...], may: str, calls_per_second: int | No
 
     rights = [word.strip() for word in may.split(",") if word.strip()]
     if not stores and "admin" not in rights:
-        raise click.UsageError("--store is missing: say which stores, as in --store 'tenant-*'")
+        raise click.UsageError("--store is missing: specify the stores, as in --store 'tenant-*'")
     with database() as db:
         secret = operations.add_token(
             db, name, stores=stores or ("*",), may=rights, calls_per_second=calls_per_second
@@ -74,7 +75,7 @@ def list_() -> None:
 @_name
 @database_options
 def rotate(name: str) -> None:
-    """Replace a token by a new one and print it. Connections with the old one end."""
+    """Replace a token and print the new one. Connections with the old one are closed."""
     from pyesdb import operations
 
     with database() as db:
@@ -86,7 +87,7 @@ def rotate(name: str) -> None:
 @_name
 @database_options
 def remove(name: str) -> None:
-    """Remove a token: its connections end, and it is refused."""
+    """Remove a token and close the connections that use it."""
     from pyesdb import operations
 
     with database() as db:

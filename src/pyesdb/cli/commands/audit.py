@@ -20,9 +20,10 @@ NUMBER = click.IntRange(min=0)
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="At most N entries.")
 @common_options
 def audit(after: int, limit: int | None) -> None:
-    """Print who changed stores: when, what, from where.
+    """Print who changed stores, when, and from where.
 
-    Created, changed, frozen, removed, recovered. With --store: the changes of that store only.
+    It lists when stores were created, changed, frozen, removed and recovered. With --store, it
+    lists the changes of that store only.
     """
     settings = current()
     rows: list[tuple[Any, ...]] = []

@@ -50,9 +50,10 @@ def _signals_interrupt() -> Generator[None]:
 def bench(seconds: float) -> None:
     """Measure whether the disk is fast enough.
 
-    It takes a quarter of a minute. Appends of one caller and of threads, batches, new stores, in
-    alternating rounds with plain writes to the disk. Every write is durable. The command uses a
-    temporary directory inside DIRECTORY, removes it, and touches no database.
+    It takes a quarter of a minute. It measures appends of one caller and of threads, batches and
+    the creation of stores, in rounds that alternate with plain writes to the disk. Every write is
+    durable. The command uses a temporary directory inside DIRECTORY, removes it, and touches no
+    database.
     """
     from pyesdb.operations.bench import measure
 

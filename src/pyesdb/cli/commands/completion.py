@@ -26,6 +26,6 @@ def completion(shell: str | None) -> None:
     name = shell or os.path.basename(os.environ.get("SHELL", ""))
     found = get_completion_class(name) if name in SHELLS else None
     if found is None:
-        raise click.UsageError(f"name the shell: {', '.join(SHELLS)}")
+        raise click.UsageError(f"specify the shell: {', '.join(SHELLS)}")
     root = click.get_current_context().find_root().command
     click.echo(found(root, {}, "pyesdb", "_PYESDB_COMPLETE").source())

@@ -21,20 +21,20 @@ if TYPE_CHECKING:
     "--rebuild-catalog",
     "rebuild",
     is_flag=True,
-    help="Instead: rebuild a lost or damaged catalog from the stores on the disk.",
+    help="Do not check; rebuild a lost or damaged catalog from the stores on the disk.",
 )
 @directory_options
 def doctor(directory: str | None, *, rebuild: bool) -> int:
-    """Check a database and the system below it, and say what to do.
+    """Check a database and its environment, and suggest fixes.
 
-    Environment, disk, permissions, catalog against disk, stores. It only reads. Without DIR:
-    --data, else PYESDB_DATA_DIR. The exit code is 1 if there is a problem. `pyesdb store verify`
-    checks the contents of the stores.
+    It checks the environment, the disk, permissions, the stores, and whether the catalog matches
+    the disk. It only reads. DIR defaults to --data, then to PYESDB_DATA_DIR. The exit code is 1 if
+    there is a problem. `pyesdb store verify` checks the contents of the stores.
     """
     from pyesdb.operations import doctor as examine
 
     if directory is not None and current().data is not None:
-        raise click.UsageError("give DIR or --data, not both")
+        raise click.UsageError("use DIR or --data, not both")
     if rebuild:
         return _show(_rebuild(directory_here(directory)))
     with progress("checking") as bar:
@@ -59,7 +59,7 @@ def _rebuild(directory: str | None) -> "list[Finding]":
 
     made = rebuild_catalog(directory, config=current().config)
     what = (
-        f"a new one with {len(made.stores):,} stores, {len(made.trash):,} in the trash, "
+        f"rebuilt with {len(made.stores):,} stores, {len(made.trash):,} in the trash, "
         f"{len(made.templates):,} templates"
     )
     findings = [Finding("catalog", "ok", what)]
@@ -67,8 +67,10 @@ def _rebuild(directory: str | None) -> "list[Finding]":
         what = "the access tokens are gone, and a server refuses their clients"
         findings.append(Finding("catalog", "hint", what, "add them again: `pyesdb access add`"))
     if made.kept:
-        advice = "delete it when you miss nothing"
-        findings.append(Finding("catalog", "hint", f"the damaged one is in {made.kept}", advice))
+        advice = "delete it after you have checked that nothing is missing"
+        findings.append(
+            Finding("catalog", "hint", f"the damaged catalog is in {made.kept}", advice)
+        )
     if made.lost:
         what = f"{len(made.lost):,} stores lost settings that only the catalog had: "
         advice = "check their template, tags, description and timeout: `pyesdb store update`"

@@ -30,10 +30,10 @@ def new() -> None:
 @store_argument
 @directory_options
 def rekey(store_id: str) -> None:
-    """Encrypt a store again, with the first key offered for it.
+    """Re-encrypt a store with the first key configured for it.
 
-    The key file offers the new key in its first line and the old one in its second; a store that
-    is not encrypted needs the new one only. Writers wait until it is done.
+    Put the new key in the first line of the key file, and the old key in the second. A store that
+    is not encrypted needs only the new key. Writers wait until it is done.
     """
     with database(local=True) as db:
         done = encryption.rekey_store(db, store_id)

@@ -22,7 +22,7 @@ Options = dict[str, Any]
 def _check(stream: str | None, everything: bool, one: Options, whole: Options) -> None:
     """Refuse options that belong to the other way of reading, before the database is opened."""
     if everything == (stream is not None):
-        raise click.UsageError("give a STREAM, or --all for the whole store")
+        raise click.UsageError("specify a STREAM, or --all for the whole store")
     foreign = one if everything else whole
     if used := [name for name, value in foreign.items() if value not in (None, ())]:
         raise click.UsageError(f"{used[0]} is for {'one stream' if everything else '--all'} only")
@@ -34,12 +34,14 @@ def _check(stream: str | None, everything: bool, one: Options, whole: Options) -
 @selection_options
 @click.option("--after", type=NUMBER, metavar="N", help="With --all: only positions above N.")
 @click.option("--before", type=NUMBER, metavar="N", help="With --all: only positions below N.")
-@click.option("--from", "first", type=NUMBER, metavar="N", help="Of a stream: from this version.")
-@click.option("--to", "last", type=NUMBER, metavar="N", help="Of a stream: to this version.")
+@click.option(
+    "--from", "first", type=NUMBER, metavar="N", help="With STREAM: start at this version."
+)
+@click.option("--to", "last", type=NUMBER, metavar="N", help="With STREAM: end at this version.")
 @click.option("--limit", type=NUMBER, metavar="N", help="At most N events.")
 @click.option("--backwards", is_flag=True, help="The newest first.")
 @click.option(
-    "--as-of", type=AsOf(), metavar="WHEN", help="As the store was at a position or a time."
+    "--as-of", type=AsOf(), metavar="WHEN", help="Read the store as it was at a position or a time."
 )
 @common_options
 def read(
@@ -88,7 +90,7 @@ def _print(found: pyesdb.Events, *, as_json: bool) -> None:
 @click.option("--prefix", help="Only names that start with this.")
 @click.option("--after", help="Only names that sort after this one.")
 @click.option("--limit", type=NUMBER, metavar="N", help="At most N names.")
-@click.option("--system", is_flag=True, help="With the streams whose name starts with $.")
+@click.option("--system", is_flag=True, help="Include streams whose name starts with $.")
 @common_options
 def streams(prefix: str | None, after: str | None, limit: int | None, system: bool) -> None:
     """Print the names of the streams of a store."""

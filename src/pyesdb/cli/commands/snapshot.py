@@ -42,7 +42,12 @@ def record(source: str, stream: str, version: int, payload: str, metadata: str) 
 @snapshot.command("show")
 @click.argument("source")
 @click.argument("stream", shell_complete=stream_names)
-@click.option("--version", type=_VERSION, metavar="N", help="This one; else the newest.")
+@click.option(
+    "--version",
+    type=_VERSION,
+    metavar="N",
+    help="The version of the snapshot. Default: the newest.",
+)
 @common_options
 def show_one(source: str, stream: str, version: int | None) -> None:
     """Print the snapshot of a SOURCE and STREAM."""
@@ -56,8 +61,8 @@ def show_one(source: str, stream: str, version: int | None) -> None:
 
 
 @snapshot.command("list")
-@click.option("--source", help="Only of this source.")
-@click.option("--stream", help="Only of this stream.")
+@click.option("--source", help="Only snapshots of this source.")
+@click.option("--stream", help="Only snapshots of this stream.")
 @common_options
 def list_snapshots(source: str | None, stream: str | None) -> None:
     """List the snapshots of a store."""
@@ -76,7 +81,12 @@ def list_snapshots(source: str | None, stream: str | None) -> None:
 @snapshot.command()
 @click.argument("source")
 @click.argument("stream", shell_complete=stream_names)
-@click.option("--version", type=_VERSION, metavar="N", help="This one; else all of them.")
+@click.option(
+    "--version",
+    type=_VERSION,
+    metavar="N",
+    help="The version of the snapshot. Default: all versions.",
+)
 @common_options
 def delete(source: str, stream: str, version: int | None) -> None:
     """Delete a snapshot of a SOURCE and STREAM, or all of them."""

@@ -57,11 +57,11 @@ def delete(name: str, expected: pyesdb.ExpectedVersion) -> None:
 @stream.command()
 @_stream_argument
 @click.option("--expected", type=Expected(), default="any", metavar="STATE", help=EXPECTED)
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @common_options
 def tombstone(name: str, expected: pyesdb.ExpectedVersion, yes: bool) -> None:
-    """Delete STREAM for ever: nothing can be appended to it again."""
-    show.confirm(f"Delete stream {name} for ever?", yes=yes)
+    """Delete STREAM permanently. Nothing can be appended to it again."""
+    show.confirm(f"Delete stream {name} permanently?", yes=yes)
     with database() as db:
         _print(db.store(current().store).tombstone_stream(name, expected=expected))
 
@@ -98,6 +98,6 @@ def metadata(name: str, max_age: str | None, max_count: str | None, custom: str 
     if custom is not None:
         changes["custom"] = None if custom == "none" else json_fields(custom, "--custom")
     if not changes:
-        raise click.UsageError("give --max-age, --max-count or --custom")
+        raise click.UsageError("specify --max-age, --max-count or --custom")
     with database() as db:
         _print(db.store(current().store).set_stream_metadata(name, **changes))

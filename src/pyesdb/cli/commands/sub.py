@@ -24,7 +24,7 @@ name_argument = click.argument("name", shell_complete=subscription_names)
 positions_argument = click.argument(
     "positions", nargs=-1, type=click.IntRange(min=1), metavar="[POSITION]..."
 )
-yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
 def _subscription_options(*, preset: bool) -> Callable[[F], F]:
@@ -41,7 +41,7 @@ def _subscription_options(*, preset: bool) -> Callable[[F], F]:
             "--max-retries",
             type=int,
             metavar="N",
-            help=described("Deliveries after the first.", "10"),
+            help=described("How often a failed event is redelivered.", "10"),
         ),
         click.option(
             "--ack-timeout",
@@ -49,7 +49,10 @@ def _subscription_options(*, preset: bool) -> Callable[[F], F]:
             help=described("Redeliver an event that is not acknowledged within this time.", "30s"),
         ),
         click.option(
-            "--window", type=int, metavar="N", help=described("Events in flight at most.", "512")
+            "--window",
+            type=int,
+            metavar="N",
+            help=described("Maximum number of events in flight.", "512"),
         ),
         click.option(
             "--order",
@@ -104,7 +107,7 @@ def sub() -> None:
 def create(name: str, after: int | Literal["end"], exist_ok: bool, **settings: Any) -> None:
     """Create the subscription NAME.
 
-    To all events, or to those that the options select.
+    It receives all events, or the events that the options select.
     """
     chosen = selection() or select.everything
     with database() as db:
@@ -122,7 +125,7 @@ def update(name: str, **settings: Any) -> None:
     """Change settings of a subscription, effective immediately."""
     given = _given(settings)
     if not given:
-        raise click.UsageError("give at least one setting, like --window 100")
+        raise click.UsageError("specify at least one setting, like --window 100")
     with database() as db:
         _say(db.store(current().store).update_subscription(name, **given))
 
@@ -306,7 +309,7 @@ def discard(name: str, positions: Sequence[int], everything: bool, yes: bool) ->
 
 def _chosen(positions: Sequence[int], everything: bool) -> list[int] | None:
     if everything == bool(positions):
-        raise click.UsageError("give each POSITION, or --all")
+        raise click.UsageError("specify each POSITION, or --all")
     return None if everything else list(positions)
 
 

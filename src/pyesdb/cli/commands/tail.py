@@ -23,20 +23,20 @@ LINES_DEFAULT = 10
     type=NUMBER,
     metavar="N",
     default=None,
-    help=f"The last N stored events first. [default: {LINES_DEFAULT}]",
+    help=f"Start with the last N stored events. [default: {LINES_DEFAULT}]",
 )
-@click.option("--after", type=NUMBER, metavar="N", help="All stored events at positions above N.")
+@click.option("--after", type=NUMBER, metavar="N", help="Start after position N.")
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="End after N events.")
 @common_options
 def tail(name: str | None, lines: int | None, after: int | None, limit: int | None) -> None:
-    """Print the newest events and follow.
+    """Print the newest events, then each new one.
 
-    Of the store, or of a STREAM. It ends with Ctrl-C, after --limit events, or when the store is
-    removed. --stream, --prefix, --type, --tag and --payload filter; an event must match all of
+    It follows the store, or a STREAM. It ends with Ctrl-C, after --limit events, or when the store
+    is removed. --stream, --prefix, --type, --tag and --payload filter; an event must match all of
     them.
     """
     if lines is not None and after is not None:
-        raise click.UsageError("--lines and --after exclude each other")
+        raise click.UsageError("use --lines or --after, not both")
     chosen = selection()
     if name is not None:
         chosen = select.stream(name) if chosen is None else select.stream(name) & chosen

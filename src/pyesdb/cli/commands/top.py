@@ -36,14 +36,14 @@ _ORDERS: dict[str, Callable[[StoreActivity], Any]] = {
     type=click.Choice(list(_ORDERS)),
     default="rate",
     show_default=True,
-    help="What comes first: the busiest stores, the largest lag...",
+    help="The column to sort by.",
 )
 @database_options
 def top(every: float, once: bool, sort: str) -> None:
     """Show what all stores are doing, until Ctrl-C.
 
-    Events, events per second, size, lag of persistent subscriptions; with --url also the clients
-    of the server. With --json, each interval is one document.
+    It shows events, events per second, size, and the lag of persistent subscriptions. With --url,
+    it also shows the clients of the server. With --json, each interval is one document.
     """
     from pyesdb.operations.activity import sample
 

@@ -99,7 +99,9 @@ def export(
 @click.option("--source", metavar="NAME", help="The name under which the store tracks this import.")
 @click.option("--create", is_flag=True, help="Create the database and the store if missing.")
 @click.option("--allow-partial", is_flag=True, help="Accept a truncated export.")
-@click.option("--encoding", metavar="NAME", help="For text that is not Unicode; Windows: cp1252.")
+@click.option(
+    "--encoding", metavar="NAME", help="The encoding of a file that is not Unicode, such as cp1252."
+)
 @common_options
 def import_(
     file: str, source: str | None, create: bool, allow_partial: bool, encoding: str | None

@@ -32,7 +32,11 @@ OPTIONS = (
     ("--prefix", "TEXT", "Events of streams whose name starts with this (repeatable: any of)."),
     ("--type", "NAME", "Events of this type (repeatable: any of)."),
     ("--tag", "TAG", "Events with this tag (repeatable: all of)."),
-    ("--payload", "PATH=VALUE", "Events whose JSON data has this at a path (repeatable: all of)."),
+    (
+        "--payload",
+        "PATH=VALUE",
+        "Events whose JSON data has this value at this path (repeatable: all of).",
+    ),
 )
 
 
@@ -70,7 +74,7 @@ def selection() -> pyesdb.Selector | None:
 def _starting_with(prefix: str) -> pyesdb.Selector:
     """Select streams by the start of their names. An unset variable and * are usage errors."""
     if not prefix or "*" in prefix:
-        raise click.UsageError(f"--prefix {prefix!r} must be a text without *, and not empty")
+        raise click.UsageError(f"--prefix {prefix!r} must not be empty or contain *")
     return select.pattern(stream=f"{prefix}*")
 
 

@@ -43,7 +43,7 @@ class Start(ParamType):
             return "end"
         if str(value).isascii() and str(value).isdigit():
             return int(value)
-        return self.fail(f"{value!r} is not a position, and not end", param, ctx)
+        return self.fail(f"{value!r} is neither a position nor the word end", param, ctx)
 
 
 _DURATION_MAX_S = 9_000_000_000
@@ -116,7 +116,7 @@ def json_value(word: str | bytes, what: str) -> Any:
 
 
 def _refuse(word: str) -> None:
-    raise ValueError(f"{word} is not a JSON number: use null or a text")
+    raise ValueError(f"{word} is not a JSON number: use null or a string")
 
 
 def json_text(word: str | bytes, what: str) -> msgspec.Raw:

@@ -128,10 +128,10 @@ class Record(msgspec.Struct, frozen=True):
             return f"store {self.store_id!r} was removed, and recovered as {self.reason!r}"
         if self.kept_by_cluster:
             return (
-                f"store {self.store_id!r} was removed permanently, but may not be erased from all "
-                "nodes: create_store() makes a new one"
+                f"store {self.store_id!r} was removed permanently, but may not be erased from "
+                "all nodes: create_store() creates a new one"
             )
-        return f"store {self.store_id!r} was removed and erased: create_store() makes a new one"
+        return f"store {self.store_id!r} was removed and erased: create_store() creates a new one"
 
 
 class Template(msgspec.Struct, frozen=True):

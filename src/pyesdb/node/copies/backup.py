@@ -158,7 +158,7 @@ def _new_path(node: Node, path: object) -> Path:
     layout, parent = node.layout, target.parent.resolve()
     for own in (layout.stores, layout.locks, layout.trash, layout.drafts, layout.swap):
         if parent.is_relative_to(own.resolve()):
-            raise RequestError(f"{target} is among the database's own files: give another path")
+            raise RequestError(f"{target} is among the database's own files. Use another path")
     return target
 
 

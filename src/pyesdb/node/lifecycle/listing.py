@@ -36,8 +36,8 @@ def missing(store_id: str, record: c.Record | None) -> StoreNotFound:
     if record is not None:
         return StoreNotFound(record.gone())
     return StoreNotFound(
-        f"there is no store {store_id!r}: create_store({store_id!r}) makes it, list_stores() shows "
-        "what there is"
+        f"there is no store {store_id!r}: create_store({store_id!r}) creates it, list_stores() "
+        "shows the existing stores"
     )
 
 

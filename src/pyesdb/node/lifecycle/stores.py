@@ -318,7 +318,9 @@ def _finish_removal(node: Node, record: c.Record | None) -> bool:
 def _id_taken(target: str, default: str) -> StoreAlreadyExists:
     if target == default:
         return taken(target, default)
-    return StoreAlreadyExists(f"store {target!r} exists: recover_store(as_=...) gives another id")
+    return StoreAlreadyExists(
+        f"store {target!r} exists: recover_store(as_=...) recovers under another id"
+    )
 
 
 def _recovery(trashed: c.Record, target: str, there: c.Record | None) -> list[c.Change]:

@@ -25,7 +25,8 @@ def add_token(node: Node, request: a.AddToken) -> None:
         if found.digest == request.digest:
             return None
         raise ConflictError(
-            f"there is a token {request.name!r}: rotate it, or remove it first to change its rights"
+            f"the token {request.name!r} already exists: rotate it, or remove it first to change "
+            "its rights"
         )
 
     _change(node, request.name, change)
@@ -76,7 +77,7 @@ def list_tokens(node: Node) -> list[AccessToken]:
 
 def _existing(found: t.TokenRecord | None, name: str) -> t.TokenRecord:
     if found is None or found.removed:
-        raise NotFound(f"there is no token {name!r}: `pyesdb access list` shows them")
+        raise NotFound(f"there is no token {name!r}: `pyesdb access list` shows the tokens")
     return found
 
 

@@ -65,7 +65,7 @@ class Survey:
                 path / "store.db", check_store_id(store_id), keys, trashed=trashed
             )
             if any(found.incarnation == store.incarnation for store in self.stores):
-                raise RequestError("it is a copy of another store that is there")
+                raise RequestError("it is a copy of another store in this directory")
         except TEMPORARY as error:
             add_advice(error, path)
             raise

@@ -131,7 +131,7 @@ def _end(node: Context, draft: Draft) -> None:
             shutil.rmtree(draft.folder, ignore_errors=True)
         draft.lock.path.unlink(missing_ok=True)
     except (PyesdbError, OSError) as error:  # the next sweep does it
-        logger.warning("draft %s is left over: %s", draft.folder, error)
+        logger.warning("draft %s could not be removed: %s", draft.folder, error)
     finally:
         _release(draft.lock.path, draft.lock)
 
@@ -184,7 +184,7 @@ def sweep_empty(node: Context) -> None:
         except (
             PyesdbError
         ) as error:  # another process may be creating it; the next open tries again
-            logger.info("%s is not swept: %s", found[0], error)
+            logger.info("leftover files in %s could not be removed: %s", found[0], error)
 
 
 def _sweep_empty(node: Context, place: Path, store_id: str, incarnation: str) -> None:

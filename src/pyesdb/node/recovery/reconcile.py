@@ -443,7 +443,9 @@ def _check_unknown(node: Context, store_id: str, incarnation: int | None) -> Non
     if node.replication and incarnation and incarnation > node.system.peek(answers.head):
         path, keys = node.layout.file(store_id), node.keys.of(store_id)
         if commit.incarnation_of(path, keys, node.database) == incarnation:
-            raise StoreStarting(f"this node does not know yet what became of store {store_id!r}")
+            raise StoreStarting(
+                f"this node does not yet know the current state of store {store_id!r}"
+            )
 
 
 def set_aside(layout: Layout, store_id: str) -> None:

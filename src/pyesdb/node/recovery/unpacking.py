@@ -39,17 +39,21 @@ def prove(
     """
     with FileSnapshot(path, read_only=False, keys=keys) as moment:
         if not other_programs.runs_nothing(moment.connection):
-            raise Corrupt(f"{source} has triggers or virtual tables, as no store: use another one")
+            raise Corrupt(
+                f"{source} has triggers or virtual tables, which a store never has. Use another "
+                "backup"
+            )
         machine, state = moment.identity.get("machine", 0), newest_state(moment.all)
     if int(machine) > MACHINE_VERSION:
         raise NewerFormat(
-            f"{source} follows machine version {machine}, this pyesdb knows {MACHINE_VERSION}: "
-            "upgrade pyesdb"
+            f"{source} has machine version {machine}, but this pyesdb supports only up to "
+            f"{MACHINE_VERSION}: upgrade pyesdb"
         )
     if of_cluster is not None and int(machine) > of_cluster:
         raise NewerFormat(
-            f"the backup follows machine version {machine}, and this cluster {of_cluster}. Nothing "
-            "was restored. Run `pyesdb cluster upgrade` when all nodes have the new release"
+            f"the backup has machine version {machine}, but this cluster has {of_cluster}. "
+            "Nothing was restored. Run `pyesdb cluster upgrade` when all nodes have the new "
+            "release"
         )
 
     def verified(done: int, total: int) -> None:

@@ -87,9 +87,9 @@ def _in_use(node: Context, lock: LockFile) -> DatabaseLocked:
     own = this_process()
     return DatabaseLocked(
         f"{node.base} was written by an older release and must be upgraded before this one can "
-        f"write to it, but {which} it open. Nothing was changed. Stop what uses the directory, "
-        "then start all of it with the new release; or open with read_only=True, which needs no "
-        "upgrade",
+        f"write to it, but {which} it open. Nothing was changed. Stop all processes that use the "
+        "directory, then start them with the new release; or open with read_only=True, which "
+        "needs no upgrade",
         pid=pids[0],
         host=own.host,
         command=command_of(pids[0]),

@@ -87,7 +87,7 @@ class OpenStores:
         try:
             runtime.close_if_idle()
         except Exception as error:  # noqa: BLE001  (must not fail the call of another store)
-            logger.warning("store %s: closing its files: %s", runtime.store_id, error)
+            logger.warning("closing the files of store %s failed: %s", runtime.store_id, error)
         with self._mutex:
             if runtime.open:
                 return False
@@ -126,6 +126,6 @@ class OpenStores:
             try:
                 runtime.expire_if_used()
             except Exception as error:  # noqa: BLE001  (only this store; the next run tries again)
-                logger.warning("store %s: expiry: %s", runtime.store_id, error)
+                logger.warning("the expiry check of store %s failed: %s", runtime.store_id, error)
             if runtime in closed:
                 self.close(runtime)

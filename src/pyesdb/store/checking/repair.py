@@ -128,9 +128,9 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
     other_programs.fit(path, found)
     other_programs.fit(path, last)
     logger.warning(
-        "%s: another SQLite program wrote %d pages without their checksums. The data was proven "
-        "whole, and the checksums were written. To avoid this, open the file of a store read-only "
-        "(file:...?mode=ro), use the command line (pyesdb read), or open a backup",
+        "%s: another SQLite program wrote %d pages without their checksums. The data was "
+        "verified as intact, and the checksums were written. To avoid this, open the file of a "
+        "store read-only (file:...?mode=ro), use the command line (pyesdb read), or open a backup",
         path,
         len(found) + len(last),
     )

@@ -16,7 +16,7 @@ def ask(reader: Reader, found: Findings, name: str) -> list[tuple[Any, ...]]:
         return reader.all(name)
     except FAILURES as error:
         found.unreadable = True
-        what = f"the store's own figures ({name}) cannot be read ({error})"
+        what = f"the store's counters ({name}) cannot be read ({error})"
         found.add("unreadable", "", what, RESTORE)
         return []
 

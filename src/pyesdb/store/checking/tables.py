@@ -205,7 +205,7 @@ class TableCheck:
             seen.add(seq)
             if seq % 1000 or (seq in known and known[seq] != chain):
                 self.found.add(
-                    "mark", f"mark {seq}", "the chain differs from that of the entry", RESTORE
+                    "mark", f"mark {seq}", "the chain differs from the entry's chain", RESTORE
                 )
 
         self._walk("verify_marks", (0,), (), check)

@@ -156,7 +156,9 @@ def _checkpoint(reader: Reader) -> None:
         found = translate(error, "the write-ahead log")
         if isinstance(found, DiskFull):  # the file is incomplete now, but the log has what it lacks
             raise found from error
-        logger.info("no checkpoint for verify: %s", error)  # a read-only handle cannot run one
+        logger.info(
+            "verify could not run a checkpoint: %s", error
+        )  # a read-only handle cannot run one
 
 
 def _pages(

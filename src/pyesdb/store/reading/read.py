@@ -452,7 +452,9 @@ class StreamRead(Read):
 def missing(stream: str, state: int | None) -> PyesdbError:
     """The error of a stream that cannot be read; `state` None: it does not exist."""
     if state is None:
-        return StreamNotFound(f"there is no stream {stream!r}: check the name, or missing_ok=True")
+        return StreamNotFound(
+            f"there is no stream {stream!r}: check the name, or pass missing_ok=True"
+        )
     if state == DELETED:
         return StreamDeleted(f"stream {stream!r} was deleted; an append brings it back")
     return StreamTombstoned(f"stream {stream!r} was tombstoned: use another name")

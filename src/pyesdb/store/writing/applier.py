@@ -487,7 +487,7 @@ class Applier:
                 with lock:
                     connection.shut()
             except FAILURES as error:
-                logger.warning("closing %s: %s", self._path, error)
+                logger.warning("closing %s failed: %s", self._path, error)
             finally:  # if interrupted, the connection closes with its last reference
                 self._connection = None
             connection.released()

@@ -338,7 +338,10 @@ class WriteQueue(WaitingCalls):
         """The other process that holds the store's lock file, as text; "" if there is none."""
         with suppress(OSError, PyesdbError):  # the lock file is closed, so no process blocks us
             if (pid := self._lock.holder()) is not None:
-                return f"process {pid} ({command_of(pid)}) holds the store: resume it, or stop it"
+                return (
+                    f"process {pid} ({command_of(pid)}) holds the store's lock: resume it, or "
+                    "stop it"
+                )
         return ""
 
     # -- leading

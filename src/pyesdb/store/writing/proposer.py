@@ -289,8 +289,8 @@ class Proposer(WaitingCalls):
             return self._moved_error()
         if state is State.BEHIND:
             return StoreStarting(
-                "This node copies the store from another node. Nothing was stored. Try again, or "
-                "use another node."
+                "This node is copying the store from another node. Nothing was stored. Try "
+                "again, or use another node."
             )
         if state is State.NO_LEADER and time.monotonic() - since > _LEADER_PATIENCE_S:
             return LeaderUnavailable(
@@ -439,8 +439,8 @@ class Proposer(WaitingCalls):
         calls = [call for call in flight.calls if call.state is not DONE]
         for call in calls:
             call.error = DeadlineExceeded(
-                "The store's log did not take the command within 120 s. Nothing was stored. Try "
-                "again."
+                "The store's log did not accept the command within 120 s. Nothing was stored. "
+                "Try again."
             )
         self._drop(flight, calls)
         return calls

@@ -38,8 +38,13 @@ _PATH = click.Path(dir_okay=False)
 @click.command()
 @click.argument("store_id", required=False, shell_complete=store_ids)
 @click.argument("path", required=False, type=_PATH)
-@click.option("--all", "everything", is_flag=True, help="Every store, into --dir.")
-@click.option("--dir", "directory", type=click.Path(file_okay=False), help="For --all: where.")
+@click.option("--all", "everything", is_flag=True, help="Back up every store into --dir.")
+@click.option(
+    "--dir",
+    "directory",
+    type=click.Path(file_okay=False),
+    help="For --all: the directory for the backups.",
+)
 @click.option(
     "--keep",
     type=click.IntRange(min=1),
@@ -60,15 +65,17 @@ def backup(
 
     The store stays in use meanwhile. With --all --dir DIRECTORY: every store, into
     DIRECTORY/<store>/, and a record of the templates and access tokens. Old backups are deleted,
-    also those of erased stores. With the directory of a cluster's node in --data, which must be
-    stopped: the copy of that node.
+    also those of erased stores. If --data is the directory of a stopped cluster node, the command
+    backs up that node's replica.
     """
     if everything:
         if store_id is not None or directory is None:
             raise click.UsageError("use --all with --dir DIRECTORY, without STORE_ID and PATH")
         return _all(directory, keep or KEEP, every)
     if store_id is None or path is None or any(o is not None for o in (directory, keep, every)):
-        raise click.UsageError("give STORE_ID and PATH, or --all --dir DIRECTORY with its options")
+        raise click.UsageError(
+            "specify STORE_ID and PATH, or --all --dir DIRECTORY with its options"
+        )
     with _source() as db, progress(f"backing up {store_id}") as bar:
         made = db.backup_store(store_id, path, on_progress=bar.at)
     show.say(
@@ -144,7 +151,7 @@ def _print_row(row: "BackedUp") -> None:
 
 @click.command()
 @click.argument("path", required=False, type=click.Path(exists=True, dir_okay=False))
-@click.option("--as", "as_", metavar="ID", help="Under this id; else under its original id.")
+@click.option("--as", "as_", metavar="ID", help="Restore under this id. Default: the original id.")
 @click.option(
     "--from",
     "directory",
@@ -161,7 +168,7 @@ def restore(path: str | None, as_: str | None, directory: str | None) -> int:
     from pyesdb.operations.backups import check_backup
 
     if (path is None) == (directory is None) or (directory is not None and as_ is not None):
-        raise click.UsageError("give PATH, or --from DIRECTORY without --as")
+        raise click.UsageError("specify PATH, or --from DIRECTORY without --as")
     if directory is None:
         check_backup(path or "", as_)
         with database(create=True) as db:
@@ -177,7 +184,10 @@ def _restore_everything(directory: Path) -> int:
     from pyesdb.operations.restoring import Restore
 
     if not any(backups_in(directory, store_id) for store_id in ids_in(directory)):
-        raise click.UsageError(f"{directory} has no backups: it is the --dir of `store backup`")
+        raise click.UsageError(
+            f"{directory} has no backups. Specify the directory that was the --dir of `store "
+            "backup`"
+        )
     failed = Failures()
     with database(create=True) as db:
         work = Restore(db, directory)
@@ -229,14 +239,16 @@ def _print_restored(store: pyesdb.Store) -> None:
 @click.command()
 @click.argument("source", shell_complete=store_ids)
 @click.argument("target")
-@click.option("--as-of", type=AsOf(), metavar="WHEN", help="As it was at a position or a time.")
+@click.option(
+    "--as-of", type=AsOf(), metavar="WHEN", help="Copy the store as it was at a position or a time."
+)
 @selection_options
 @database_options
 def copy(source: str, target: str, as_of: int | datetime | None) -> None:
     """Create the new store TARGET from SOURCE, or from a part of it.
 
-    A clone, an earlier state (--as-of), or a selection. A partial copy (--stream, --type...) has
-    new versions and positions; ids and times stay.
+    TARGET is a clone, an earlier state (--as-of), or a selection. A partial copy (--stream,
+    --type...) has new versions and positions; ids and times stay.
     """
     chosen = selection()
     with database() as db:

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @click.argument("store_id", shell_complete=removed_ids)
-@click.option("--as", "as_", metavar="ID", help="Under this id, when the old one is in use.")
+@click.option("--as", "as_", metavar="ID", help="Recover under this id, if the old id is in use.")
 @database_options
 def recover(store_id: str, as_: str | None) -> None:
     """Take a removed store out of the trash, unchanged."""
@@ -62,7 +62,7 @@ def trash() -> None:
 @click.option(
     "--template",
     metavar="NAME|none",
-    help="Move it to this template; its own settings stay.",
+    help="Switch the store to this template. It keeps its own settings.",
     shell_complete=template_names,
 )
 @setting_options
@@ -70,11 +70,11 @@ def trash() -> None:
 def update(store_id: str, template: str | None) -> None:
     """Change settings of a store, or its template.
 
-    `none` takes a setting back to the layer below.
+    The value `none` resets a setting to its inherited value.
     """
     given = given_settings(clearing=True)
     if not given and template is None:
-        raise click.UsageError("give at least one setting, like --timeout 30, or --template")
+        raise click.UsageError("specify at least one setting, like --timeout 30, or --template")
     moved: dict[str, Any] = (
         {} if template is None else {"template": None if template == "none" else template}
     )
@@ -115,12 +115,12 @@ def thaw(store_id: str) -> None:
 @click.option("--older-than", type=DURATION_WITH_UNIT, help="Stores older than this, like 30d.")
 @click.option("--prefix", help="Only ids that start with this.")
 @click.option("--tag", "tags", multiple=True, help="Only stores with this tag (repeatable: all).")
-@click.option("--keep", multiple=True, metavar="ID", help="Never this store (repeatable).")
+@click.option("--keep", multiple=True, metavar="ID", help="Exclude this store (repeatable).")
 @click.option(
     "--action",
     type=click.Choice(["freeze", "remove"]),
     required=True,
-    help="What to do with them. Removed stores can be recovered from the trash.",
+    help="What to do with the matching stores. Removed stores can be recovered from the trash.",
 )
 @click.option("--dry-run", is_flag=True, help="Only print what would be done.")
 @click.option("--every", type=DURATION, help="Repeat at this interval, until Ctrl-C.")
@@ -142,7 +142,7 @@ def clean(
     from pyesdb.operations import CleanUp, clean_up
 
     if prefix == "":  # an unset variable in a script: it would match every store
-        raise click.UsageError("--prefix is empty: give a text, or leave it out")
+        raise click.UsageError("--prefix is empty. Specify a prefix, or omit the option")
     policy = CleanUp(
         action=action,
         idle_for=None if idle_for is None else timedelta(seconds=idle_for),

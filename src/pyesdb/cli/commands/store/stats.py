@@ -18,8 +18,8 @@ from pyesdb.cli.output.documents import Stats
 def stats(store_ids: Sequence[str]) -> int:
     """Print the size of stores.
 
-    Events, streams, bytes, snapshots, subscriptions. Without STORE_ID: all stores. Bytes are those
-    of the encoded events, which max_bytes limits.
+    It counts events, streams, bytes, snapshots and subscriptions. Without STORE_ID, it lists all
+    stores. Bytes are the size of the encoded events, which max_bytes limits.
     """
     failed, found = Failures(), list[Stats]()
     with database(read_only=True) as db:

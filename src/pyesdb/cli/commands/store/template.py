@@ -28,7 +28,7 @@ def template() -> None:
 @setting_options
 @database_options
 def save(name: str) -> None:
-    """Save NAME with exactly these settings. The stores created with it follow."""
+    """Save NAME with exactly these settings. Stores that use it get the new values."""
     given = given_settings()
     check_template_name(name)
     with database(create=True) as db:

@@ -23,11 +23,11 @@ from pyesdb.store import damage
 def verify(store_ids: Sequence[str], everything: bool) -> int:
     """Check stores against the history of their writes.
 
-    Pages, history, counters, indexes. It only reads, and the stores stay in use. The exit code is 1
-    if anything is wrong.
+    It checks pages, history, counters and indexes. It only reads, and the stores stay in use. The
+    exit code is 1 if anything is wrong.
     """
     if everything == bool(store_ids):
-        raise click.UsageError("give store ids, or --all")
+        raise click.UsageError("specify store ids, or --all")
     whole, failed = True, Failures()
     with database(read_only=True) as db:
         for store_id in store_ids or db.list_stores(system=True):
