@@ -6,19 +6,21 @@ PYTHON  ?= $(shell tools/find-python.sh)
 JOBS    ?= 3
 MINUTES ?= 10
 PYTHONS ?= 3.12 3.13 3.14
-CONTRACT ?= tests/contract
+CONTRACT ?= tests/contract tests/process/contract
 # The modules of the contract with the most kinds of commands, queries and answers.
 AS_BYTES ?= $(patsubst %,tests/contract/test_%.py,append audit conditions consuming copy data_kinds delete events \
         expected_version read read_all retention selectors snapshots streams subscriptions templates tokens tracking)
 # A short run on real nodes: the log, forwarding, and nodes that are killed under load.
 ON_NODES ?= tests/cluster/test_replication.py tests/cluster/test_forwarding.py tests/cluster/test_local_cluster.py \
-        tests/chaos/test_short.py
+        tests/cluster/test_chaos.py
 # What depends most on the version of Python: threads, event loops, forks and annotations.
-ON_PYTHONS ?= tests/contract tests/model tests/golden tests/server/test_lane.py tests/server/test_serve.py
+ON_PYTHONS ?= $(CONTRACT) tests/unit/model tests/unit/golden tests/unit/server/test_lane.py tests/process/server/test_serve.py
+PROJECTIONS = tests/unit/projections tests/process/projections
 VENV    := .venv
 BIN     := $(VENV)/bin
 PIP     := $(BIN)/python -m pip --disable-pip-version-check --no-input
-TESTS    = -m pytest -p tests.second_try -n $(JOBS) --dist loadgroup
+TESTS    = -m pytest -p tests.support.second_try -n $(JOBS) --dist loadgroup $(REQUIRE:%=--require=%)
+QUICK    = tests/unit tests/contract tests/repo
 OTHERS   = $(PYTHONS:%=.venv-%/.made)
 EDITABLE = -m pip --disable-pip-version-check install --quiet --no-deps --no-build-isolation --editable .
 
@@ -103,39 +105,40 @@ demo-cluster: nats $(VENV)/.test $(VENV)/.demo ## the same flights in three node
 	$(BIN)/pyesdb demo --year --cluster
 
 test: $(VENV)/.test ## the quick tests; at most 3 minutes on 2 cores
-	$(BIN)/python $(TESTS) -m 'not (longer or slow or stress)'
+	$(BIN)/python $(TESTS) $(QUICK) $(REPLAY:%=--replay=%)
 
 nodes: $(VENV)/.test nats ## a short run on real nodes
 	$(BIN)/python $(TESTS) -q -m 'not stress' $(ON_NODES)
 	$(MAKE) contract-cluster CONTRACT=tests/contract/test_idempotence.py
 
 postgres: $(VENV)/.test ## read models in PostgreSQL
-	$(BIN)/python $(TESTS) -q -k 'postgres or psycopg' tests/projections
+	$(BIN)/python $(TESTS) -q -m 'not stress' -k 'postgres or psycopg' $(PROJECTIONS)
 
 versions: $(VENV)/.test nats ## programs, clients, servers and files of the released commits
-	$(BIN)/python $(TESTS) -q tests/versions
+	$(BIN)/python $(TESTS) -q tests/process/versions
 
 slow: $(VENV)/.test $(OTHERS) nats ## the tests that `make test` leaves out: rarer kinds of stores, processes, kills
-	TESTS_REPLAY=1 $(BIN)/python $(TESTS) -q --durations=10 -m 'slow or (longer and not stress)' --ignore tests/docs
-	TESTS_REPLICATED=1 TESTS_KINDS=default $(BIN)/python $(TESTS) -q tests/contract
-	TESTS_FACES=bytes TESTS_KINDS=default $(BIN)/python $(TESTS) -q $(AS_BYTES)
+	$(BIN)/python $(TESTS) -q --replay=1 --durations=10 -m 'slow and not stress' $(QUICK)
+	$(BIN)/python $(TESTS) -q --replay=1 --durations=10 -m 'not stress' tests/cluster tests/process tests/soak --ignore tests/process/docs
+	$(BIN)/python $(TESTS) -q --replicated --kind=default $(CONTRACT)
+	$(BIN)/python $(TESTS) -q --target=bytes --kind=default $(AS_BYTES)
 
 contract-cluster: $(VENV)/.test nats ## the contract against three nodes, ten minutes; CONTRACT=files
-	TESTS_FACES=cluster TESTS_KINDS=default $(BIN)/python $(TESTS) -q -m 'not stress' -k cluster $(CONTRACT)
+	$(BIN)/python $(TESTS) -q --target=cluster --kind=default -m 'not stress' -k cluster $(CONTRACT)
 
-stress: $(VENV)/.test $(VENV)/.demo ## the long runs; MINUTES=10, PYESDB_SEED=... repeats what failed
-	PYESDB_STRESS_MINUTES=$(MINUTES) $(BIN)/python -m pytest -m stress --timeout 0 -s
+stress: $(VENV)/.test $(VENV)/.demo ## the long runs; MINUTES=10, SEED=... repeats what failed
+	$(BIN)/python -m pytest -m stress --minutes=$(MINUTES) $(SEED:%=--seed=%) --timeout 0 -s
 
 chaos: $(VENV)/.test nats ## three nodes of a cluster, and one fault after the other; MINUTES=2, NODES=5, SEED=... repeats one
-	MINUTES=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(BIN)/python -m tests.chaos
+	$(BIN)/python -m tests.support.chaos --minutes=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(SEED:%=--seed=%) $(NODES:%=--nodes=%) $(FAULTS:%=--faults=%)
 
 bench: .venv-bench/.made ## side by side with the peers; fails when a ratio is 20 % worse than landed; BENCH=--quick
 	.venv-bench/bin/python -m benchmarks $(BENCH)
 
 encryption: .venv-encryption/.made $(VENV)/.check ## encrypted stores, in an environment whose apsw can encrypt
-	PYESDB_TEST_ENCRYPTION=1 .venv-encryption/bin/python $(TESTS) -m encryption tests/encryption tests/docs tests/versions
-	.venv-encryption/bin/python $(TESTS) -q tests/golden tests/crash/test_faults.py tests/contract/test_stores.py
-	PYESDB_TEST_ENCRYPTION=1 .venv-encryption/bin/python tests/mutants/run.py --encryption
+	.venv-encryption/bin/python $(TESTS) --require=encryption -m encryption tests/unit/encryption tests/process/docs tests/process/versions
+	.venv-encryption/bin/python $(TESTS) -q tests/unit/golden tests/unit/crash/test_faults.py tests/contract/test_stores.py
+	.venv-encryption/bin/python tests/mutants/run.py --encryption
 	$(BIN)/python tools/try_encryption.py
 
 lint: $(VENV)/.check ## ruff: rules and format
@@ -152,8 +155,8 @@ types: $(VENV)/.check ## basedpyright, strict on src
 imports: $(VENV)/.check ## the rooms: arrows point down only
 	$(BIN)/lint-imports --no-cache
 
-surface: $(VENV)/.test ## the package against tests/surface/api.pyi, sync and async
-	$(BIN)/python -m pytest -q tests/surface tests/tidy
+surface: $(VENV)/.test ## the package against tests/support/surface/api.pyi, sync and async
+	$(BIN)/python -m pytest -q tests/repo/surface tests/repo/tidy
 
 generated: $(VENV)/.check $(VENV)/.demo ## regenerate what is generated and compare
 	$(BIN)/python tools/generated.py --check
@@ -164,44 +167,43 @@ mutants: $(VENV)/.test nats ## every change of tests/mutants must make its test 
 
 docs: $(VENV)/.check nats ## build the docs with warnings as errors and run every example
 	$(BIN)/python -m sphinx -W --keep-going -q -b html docs build/docs
-	$(BIN)/python $(TESTS) -q -m 'not stress' tests/docs
+	$(BIN)/python $(TESTS) -q -m 'not stress' tests/process/docs
 	@echo "build/docs/index.html"
 
 coverage: $(VENV)/.check ## branch coverage of the quick tests
-	$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup --cov --cov-report=term --cov-report=html:build/coverage
+	$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup $(QUICK) --cov --cov-report=term --cov-report=html:build/coverage
 
 wheel: $(VENV)/.check ## build the wheel and try it in an empty environment outside the tree
 	$(BIN)/python tools/try_wheel.py
 
 # The asynchronous half calls the other one, and is closer to what differs between versions.
 python-3.%: .venv-3.%/.made
-	TESTS_KINDS=default TESTS_FACES=async $(<D)/bin/python $(TESTS) -q $(ON_PYTHONS)
+	$(<D)/bin/python $(TESTS) -q --target=async --kind=default $(ON_PYTHONS)
 
 # Tests of real nodes mostly wait for nats-server; `make chaos` runs nodes on each version.
 pythons: $(OTHERS) nats ## the contract on each other Python (one: `make python-3.14`), and more on the newest
-	$(MAKE) $(PYTHONS:%=python-%) ON_PYTHONS="$(ON_PYTHONS) tests/projections"
-	$(MAKE) python-$(lastword $(PYTHONS)) ON_PYTHONS="tests \
-		$(addprefix --ignore ,$(ON_PYTHONS) $(addprefix tests/,projections docs tidy versions)) \
-		$(patsubst %,--ignore tests/cluster/test_%.py,changing_nodes log_server misfits recovery take_over upgrade)"
+	$(MAKE) $(PYTHONS:%=python-%) ON_PYTHONS="$(ON_PYTHONS) $(PROJECTIONS)"
+	$(MAKE) python-$(lastword $(PYTHONS)) ON_PYTHONS="tests/unit tests/process tests/soak tests/cluster \
+		$(addprefix --ignore=,$(ON_PYTHONS) $(PROJECTIONS) tests/process/docs tests/process/versions) \
+		$(patsubst %,--ignore=tests/cluster/test_%.py,changing_nodes log_server misfits recovery take_over upgrade)"
 
 lowest: .venv-lowest/.made nats ## what uses each library, with the oldest releases that pyproject.toml allows
 	.venv-lowest/bin/python -m pip --disable-pip-version-check check
-	.venv-lowest/bin/python $(TESTS) -q tests/cli tests/eventsourcing \
-		tests/projections/test_calls.py tests/projections/test_contract.py tests/projections/test_locked.py \
-		tests/contract/test_data_kinds.py tests/contract/test_types.py tests/transfer \
-		tests/server/test_frames.py tests/server/test_lane.py tests/server/test_lost_connections.py \
-		tests/server/test_serve.py tests/cluster/test_log_server.py tests/cluster/test_replication.py \
-		tests/cluster/test_stream_log.py
+	.venv-lowest/bin/python $(TESTS) -q tests/unit/cli tests/process/cli tests/unit/eventsourcing tests/process/eventsourcing \
+		tests/unit/projections/test_calls.py tests/unit/projections/test_contract.py tests/unit/projections/test_locked.py \
+		tests/contract/test_data_kinds.py tests/contract/test_types.py tests/unit/transfer \
+		tests/unit/server/test_frames.py tests/unit/server/test_lane.py tests/process/server/test_lost_connections.py \
+		tests/process/server/test_serve.py tests/cluster/test_log_server.py tests/cluster/test_replication.py \
+		tests/unit/cluster/test_stream_log.py
 
 # Many long tests wait for processes and need no core meanwhile, so more of them run at a time.
-check: export TESTS_POSTGRESQL = 1
-check: export TESTS_NATS = 1
+check: export REQUIRE = nats postgresql history
 check: ## everything but stress, chaos and bench; before a release or the end of a feature
 	tools/install-system.sh
 	$(MAKE) -j2 --output-sync=target $(VENV)/.check $(OTHERS) .venv-lowest/.made .venv-encryption/.made
 	$(MAKE) $(VENV)/.demo nats
 	$(MAKE) -j2 --output-sync=target lint types imports generated
-	TESTS_REPLAY=4 $(MAKE) test
+	$(MAKE) test REPLAY=4
 	$(MAKE) slow JOBS=4
 	$(MAKE) contract-cluster JOBS=4 CONTRACT="tests/contract/test_append.py tests/contract/test_idempotence.py"
 	$(MAKE) -j2 --output-sync=target docs wheel

@@ -1,8 +1,8 @@
 """Fixtures for all tests: databases of each face, stores of each kind.
 
 `face` is how the package is called: the synchronous half, or the asynchronous one driven through a
-loop in a thread (tests/contract/faces.py). `store` is of each kind in KINDS, so a test that takes
-it runs on all TARGETS. Nothing here waits for time.
+loop in a thread (tests/support/contract/faces.py). `store` is of each kind in KINDS, so a test
+that takes it runs on all TARGETS. Nothing here waits for time.
 """
 
 from __future__ import annotations
@@ -14,17 +14,19 @@ import signal
 import sys
 from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests import targets
-from tests.machine.plugin import Recorder, replayed  # noqa: F401  (a fixture for every session)
-from tests.replicated.nodes import replicate
-from tests.targets import CLUSTER, FACES, KINDS, REPLICATED, TARGETS
+from tests.support import targets
+from tests.support.clock import Clock
+from tests.support.machine.plugin import Recorder, replayed  # noqa: F401  (a fixture for every session)
+from tests.support.options import absent
+from tests.support.replicated.nodes import replicate
+from tests.support.targets import CLUSTER, FACES, KINDS, REPLICATED, TARGETS
 
 # `make test &` and `nohup make test` ignore these signals, in all child processes as well
 for ignored, handler in (
@@ -35,12 +37,12 @@ for ignored, handler in (
         signal.signal(ignored, handler)
 
 with suppress(ImportError):  # without pytest-xdist there is one worker
-    from tests.together import pytest_xdist_make_scheduler  # noqa: F401  (a hook)
+    from tests.support.together import pytest_xdist_make_scheduler  # noqa: F401  (a hook)
 
 
 @pytest.fixture(scope="session")
 def runner() -> Iterator[Any]:
-    from tests.contract.faces import Runner
+    from tests.support.contract.faces import Runner
 
     running = Runner()
     yield running
@@ -80,7 +82,7 @@ def pytest_configure() -> None:
 
 def pytest_unconfigure() -> None:
     """End the log servers that tests of clusters share."""
-    if nodes := sys.modules.get("tests.cluster.nodes"):
+    if nodes := sys.modules.get("tests.support.cluster.nodes"):
         nodes.at_the_end.close()
 
 
@@ -90,6 +92,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items[:] = filter(targets.is_wanted, items)
     for item in items:
         targets.mark(item)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("encryption"):
+        from pyesdb.sqlite import cipher
+
+        if not cipher.available():
+            absent("encryption", "this apsw cannot encrypt: see `make encryption`")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -104,18 +114,18 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def face_named(name: str, request: pytest.FixtureRequest) -> Any:
-    from tests.contract.bytes import BytesFace
-    from tests.contract.faces import AsyncFace, SyncFace
+    from tests.support.contract.bytes import BytesFace
+    from tests.support.contract.faces import AsyncFace, SyncFace
 
     if name == "async":
         return AsyncFace(request.getfixturevalue("runner"))
     if name in CLUSTER:
-        from tests.contract.clustered import ClusterFace, ElsewhereFace
+        from tests.support.contract.clustered import ClusterFace, ElsewhereFace
 
         kind = ElsewhereFace if name == "cluster-elsewhere" else ClusterFace
         return kind(face_named("async" if name == "cluster-async" else "sync", request))
     if name.startswith("remote"):
-        from tests.contract.remote import RemoteFace
+        from tests.support.contract.remote import RemoteFace
 
         local = "async" if name == "remote-async" else "sync"
         return RemoteFace(face_named(local, request))
@@ -203,7 +213,7 @@ def db(
 
 
 def store_of_kind(database: Any, kind: str) -> Any:
-    from tests.scale.tools import Idle
+    from tests.support.scale.tools import Idle
 
     found = database.store() if kind == "default" else database.store(kind)
     return Idle(found) if kind == "idle" else found
@@ -249,23 +259,6 @@ def kept_own(
     shutil.copytree(templates("created"), directory)
     with face_named(request.param, request).open(directory, durability="os") as database:
         yield database.store("created")
-
-
-class Clock:
-    """The wall clock of the package, stopped until a test moves it."""
-
-    def __init__(self, start: datetime) -> None:
-        self._ns = int(start.timestamp()) * 1_000_000_000
-
-    def __call__(self) -> int:
-        return self._ns
-
-    def move(self, **by: float) -> None:
-        self._ns += int(timedelta(**by).total_seconds() * 1_000_000_000)
-
-    @property
-    def now(self) -> datetime:
-        return datetime.fromtimestamp(self._ns // 1_000_000_000, UTC)
 
 
 @pytest.fixture

@@ -1,8 +1,8 @@
 """Keeps what the last long runs of the crash laboratories found, for docs/reference/faults.md.
 
 `make stress` leaves build/crash/kills.json and build/crash/power.json; this adds them to
-tests/crash/reports, in the form of the page: a title, and of each seed its figures and rows. The
-run of a seed takes the place of an older one.
+tests/support/crash/reports, in the form of the page: a title, and of each seed its figures and
+rows. The run of a seed takes the place of an older one.
 """
 
 import json
@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parents[1]
-FROM, TO = ROOT / "build/crash", ROOT / "tests/crash/reports"
+FROM, TO = ROOT / "build/crash", ROOT / "tests/support/crash/reports"
 TITLES = {"kills": "Killed under load", "power": "Power cuts"}
 Run = dict[str, Any]
 
 
 def kills(found: Run) -> Run:
-    """Processes killed under load: `tests/crash/lab`."""
+    """Processes killed under load: `tests/support/crash/lab`."""
     events = found["events"]
     figures = {
         "kills": found["kills"],
@@ -30,7 +30,7 @@ def kills(found: Run) -> Run:
 
 
 def power(found: Run) -> Run:
-    """Simulated power cuts: `tests/crash/power`."""
+    """Simulated power cuts: `tests/support/crash/power`."""
     figures = {
         "power cuts": found["cuts"],
         "disk images looked at": found["images"],

@@ -50,7 +50,7 @@ def install(folder: Path) -> Path:
 
 def readme(folder: Path) -> tuple[Path, Path]:
     """The README's Python blocks and its shell blocks, each as one script."""
-    from tests.docs.test_examples import program
+    from tests.support.docs.examples import program
 
     python = folder / "readme_blocks.py"
     python.write_text(program(ROOT / "README.md"), "utf-8")
@@ -63,7 +63,7 @@ def readme(folder: Path) -> tuple[Path, Path]:
 
 def page(name: str, folder: Path) -> Path:
     """The Python blocks of a page under docs/, as one script."""
-    from tests.docs.test_examples import program
+    from tests.support.docs.examples import program
 
     script = folder / f"page-{Path(name).stem}.py"
     script.write_text(program(ROOT / "docs" / name), "utf-8")

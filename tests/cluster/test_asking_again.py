@@ -10,8 +10,8 @@ import pyesdb
 from pyesdb import StoreAlreadyExists, StoreStarting
 from pyesdb.server.calls.requests import Requests
 from pyesdb.server.calls.service import Service
-from tests.cluster.served import Served
-from tests.cluster.test_stores_elsewhere import shop
+from tests.support.cluster.served import Served
+from tests.support.cluster.store_elsewhere import shop
 
 
 @pytest.mark.slow

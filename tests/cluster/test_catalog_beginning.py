@@ -11,8 +11,8 @@ import pytest
 from pyesdb.cluster.logs import catalog_log
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import cluster_of
-from tests.cluster.conftest import SECRET, three
-from tests.cluster.nodes import Nodes
+from tests.support.cluster.fixtures import SECRET, three
+from tests.support.cluster.nodes import Nodes
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("program")]
 

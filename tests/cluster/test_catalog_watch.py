@@ -21,9 +21,9 @@ from pyesdb.embedded.database import node_of
 from pyesdb.log.contract import State
 from pyesdb.operations.access import add_token, remove_token
 from pyesdb.server import health
-from tests.cluster.nodes import Nodes
-from tests.cluster.test_copies import wait_until
-from tests.server import tools
+from tests.support.cluster.nodes import Nodes
+from tests.support.server import tools
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 SECRET = "secret-of-the-cluster"
@@ -93,7 +93,7 @@ def test_a_node_ends_if_the_cause_does_not_pass(
     else:
         log = watched.queue._log
         log._connection.soon(log._fail, error, state)
-    wait_until(lambda: watched.node.system.halted)
+    until(lambda: watched.node.system.halted)
     assert watched.status("/metrics", watched.token) == 503  # also before the next check
     for _ in range(2):
         watched.watch.check()
@@ -114,10 +114,10 @@ def test_clients_are_refused_while_the_catalog_cannot_be_written(
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(type(watched.queue._applier), "deliver", only(watched, full))
             remove_token(nodes.databases[0], "app")
-            wait_until(lambda: not watched.server.app.sessions)
+            until(lambda: not watched.server.app.sessions)
             watched.check_refuses()
             watched.watch.check()
-        wait_until(lambda: watched.status("/metrics", watched.token) == 401)
+        until(lambda: watched.status("/metrics", watched.token) == 401)
         with pytest.raises(pyesdb.Unauthenticated):
             connected.store().append("s", NewEvent("E"), timeout=60)
     assert (watched.status("/health/ready"), watched.signals) == (200, [])
@@ -145,10 +145,10 @@ def test_a_node_without_its_log_serves_until_a_token_is_removed(
         add_token(nodes.databases[0], "new", stores=["*"], may=["read"])
         assert all(follows_after_a_check() for _ in range(3))
         remove_token(nodes.databases[0], "app")
-        wait_until(lambda: not follows_after_a_check())
+        until(lambda: not follows_after_a_check())
         watched.check_refuses()
         patch.setattr(watched.watch, "_others", ())  # they fall silent
         assert not any(follows_after_a_check() for _ in range(2))
     log._connection.soon(log._call)
-    wait_until(follows_after_a_check)
+    until(follows_after_a_check)
     assert (watched.status("/metrics", watched.token), watched.signals) == (401, [])

@@ -6,7 +6,6 @@ import shutil
 import subprocess
 import sys
 import threading
-import time
 from pathlib import Path
 from typing import Any
 
@@ -21,12 +20,14 @@ from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.upkeep.moving_logs import leaving_server
 from pyesdb.node.replicas import copies
 from pyesdb.operations.cluster import describe, drain
-from tests.cli.conftest import run_here
-from tests.cluster.monitoring import monitor_of
-from tests.cluster.ports import free_ports
-from tests.cluster.served import Served
-from tests.cluster.serving import Cluster
-from tests.cluster.test_placement import having, hosts, wait_until
+from tests.support.cli.fixtures import run_here
+from tests.support.cluster.monitoring import monitor_of
+from tests.support.cluster.placement import having, hosts
+from tests.support.cluster.ports import free_ports
+from tests.support.cluster.served import Served
+from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.cluster.writer import Writer
+from tests.support.waiting import until
 
 LONGEST_S = 120
 
@@ -64,10 +65,10 @@ def test_a_drained_node_gives_its_stores_to_the_others(served: Served) -> None:
         for number in range(4):
             db.create_store(f"shop-{number}").append("s", NewEvent("E", number))
         drain(db, "d")
-        wait_until(lambda: "d" in nodes.replications[0].placement.rules.drained)
+        until(lambda: "d" in nodes.replications[0].placement.rules.drained)
         for number in range(4):
             name = f"shop-{number}"
-            wait_until(lambda: having(nodes, name) == hosts(nodes, name))  # noqa: B023
+            until(lambda: having(nodes, name) == hosts(nodes, name))  # noqa: B023
             assert "d" not in having(nodes, name)
             assert len(having(nodes, name)) == 3
             assert db.store(name).read("s").first().json() == number  # type: ignore[union-attr]
@@ -104,7 +105,7 @@ def test_a_drained_node_that_does_not_run_has_what_the_others_lack(
     nodes = served.nodes
     with pyesdb.open(served.url(0)) as db:
         db.create_store("shop").append("s", NewEvent("E", 0))
-        wait_until(lambda: having(nodes, "shop") == hosts(nodes, "shop"))
+        until(lambda: having(nodes, "shop") == hosts(nodes, "shop"))
         gone = max(hosts(nodes, "shop") - {"a"})
         real, fetch, copied = nodes.ask, copies.make_copy, threading.Event()
 
@@ -124,9 +125,9 @@ def test_a_drained_node_that_does_not_run_has_what_the_others_lack(
         def left() -> int | None:
             return {node.name: node.left for node in describe(db).nodes}[gone]
 
-        wait_until(left)
+        until(left)
         copied.set()
-        wait_until(lambda: left() == 0)
+        until(lambda: left() == 0)
 
 
 @pytest.mark.slow
@@ -137,15 +138,15 @@ def test_a_store_comes_out_of_the_trash_of_nodes_that_are_not_to_have_it(
     with pyesdb.open(served.url(0)) as db:
         db.create_store("shop").append("s", NewEvent("E", 0))
         before = hosts(nodes, "shop")
-        wait_until(lambda: having(nodes, "shop") == before)
+        until(lambda: having(nodes, "shop") == before)
         db.remove_store("shop")
         trash = [nodes.base / name / "trash" for name in before]
-        wait_until(lambda: all(list(place.iterdir()) for place in trash))
+        until(lambda: all(list(place.iterdir()) for place in trash))
         for name in sorted(before)[:2]:
             drain(db, name)
         store = db.recover_store("shop")
         assert store.append("s", NewEvent("E", 1)).version == 1
-        wait_until(lambda: having(nodes, "shop") == hosts(nodes, "shop") != before)
+        until(lambda: having(nodes, "shop") == hosts(nodes, "shop") != before)
         assert [event.json() for event in store.read("s")] == [0, 1]
 
 
@@ -157,50 +158,11 @@ def run(*words: str) -> int:
     return subprocess.run(command, check=False, capture_output=True).returncode
 
 
-def until_well(url: str) -> None:
-    end = time.monotonic() + LONGEST_S
-    while run("cluster", "status", "--url", url):
-        assert time.monotonic() < end
-        time.sleep(0.5)
-
-
 def servers_in_group(folder: Path) -> int:
     """How many log servers count for the majority, as the node of a directory knows."""
     return int(
         (monitor_of(folder).ask("/jsz") or {}).get("meta_cluster", {}).get("cluster_size", 0)
     )
-
-
-class Writer:
-    """Appends to some stores all the time, through any node."""
-
-    def __init__(self, url: str) -> None:
-        self.stored: dict[str, list[int]] = {f"shop-{number}": [] for number in range(4)}
-        self._url = url
-        self._stopped = threading.Event()
-        self._thread = threading.Thread(target=self._run)
-        self._error: BaseException | None = None
-        self._thread.start()
-
-    def _run(self) -> None:
-        try:
-            with pyesdb.open(self._url, timeout=60) as db:
-                number = 0
-                while not self._stopped.is_set():
-                    for name, stored in self.stored.items():
-                        store = db.create_store(name, exist_ok=True)
-                        store.append("s", NewEvent("E", number), timeout=60)  # for elections
-                        stored.append(number)
-                    number += 1
-                    time.sleep(0.05)
-        except BaseException as error:  # noqa: BLE001  (raised by `stop`)
-            self._error = error
-
-    def stop(self) -> None:
-        self._stopped.set()
-        self._thread.join()
-        if self._error is not None:
-            raise self._error
 
 
 @pytest.mark.slow
@@ -213,7 +175,7 @@ def test_two_nodes_leave_and_two_others_come_while_the_stores_are_in_use(
             nodes[name].stop()
             nodes[name] = cluster.begin(name)
             nodes[name].wait_until_ready()
-            until_well(cluster.url("a"))
+            wait_until_healthy(cluster.url("a"))
 
     cluster.have_five()
     nodes = cluster.start()
@@ -226,7 +188,7 @@ def test_two_nodes_leave_and_two_others_come_while_the_stores_are_in_use(
             shutil.rmtree(tmp_path / name)
         restart("abc")
         # the former servers are not removed while others are connected that the list lacks
-        wait_until(lambda: servers_in_group(tmp_path / "a") == 3)
+        until(lambda: servers_in_group(tmp_path / "a") == 3)
         ports = free_ports(4)
         for name in "fg":
             cluster.members[name] = Member(name, LOOPBACK, ports.pop(), ports.pop())

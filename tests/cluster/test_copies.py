@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -16,79 +15,23 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import truncation
 from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
 from pyesdb.embedded.database import node_of
-from pyesdb.model.administration import ListCopies
 from pyesdb.node import scavenging
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas.copies import renew
 from pyesdb.node.scavenging import clean_copies
-from tests.cluster.nodes import NAMES, Nodes
+from tests.support.cluster.copies import (
+    are_equal,
+    damage,
+    fill,
+    firsts,
+    last_entry,
+    truncate,
+)
+from tests.support.cluster.nodes import NAMES, Nodes
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 LONGEST_S = 60
-
-
-def wait_until(true: Callable[[], bool]) -> None:
-    end = time.monotonic() + LONGEST_S
-    while not true():
-        assert time.monotonic() < end
-        time.sleep(0.01)
-
-
-def copies(nodes: Nodes, store_id: str) -> list[Any]:
-    """The entry and the chain of each node's copy."""
-    found: list[Any] = []
-    for database in nodes.databases:
-        backend: Any = database._backend
-        found += [(copy.entry, copy.chain) for copy in backend.administer(ListCopies(store_id))]
-    return found
-
-
-def are_equal(nodes: Nodes, store_id: str) -> bool:
-    found = copies(nodes, store_id)
-    return len(found) == len(NAMES) and len(set(found)) == 1 and not nodes.renewals
-
-
-def last_entry(nodes: Nodes, store_id: str) -> int:
-    """Wait until all nodes have made their copies of a new store; returns the entry of all.
-
-    A node adds an entry to the log after it has made its copy, so equal copies may still go on.
-    """
-    followers: list[Any] = [node_of(database).reconciler for database in nodes.databases]
-    wait_until(lambda: all(store_id in follower._kept for follower in followers))
-    wait_until(lambda: are_equal(nodes, store_id))
-    return int(copies(nodes, store_id)[0][0])
-
-
-def fill(nodes: Nodes, count: int, size: int = 10) -> None:
-    store = nodes.databases[0].create_store("shop", exist_ok=True)
-    for _ in range(count):
-        store.append("s", NewEvent("E", "x" * size))
-
-
-def truncate(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shorten all logs to their last entry."""
-    monkeypatch.setattr(truncation, "GROWN_BYTES", 0)
-    monkeypatch.setattr(truncation, "KEPT", 0)
-    monkeypatch.setattr(truncation, "TURN_US", 1 << 62)  # else a log may change its node meanwhile
-    members = [Member(name, "127.0.0.1", 1 + n, 10 + n) for n, name in enumerate(nodes.names)]
-    parts = nodes.names, nodes.databases, nodes.replications
-    for name, database, replication in zip(*parts, strict=True):
-        cluster = cluster_of("tests", name, members, "a secret of tests")
-        peers: Any = nodes
-        truncation.Truncation(cluster, replication, peers, database).truncate()
-
-
-def firsts(nodes: Nodes) -> dict[str, int]:
-    """The first entry of each log."""
-    return {log.store_id: log.first for log in nodes.replications[0].sizes()}
-
-
-def damage(path: Path) -> None:
-    """Change a bit of every page of a file but the first one."""
-    content = bytearray(path.read_bytes())
-    for place in range(4096 + 1000, len(content), 4096):
-        content[place] ^= 1
-    path.write_bytes(content)
 
 
 def test_a_log_is_shortened_to_what_all_nodes_have(
@@ -100,14 +43,14 @@ def test_a_log_is_shortened_to_what_all_nodes_have(
     assert firsts(nodes)["shop"] == last
     assert firsts(nodes)["$system"] == 1  # new nodes read it from the beginning
     fill(nodes, 1)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
 
 
 def test_no_entry_is_removed_that_a_node_has_not_applied(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 20)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     real = nodes.copies
 
     def behind(member: Member, *, durable: bool) -> list[Any]:
@@ -147,24 +90,24 @@ def test_the_log_of_a_removed_store_costs_nothing_all_the_time(
 
 def test_a_lost_copy_is_made_from_the_log(nodes: Nodes, data_dir: Path) -> None:
     fill(nodes, 20)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     nodes.close()
     shutil.rmtree(data_dir / "c" / "stores" / "shop")
     nodes.open()
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
 
 
 def test_a_lost_copy_is_made_from_another_node_if_the_log_is_short(
     nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 20)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     truncate(nodes, monkeypatch)
     nodes.close()
     shutil.rmtree(data_dir / "b" / "stores" / "shop")
     nodes.open()
     fill(nodes, 1)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     assert [event.version for event in nodes.databases[1].store("shop").read("s")] == [*range(21)]
 
 
@@ -172,53 +115,53 @@ def test_a_node_that_was_away_for_long_copies_the_store(
     nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 5)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     nodes.close()
     shutil.copytree(data_dir / "c" / "stores" / "shop", data_dir / "old")
     nodes.open()
     fill(nodes, 20)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     truncate(nodes, monkeypatch)
     nodes.close()
     shutil.rmtree(data_dir / "c" / "stores" / "shop")
     (data_dir / "old").rename(data_dir / "c" / "stores" / "shop")
     nodes.open()
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
 
 
 def test_a_copy_that_is_too_old_for_its_seal_goes_to_the_trash(
     nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 5)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     nodes.close()
     shutil.copytree(data_dir / "c", data_dir / "old")
     nodes.open()
     fill(nodes, 20)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     truncate(nodes, monkeypatch)
     nodes.databases[0].remove_store("shop")
     nodes.close()
     shutil.rmtree(data_dir / "c")
     (data_dir / "old").rename(data_dir / "c")
     nodes.open()
-    wait_until(lambda: not (data_dir / "c" / "stores" / "shop").exists())
+    until(lambda: not (data_dir / "c" / "stores" / "shop").exists())
     nodes.databases[0].recover_store("shop")
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
 
 
 def test_a_new_node_copies_the_catalog_if_its_log_has_grown(
     nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 5)
-    wait_until(lambda: are_equal(nodes, "$system"))
+    until(lambda: are_equal(nodes, "$system"))
     monkeypatch.setattr(truncation, "CATALOG_BYTES", 0)
     truncate(nodes, monkeypatch)
     assert firsts(nodes)["$system"] > 1
     nodes.close()
     shutil.rmtree(data_dir / "c")
     nodes.open()
-    wait_until(lambda: are_equal(nodes, "$system") and are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "$system") and are_equal(nodes, "shop"))
 
 
 def test_a_copy_is_not_replaced_by_one_that_lacks_entries(
@@ -228,7 +171,7 @@ def test_a_copy_is_not_replaced_by_one_that_lacks_entries(
     fill(nodes, 5)
     nodes.databases[0].backup_store("shop", tmp_path / "old")
     fill(nodes, 20)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     truncate(nodes, monkeypatch)
     monkeypatch.setattr(nodes, "fetch", lambda _, __, path: shutil.copy(tmp_path / "old", path))
     node = node_of(nodes.databases[1])
@@ -246,7 +189,7 @@ def test_a_restored_store_is_on_all_nodes_when_the_call_returns(
     second.restore_backup(tmp_path / "backup", as_="again")
     assert len(list(third.store("again").read("s"))) == 20
     third.store("again").append("s", NewEvent("E"))
-    wait_until(lambda: are_equal(nodes, "again"))
+    until(lambda: are_equal(nodes, "again"))
 
 
 def test_a_damaged_catalog_is_made_again_from_its_log(nodes: Nodes, data_dir: Path) -> None:
@@ -254,14 +197,14 @@ def test_a_damaged_catalog_is_made_again_from_its_log(nodes: Nodes, data_dir: Pa
         nodes.databases[0].create_store(name).append("s", NewEvent("E"))
     nodes.databases[0].remove_store("a", purge=True)
     nodes.databases[0].create_store("a").append("s", NewEvent("E", "second"))
-    wait_until(lambda: are_equal(nodes, "a") and are_equal(nodes, "b"))
+    until(lambda: are_equal(nodes, "a") and are_equal(nodes, "b"))
     nodes.close()
     path = data_dir / "b" / "stores" / "$system" / "store.db"
     damage(path)
     nodes.open()
     assert set(nodes.databases[1].list_stores()) == {"a", "b", "default"}
     assert [event.json() for event in nodes.databases[1].store("a").read("s")] == ["second"]
-    wait_until(lambda: are_equal(nodes, "$system"))
+    until(lambda: are_equal(nodes, "$system"))
 
 
 def test_erased_events_leave_the_files_of_all_nodes(nodes: Nodes, data_dir: Path) -> None:
@@ -271,7 +214,7 @@ def test_erased_events_leave_the_files_of_all_nodes(nodes: Nodes, data_dir: Path
     store.append("customer", NewEvent("E", secret))
     store.delete_stream("customer")
     store.scavenge()
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     for database in nodes.databases:
         clean_copies(node_of(database))
     for name in NAMES:
@@ -288,12 +231,12 @@ def test_a_copy_that_was_damaged_while_its_node_was_away_is_replaced(
         nodes.databases[0].remove_store("shop")
         nodes.databases[0].recover_store("shop")
     fill(nodes, 1)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     nodes.close()
     damage(data_dir / "c" / "stores" / "shop" / "store.db")
     nodes.open()
     fill(nodes, 1)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     assert nodes.databases[2].store("shop").verify().ok
 
 
@@ -304,12 +247,12 @@ def test_damage_that_no_call_meets_is_found_and_repaired(
     fill(nodes, 20, 1000)
     nodes.databases[0].store("shop").append("old", NewEvent("E", "Ada" * 300))
     fill(nodes, 20, 1000)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     nodes.close()
     path = data_dir / "c" / "stores" / "shop" / "store.db"
     path.write_bytes(path.read_bytes().replace(b"AdaAda", b"AdaEve"))
     nodes.open()
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     damaged = node_of(nodes.databases[2]).runtime("shop")
     assert f"{path} is damaged" not in caplog.text
     if finder == "backup":
@@ -320,20 +263,20 @@ def test_damage_that_no_call_meets_is_found_and_repaired(
             Scrubbing(node_of(database), Placement("abc", "a", 3)).scrub()
     assert f"{path} is damaged" in caplog.text
     assert not any(node_of(other).runtime("shop").damaged for other in nodes.databases[:2])
-    wait_until(lambda: damaged.ended is not None and are_equal(nodes, "shop"))
+    until(lambda: damaged.ended is not None and are_equal(nodes, "shop"))
     assert [event.json() for event in nodes.databases[2].store("shop").read("old")] == ["Ada" * 300]
 
 
 def test_a_store_that_replaces_another_one_is_on_all_nodes(nodes: Nodes, tmp_path: Path) -> None:
     """The default store exists on all nodes before a backup takes its place."""
     first, second, third = nodes.databases
-    wait_until(lambda: are_equal(nodes, "default"))
+    until(lambda: are_equal(nodes, "default"))
     fill(nodes, 3)
     first.backup_store("shop", tmp_path / "backup")
     second.restore_backup(tmp_path / "backup", as_="default")
     nodes.catch_up()  # the call waits for a majority only
     third.store().append("s", NewEvent("E"))
-    wait_until(lambda: are_equal(nodes, "default"))
+    until(lambda: are_equal(nodes, "default"))
     assert [event.version for event in first.store().read("s")] == [*range(4)]
 
 
@@ -341,7 +284,7 @@ def test_a_late_copy_does_not_replace_another_store_of_its_id(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 3)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     node = node_of(nodes.databases[1])
     record = node.catalog.records()["shop"]
     real = nodes.fetch
@@ -360,7 +303,7 @@ def test_a_call_during_the_exchange_of_a_copy_does_not_keep_the_old_one(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 3)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     database = nodes.databases[1]
     node = node_of(database)
     real = reconcile.place_copy
@@ -372,7 +315,7 @@ def test_a_call_during_the_exchange_of_a_copy_does_not_keep_the_old_one(
     monkeypatch.setattr(reconcile, "place_copy", place_copy)
     renew(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
     fill(nodes, 1)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     assert len(list(database.store("shop").read("s"))) == 4
 
 
@@ -385,11 +328,11 @@ def test_a_copy_has_the_settings_of_a_store_that_was_recovered_under_another_id(
         store.append("s", NewEvent("E"))
     nodes.databases[0].remove_store("shop")
     nodes.databases[0].recover_store("shop", as_="again")
-    wait_until(lambda: are_equal(nodes, "again"))
+    until(lambda: are_equal(nodes, "again"))
     nodes.close()
     shutil.rmtree(data_dir / "c" / "stores" / "again")
     nodes.open()
-    wait_until(lambda: are_equal(nodes, "again"))
+    until(lambda: are_equal(nodes, "again"))
     assert len(list(nodes.databases[2].store("again").read("s"))) == 2
 
 
@@ -403,7 +346,7 @@ def test_what_is_erased_while_a_copy_is_cleaned_is_cleaned_next(
         store.append(stream, NewEvent("E"))
         store.delete_stream(stream)
         store.scavenge()
-        wait_until(lambda: are_equal(nodes, "shop"))
+        until(lambda: are_equal(nodes, "shop"))
 
     erase("first")
     node = node_of(nodes.databases[1])

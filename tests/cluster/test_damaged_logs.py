@@ -16,8 +16,9 @@ from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep import log_scrubbing
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing, last_gap
 from pyesdb.cluster.upkeep.truncation import Truncation
-from tests.cluster.nodes import Nodes, log_servers
-from tests.cluster.test_copies import are_equal, firsts, wait_until
+from tests.support.cluster.copies import are_equal, firsts
+from tests.support.cluster.nodes import Nodes, log_servers
+from tests.support.waiting import until
 
 MARKS = [f"mark-{number:02}" for number in range(20)]
 DAMAGED = b"mark-10"
@@ -42,7 +43,7 @@ def damage_a_replica(nodes: Nodes, damage: Callable[[bytes], bytes]) -> None:
     def having(text: bytes) -> list[Path]:
         return [path for path in server.folder.glob(blocks) if text in path.read_bytes()]
 
-    wait_until(lambda: are_equal(nodes, "shop") and bool(having(MARKS[-1].encode())))
+    until(lambda: are_equal(nodes, "shop") and bool(having(MARKS[-1].encode())))
     nodes.close()
     server.stop()
     [block] = having(DAMAGED)
@@ -80,19 +81,19 @@ def test_it_is_never_served_and_is_reported_and_removed(
     shutil.rmtree(data_dir / "b" / "stores" / "shop")  # it is made again from the log
     nodes.open()
     nodes.databases[0].store("shop").append("s", NewEvent("E", {"mark": "later"}), timeout=60)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     for database in nodes.databases:
         events = database.store("shop").read("s")
         assert [event.json()["mark"] for event in events] == [*MARKS, "later"]
 
-    wait_until(lambda: all_have_leaders(nodes))  # else `scrub` raises Unavailable
+    until(lambda: all_have_leaders(nodes))  # else `scrub` raises Unavailable
     scrubbing = scrubbing_of(nodes)
 
     def is_reported() -> bool:
         scrubbing.scrub()
         return "the log of store shop has lost entry" in caplog.text
 
-    wait_until(is_reported)
+    until(is_reported)
     real = nodes.copies
 
     def late(member: Member, *, durable: bool) -> list[Any]:
@@ -108,7 +109,7 @@ def test_it_is_never_served_and_is_reported_and_removed(
     caplog.clear()
     assert not is_reported()
     nodes.databases[1].store("shop").append("s", NewEvent("E"))
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from pyesdb.demo import independent_count, source
-from tests.cli.conftest import run_here
+from tests.support.cli.fixtures import run_here
 
 
 def steps(data: Path, sample: Path) -> list[dict[str, Any]]:

@@ -19,11 +19,11 @@ from pyesdb.cluster.upkeep.checks import Checks
 from pyesdb.cluster.upkeep.duplicates import check_only_one
 from pyesdb.model.errors import InvalidConfig, PyesdbError, RequestError, Unavailable
 from pyesdb.model.results import RemoteLogServer
-from tests.cli.conftest import run_here
-from tests.cluster.conftest import SECRET
-from tests.cluster.ports import free_ports
-from tests.cluster.serving import Cluster
-from tests.cluster.test_copies import wait_until
+from tests.support.cli.fixtures import run_here
+from tests.support.cluster.fixtures import SECRET
+from tests.support.cluster.ports import free_ports
+from tests.support.cluster.serving import Cluster
+from tests.support.waiting import until
 
 C = cluster_of("shop", "c", parse_members("a=192.0.2.1,b=192.0.2.2,c=192.0.2.3"), SECRET)
 OF_B, OF_C = RemoteLogServer("b-01", "192.0.2.2"), RemoteLogServer("c-01", "192.0.2.9")
@@ -72,7 +72,7 @@ def clone_c(cluster: Cluster) -> Settings:
 
 
 def wait_until_whole(cluster: Cluster) -> None:
-    wait_until(lambda: run_here("cluster", "status", "--url", cluster.url("a")).code == 0)
+    until(lambda: run_here("cluster", "status", "--url", cluster.url("a")).code == 0)
     with pyesdb.open(cluster.url("c"), timeout=60) as db:
         db.store("shop").append("s", NewEvent("After"), timeout=60)
         assert [event.type for event in db.store("shop").read("s")] == ["Before", "After"]
@@ -105,8 +105,8 @@ def test_the_status_names_a_node_that_runs_twice(cluster: Cluster, tmp_path: Pat
     server = LogServer(clone_c(cluster), tmp_path / "clone" / "log")
     server.start()
     try:
-        wait_until(lambda: is_named("a") and is_named("c"))
-        wait_until(server.group.has_met_its_name)
+        until(lambda: is_named("a") and is_named("c"))
+        until(server.group.has_met_its_name)
         with pytest.raises(InvalidConfig, match="name c runs"):
             Checks(server).wait()
     finally:

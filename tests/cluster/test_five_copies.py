@@ -7,9 +7,9 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.operations.cluster import describe
-from tests.cluster.serving import Cluster
-from tests.cluster.test_changing_nodes import Writer, until_well
-from tests.cluster.test_copies import wait_until
+from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.cluster.writer import Writer
+from tests.support.waiting import until
 
 
 @pytest.mark.slow
@@ -19,12 +19,14 @@ def test_three_copies_become_five_and_survive_the_loss_of_two_nodes(cluster: Clu
     nodes = cluster.start()
     writer = Writer(cluster.address("abc"))
     try:
-        wait_until(lambda: all(writer.stored.values()))
+        until(lambda: all(writer.stored.values()))
         for name in "abcde":
             nodes[name].stop()
             nodes[name] = cluster.begin(name, "--replicas", "5")
             nodes[name].wait_until_ready()
-            until_well(cluster.url("e"))  # it has the smaller number until it is the last one
+            wait_until_healthy(
+                cluster.url("e")
+            )  # it has the smaller number until it is the last one
     finally:
         writer.stop()
     with pyesdb.open(cluster.url("e"), timeout=60) as db:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from importlib import import_module
 from pathlib import Path
@@ -28,20 +28,14 @@ from pyesdb.server.calls.forwarding import Forwarder, Forwarding, may_be_forward
 from pyesdb.server.native import session
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
-from tests.cluster.nodes import Nodes
-from tests.cluster.served import PEER, SECRET, Served
-from tests.cluster.test_copies import last_entry
-from tests.server import tools
-from tests.server.test_limits import HELLO, raw
+from tests.support.cluster.copies import last_entry
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.served import PEER, SECRET, Served
+from tests.support.server import tools
+from tests.support.server.raw_client import HELLO, raw
+from tests.support.waiting import until
 
 LONGEST_S = 60
-
-
-def wait_until(true: Callable[[], object]) -> None:
-    end = time.monotonic() + LONGEST_S
-    while not true():
-        assert time.monotonic() < end
-        time.sleep(0.01)
 
 
 @pytest.fixture
@@ -73,7 +67,7 @@ def test_what_a_stopped_copy_lacks_is_in_backups_and_copies(served: Served, tmp_
     with pyesdb.open(served.url(0)) as db, pyesdb.open(served.url(1)) as other:
         store = db.create_store("shop")
         store.append("s", NewEvent("E", 0))
-        wait_until(lambda: other.store("shop").version("s") == 0)
+        until(lambda: other.store("shop").version("s") == 0)
         for node in (0, 1):
             served.halt(node)
         store.append("s", NewEvent("E", 1))
@@ -111,11 +105,11 @@ def test_followers_and_consumers_go_on_with_another_copy(served: Served) -> None
         for thread in threads:
             thread.start()
         written.append("s", NewEvent("E", 0))
-        wait_until(lambda: followed == [0] == consumed)
+        until(lambda: followed == [0] == consumed)
         served.halt(0)
         for number in (1, 2):
             written.append("s", NewEvent("E", number))
-            wait_until(lambda: len(followed) == len(consumed) == number + 1)  # noqa: B023
+            until(lambda: len(followed) == len(consumed) == number + 1)  # noqa: B023
         for thread in threads:
             thread.join(LONGEST_S)
         assert followed == consumed == [0, 1, 2]
@@ -139,7 +133,7 @@ def test_no_call_is_forwarded_twice(served: Served) -> None:
     with pyesdb.open(served.url(0)) as db:
         store = db.create_store("shop")
         for number in range(3):
-            wait_until(lambda: "shop" in served.nodes.databases[number].list_stores())  # noqa: B023
+            until(lambda: "shop" in served.nodes.databases[number].list_stores())  # noqa: B023
             served.halt(number)
         with pytest.raises(StoreFailed, match="entry 7 cannot be applied"):
             store.append("s", NewEvent("E"))
@@ -240,7 +234,7 @@ def test_other_nodes_store_events_while_the_disk_of_one_is_full(
         assert [event.json() for event in store.read("s")] == [*range(4)]
         monkeypatch.setattr(applier, "deliver", real)
         here = served.nodes.databases[0].store("shop")
-        wait_until(lambda: here.version("s") == 3)
+        until(lambda: here.version("s") == 3)
 
 
 def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
@@ -267,7 +261,7 @@ def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
                 assert all(one._owed < 10 << 20 for one in waiting)
                 return any(not one._forwarder._asked for one in waiting)
 
-            wait_until(is_waiting)
+            until(is_waiting)
             answered: set[int] = set()
             while len(answered) < len(calls):
                 found = m.from_server(client.recv(decode=False))

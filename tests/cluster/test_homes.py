@@ -20,9 +20,10 @@ from pyesdb.client import homes, moving, reconnecting, websocket
 from pyesdb.embedded.database import node_of
 from pyesdb.server.calls import service
 from pyesdb.wire import messages as m
-from tests.cluster.served import SECRET, Served
-from tests.cluster.test_placement import LONGEST_S, wait_until
-from tests.server.test_limits import HELLO, raw
+from tests.support.cluster.placement import LONGEST_S
+from tests.support.cluster.served import SECRET, Served
+from tests.support.server.raw_client import HELLO, raw
+from tests.support.waiting import until
 
 STORES = [f"shop-{number}" for number in range(6)]
 
@@ -70,7 +71,7 @@ def test_all_clients_meet_at_the_home_of_each_store(served: Served) -> None:
             assert append(served, store) == append(served, other.store(name)) == wanted
             assert store.version("s") == 1
     assert len({keepers(served, name)[0] for name in STORES}) > 1
-    wait_until(lambda: not any(one.identity.name == "cluster" for one in _sessions(served)))
+    until(lambda: not any(one.identity.name == "cluster" for one in _sessions(served)))
 
 
 def _sessions(served: Served) -> list[Any]:
@@ -154,9 +155,9 @@ def test_a_client_leaves_a_home_that_stops_and_comes_back(
         app.ready = False
         for session in list(app.sessions):
             session._loop.call_soon_threadsafe(session.leave)
-        wait_until(lambda: append(served, store) != [home])
+        until(lambda: append(served, store) != [home])
         app.ready = True
-        wait_until(lambda: append(served, store) == [home])
+        until(lambda: append(served, store) == [home])
         last = store.append("s", NewEvent("Last"))
         follower.join(LONGEST_S)
         assert followed == [*range(1, last.position + 1)]
@@ -176,7 +177,7 @@ def test_a_home_that_does_not_know_a_token_yet_is_passed_over_and_a_removed_toke
             assert mine.append("s", NewEvent("E")).version == 0
             operations.remove_token(db, "ada")
             links = own._backend.connection.homes.links  # type: ignore[attr-defined]
-            wait_until(lambda: all(link.ended for link in links))
+            until(lambda: all(link.ended for link in links))
             with pytest.raises(pyesdb.AccessDenied):
                 mine.append("s", NewEvent("E"))
 
@@ -241,10 +242,10 @@ def test_reads_do_not_go_back_with_a_new_handle_on_a_late_node(served: Served) -
             link, place = connection.homes.of("shop"), ("127.0.0.1", served.servers[second].port)
             link.moving._is_home = False  # or it would go back
             link.loop.call_soon_threadsafe(link.moving._go_to, place)
-            wait_until(lambda: link.reconnector.place == place and link.connected)
+            until(lambda: link.reconnector.place == place and link.connected)
             version = pool.submit(lambda: db.store("shop").version("s"))
             waiting = served.servers[second].app.sessions
-            wait_until(lambda: version.done() or any(one._catching_up for one in list(waiting)))
+            until(lambda: version.done() or any(one._catching_up for one in list(waiting)))
             going_on.set()
             assert version.result() == 1
 

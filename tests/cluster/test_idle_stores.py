@@ -3,8 +3,9 @@
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
 from pyesdb.node.scavenging import clean_copies
-from tests.cluster.nodes import Nodes
-from tests.cluster.test_copies import are_equal, fill, wait_until
+from tests.support.cluster.copies import are_equal, fill
+from tests.support.cluster.nodes import Nodes
+from tests.support.waiting import until
 
 
 def test_an_idle_copy_stays_closed_until_an_entry_comes(nodes: Nodes) -> None:
@@ -18,10 +19,10 @@ def test_an_idle_copy_stays_closed_until_an_entry_comes(nodes: Nodes) -> None:
         clean_copies(node)
         return not copy.open
 
-    wait_until(stays_closed)
+    until(stays_closed)
     entry = nodes.databases[0].store("shop").append("s", NewEvent("E")).token.applied
-    wait_until(lambda: copy.applier.newest >= entry)
-    wait_until(stays_closed)
+    until(lambda: copy.applier.newest >= entry)
+    until(stays_closed)
     assert nodes.databases[1].store("shop").append("s", NewEvent("E")).version == 2
 
 
@@ -34,6 +35,6 @@ def test_nodes_have_more_stores_than_may_be_open(nodes: Nodes) -> None:
     for version, database in enumerate(nodes.databases):
         for name in names:
             assert database.store(name).append("s", NewEvent("E")).version == version
-    wait_until(lambda: all(are_equal(nodes, name) for name in names))
+    until(lambda: all(are_equal(nodes, name) for name in names))
     opened = node_of(nodes.databases[0]).opened
-    wait_until(lambda: opened.trim() or len(opened) <= 2)
+    until(lambda: opened.trim() or len(opened) <= 2)

@@ -17,9 +17,10 @@ from pyesdb.model.administration import RecoverStore
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import copies
 from pyesdb.store.reading import answers
-from tests.cluster.nodes import Nodes
-from tests.cluster.test_copies import are_equal, last_entry, wait_until
-from tests.server.tools import serving
+from tests.support.cluster.copies import are_equal, last_entry
+from tests.support.cluster.nodes import Nodes
+from tests.support.server.tools import serving
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -43,12 +44,12 @@ def test_all_stores_of_an_id_are_erased_on_every_node(nodes: Nodes) -> None:
     first, second, _ = nodes.databases
     for number in range(3):
         first.create_store("shop").append("s", NewEvent("E", number))
-        wait_until(lambda: are_equal(nodes, "shop"))  # a node makes no copy of a removed store
+        until(lambda: are_equal(nodes, "shop"))  # a node makes no copy of a removed store
         first.remove_store("shop")
     trash = [nodes.base / name / "trash" for name in nodes.names]
-    wait_until(lambda: [len(list(place.iterdir())) for place in trash] == [3] * 3)
+    until(lambda: [len(list(place.iterdir())) for place in trash] == [3] * 3)
     second.remove_store("shop", purge=True, missing_ok=True)
-    wait_until(lambda: not any(list(place.iterdir()) for place in trash))
+    until(lambda: not any(list(place.iterdir()) for place in trash))
 
 
 def test_an_erased_store_leaves_nodes_that_were_away(data_dir: Path, program: Path) -> None:
@@ -70,17 +71,17 @@ def test_an_erased_store_leaves_nodes_that_were_away(data_dir: Path, program: Pa
 
     nodes.open()
     nodes.databases[0].create_store("shop").append("s", NewEvent("E", secret))
-    wait_until(lambda: are_equal(nodes, "shop"))
-    wait_until(lambda: sum(folder.exists() for folder in folders) == 3)
+    until(lambda: are_equal(nodes, "shop"))
+    until(lambda: sum(folder.exists() for folder in folders) == 3)
     nodes.close()
     shutil.copytree(next(folder for folder in folders if folder.exists()), data_dir / "old")
     nodes.open()
     nodes.databases[0].remove_store("shop", purge=True)
     nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
     nodes.catch_up()
-    wait_until(lambda: are_equal(nodes, "shop"))
-    wait_until(lambda: sum(folder.exists() for folder in folders) == 3)
-    wait_until(is_erased)
+    until(lambda: are_equal(nodes, "shop"))
+    until(lambda: sum(folder.exists() for folder in folders) == 3)
+    until(is_erased)
     nodes.close()
     having = [folder for folder in folders if folder.exists()]
     shutil.rmtree(having[0])
@@ -90,8 +91,8 @@ def test_an_erased_store_leaves_nodes_that_were_away(data_dir: Path, program: Pa
     assert len(left()) == 3
     nodes.open()
     try:
-        wait_until(lambda: [folder for folder in folders if folder.exists()] == having)
-        wait_until(is_erased)
+        until(lambda: [folder for folder in folders if folder.exists()] == having)
+        until(is_erased)
     finally:
         nodes.discard()
 
@@ -116,12 +117,12 @@ def test_copies_that_were_set_aside_are_erased_on_every_node(nodes: Nodes) -> No
         first.create_store(name).append("s", NewEvent("E"))
         last_entry(nodes, name)
         copies.set_aside(node_of(second), name, node_of(first).runtime(name).incarnation)
-        wait_until((nodes.base / "b" / "stores" / name).exists)
+        until((nodes.base / "b" / "stores" / name).exists)
     trash = nodes.base / "b" / "trash"
     assert len(list(trash.iterdir())) == 2
     first.remove_store("shop", purge=True)
-    wait_until(lambda: not (nodes.base / "b" / "stores" / "shop").exists())  # by way of the trash
-    wait_until(lambda: len(list(trash.iterdir())) == 1)
+    until(lambda: not (nodes.base / "b" / "stores" / "shop").exists())  # by way of the trash
+    until(lambda: len(list(trash.iterdir())) == 1)
     assert next(trash.iterdir()).name.startswith("other.unknown.")
 
 
@@ -131,7 +132,7 @@ def test_files_stay_that_are_newer_than_the_catalog(
     """After a power cut, until the log of the catalog answers."""
     nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
     folder = nodes.base / "b" / "stores" / "shop"
-    wait_until(folder.exists)
+    until(folder.exists)
     node = node_of(nodes.databases[1])
     record, real = node.catalog.records()["shop"], node.system.peek
     former = msgspec.structs.replace(record, incarnation=record.incarnation - 1)
@@ -152,7 +153,7 @@ def test_a_store_that_is_recovered_while_another_node_removes_it_stays_open(
 ) -> None:
     first, second, _ = nodes.databases
     first.create_store("shop").append("s", NewEvent("E"))
-    wait_until(lambda: are_equal(nodes, "shop"))  # a node without a copy has nothing to seal
+    until(lambda: are_equal(nodes, "shop"))  # a node without a copy has nothing to seal
     node = node_of(second)
     opened: list[Any] = []
     assert node.reconciler is not None
@@ -189,7 +190,7 @@ def test_a_late_node_erases_a_store_of_which_it_has_not_heard(
 
 def test_a_node_that_was_away_keeps_no_copy_under_a_former_id(nodes: Nodes, data_dir: Path) -> None:
     nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     nodes.close()
     shutil.copytree(data_dir / "c", data_dir / "old")
     nodes.open()
@@ -199,7 +200,7 @@ def test_a_node_that_was_away_keeps_no_copy_under_a_former_id(nodes: Nodes, data
     shutil.rmtree(data_dir / "c")
     (data_dir / "old").rename(data_dir / "c")
     nodes.open()
-    wait_until(lambda: are_equal(nodes, "market"))
+    until(lambda: are_equal(nodes, "market"))
     assert not (data_dir / "c" / "stores" / "shop").exists()
     assert not list((data_dir / "c" / "trash").iterdir())
     assert nodes.databases[2].store("market").append("s", NewEvent("E")).version == 2

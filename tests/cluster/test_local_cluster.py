@@ -8,8 +8,7 @@ import shlex
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -20,7 +19,8 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.dev import LocalCluster
 from pyesdb.cluster.nats.process import process_of
-from tests.cli.conftest import run_here
+from tests.support.cli.fixtures import run_here
+from tests.support.waiting import until
 
 Running = tuple["subprocess.Popen[str]", dict[str, Any], str]
 
@@ -39,11 +39,6 @@ def running(folder: Path) -> Iterator[Running]:
             yield process, {node["name"]: node for node in nodes}, url
         finally:
             process.terminate()
-
-
-def until(found: Callable[[], object]) -> None:
-    while not found():
-        time.sleep(0.02)
 
 
 def types(url: str) -> list[str]:

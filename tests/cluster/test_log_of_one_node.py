@@ -12,7 +12,7 @@ from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import log_scrubbing
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
-from tests.cluster.nodes import start_log_servers
+from tests.support.cluster.nodes import start_log_servers
 
 
 @pytest.mark.usefixtures("program")

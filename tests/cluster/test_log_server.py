@@ -9,8 +9,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -24,8 +22,9 @@ from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import Fault
-from tests.cluster.conftest import SECRET, Make, three
-from tests.cluster.ports import free_ports
+from tests.support.cluster.fixtures import SECRET, Make, three
+from tests.support.cluster.log_servers import fake, one
+from tests.support.waiting import until
 
 STARTS = """
 import sys, time
@@ -45,12 +44,6 @@ time.sleep(600)
 REFUSED = re.compile(r"authentication error|Authorization Violation")
 
 
-def until(found: Callable[[], object]) -> None:
-    """Wait until something is true."""
-    while not found():
-        time.sleep(0.01)
-
-
 def left_by_a_killed_node(folder: Path, members: tuple[Member, ...]) -> tuple[str, int]:
     """The name and pid of a log server whose node was killed."""
     nodes = ",".join(map(str, members))
@@ -63,10 +56,6 @@ def left_by_a_killed_node(folder: Path, members: tuple[Member, ...]) -> tuple[st
     pid = process_of(folder)
     assert pid is not None
     return name, pid
-
-
-def one() -> tuple[Member, ...]:
-    return (Member("a", LOOPBACK, *free_ports(2)),)
 
 
 def test_a_server_of_one_node_is_ready_at_once_and_ends(make: Make) -> None:
@@ -303,12 +292,6 @@ def test_a_server_that_lost_its_streams_joins_under_a_new_name(make: Make) -> No
     assert first.server_name != before
     for server in servers:  # the former server does not count for the majority any more
         server.wait_until_formed(60)
-
-
-def fake(path: Path, answer: str) -> Path:
-    path.write_text(f"#!/bin/sh\necho '{answer}'\n")
-    path.chmod(0o755)
-    return path
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.nats.process import process_of
 from pyesdb.operations.cluster import describe
-from tests.cluster.serving import Cluster
-from tests.cluster.test_changing_nodes import until_well
+from tests.support.cluster.serving import Cluster, wait_until_healthy
 
 ZONES = dict(zip("abcde", "xxyyz", strict=True))
 
@@ -28,7 +27,7 @@ def test_all_stores_go_on_when_a_zone_is_lost(cluster: Cluster) -> None:
         stores = [db.create_store(f"shop-{number}", timeout=60) for number in range(8)]
         for store in stores:
             store.append("s", NewEvent("E", 0))
-        until_well(cluster.url("e"))
+        wait_until_healthy(cluster.url("e"))
         found = describe(db, "shop-*").stores
         assert [sorted(ZONES[host] for host in one.hosts) for one in found] == [[*"xyz"]] * 8
         homes = db._backend.connection.homes  # type: ignore[attr-defined]

@@ -21,12 +21,12 @@ from pyesdb.cluster.upkeep.checks import Checks, _is_reached, is_outvoted
 from pyesdb.embedded.database import node_of
 from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.telemetry import clock
-from tests.cli.conftest import run_here
-from tests.cluster.conftest import SECRET, Make, three
-from tests.cluster.ports import free_ports
-from tests.cluster.serving import Cluster
-from tests.cluster.test_copies import wait_until
-from tests.cluster.test_log_server import fake
+from tests.support.cli.fixtures import run_here
+from tests.support.cluster.fixtures import SECRET, Make, three
+from tests.support.cluster.log_servers import fake
+from tests.support.cluster.ports import free_ports
+from tests.support.cluster.serving import Cluster
+from tests.support.waiting import until
 
 OTHER = "another secret of these tests"
 
@@ -36,7 +36,7 @@ def compared(make: Make, members: tuple[Member, ...], **of_c: str) -> list[Check
     servers = [make(members, name, **(of_c if name == "c" else {})) for name in "abc"]
     for server in servers:
         server.start()
-    wait_until(lambda: all(map(_is_reached, members)))  # else a check takes one for switched off
+    until(lambda: all(map(_is_reached, members)))  # else a check takes one for switched off
     return [Checks(server) for server in servers]
 
 
@@ -77,7 +77,7 @@ def test_a_node_whose_clock_is_wrong(make: Make, seconds: int, said: str) -> Non
     before = clock.set_source(None)
     clock.set_source(lambda: before() + seconds * 10**9)
     try:
-        wait_until(is_refused)
+        until(is_refused)
     finally:
         clock.set_source(before)
 
@@ -109,7 +109,7 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
         logs: Any = node_of(joined.database).replication
         told = [-1]
         joined.heartbeats.report_to(told.append)
-        wait_until(lambda: told[-1] == 0)
+        until(lambda: told[-1] == 0)
         numbers = count()
         while "a" not in {log.leader for log in logs.sizes()}:
             joined.database.create_store(f"shop-{next(numbers)}")
@@ -118,11 +118,11 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
         before = clock.set_source(None)
         clock.set_source(lambda: before() - 300 * 10**9)
         try:
-            wait_until(have_left)
-            wait_until(lambda: told[-1] == 1)  # clients move to a node that tells less
+            until(have_left)
+            until(lambda: told[-1] == 1)  # clients move to a node that tells less
         finally:
             clock.set_source(before)
-        wait_until(lambda: told[-1] == 0)
+        until(lambda: told[-1] == 0)
         store.append("s", pyesdb.NewEvent("After"), timeout=60)
         assert [event.type for event in store.read("s")] == ["Before", "After"]
 
@@ -139,10 +139,10 @@ def test_two_nodes_of_one_name(make: Make, tmp_path: Path, monkeypatch: pytest.M
     second = make((Member("a", LOOPBACK, *free_ports(2)), *members[1:]), "a", folder="more/a")
     second.start()
     # the first one hears of it from the others, and `wait` waits for those only
-    wait_until(lambda: nodes[0].server.server_name in second.group.connected())
+    until(lambda: nodes[0].server.server_name in second.group.connected())
     with pytest.raises(InvalidConfig, match="another node with the name a runs"):
         Checks(second).wait()
-    wait_until(lambda: group_size(second) == 4)
+    until(lambda: group_size(second) == 4)
     second.stop()
     for node in nodes:  # else all three would be needed for a majority of four
         node.server.wait_until_formed(60)

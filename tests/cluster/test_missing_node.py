@@ -17,12 +17,11 @@ from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import leaving_server, next_change
 from pyesdb.operations.cluster import describe
-from tests.cluster.serving import Cluster
-from tests.cluster.test_copies import wait_until
-from tests.cluster.test_operating import wait_until_well
-from tests.cluster.test_replicas import moving
-from tests.cluster.test_replication import Answers
-from tests.cluster.test_zones import log, placed
+from tests.support.cluster.answers import Answers
+from tests.support.cluster.moving import moving
+from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.cluster.zones import log, placed
+from tests.support.waiting import until
 
 
 class Servers(Answers):
@@ -150,7 +149,7 @@ class Running:
                     return True
                 return False
 
-            wait_until(is_stored)
+            until(is_stored)
             events = db.store(store_id).read("s", consistency="linearizable")
             assert [event.json() for event in events] == [*range(number + 1)]
 
@@ -167,10 +166,10 @@ def test_a_store_that_two_nodes_have_created_gets_its_third_replica(cluster: Clu
     running.stop("cba")
     running.start("ab")
     running.append("a", "shop", 0)
-    wait_until(lambda: running.says("a", "shop", "to have: start the nodes that are down"))
+    until(lambda: running.says("a", "shop", "to have: start the nodes that are down"))
 
     running.start("c")
-    wait_until_well(cluster.url("a"))
+    wait_until_healthy(cluster.url("a"))
     running.stop("a")
     running.append("c", "shop", 1)
 
@@ -190,10 +189,10 @@ def test_logs_that_a_node_has_never_had_wait_for_the_node_that_is_down(cluster: 
     running.append("c", "default", 0)
     for store_id in "three-replicas", "two-replicas":
         words = "no leader at the moment: if that lasts, start the nodes that are down"
-        wait_until(partial(running.says, "b", store_id, words))
+        until(partial(running.says, "b", store_id, words))
 
     shutil.rmtree(cluster.folder / "a")
     running.start("a")
     for store_id in "three-replicas", "two-replicas":
         running.append("c", store_id, 1)
-    wait_until_well(cluster.url("a"))
+    wait_until_healthy(cluster.url("a"))

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import subprocess
-import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -19,21 +17,11 @@ from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import process_of
 from pyesdb.operations import add_token, backups_in
-from tests.cluster.ports import free_ports
-from tests.cluster.serving import Cluster
+from tests.support.cluster.commands import run
+from tests.support.cluster.ports import free_ports
+from tests.support.cluster.serving import Cluster, wait_until_healthy
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-
-def run(*words: str) -> int:
-    command = [sys.executable, "-m", "pyesdb.cli", *words]
-    return subprocess.run(command, check=False, capture_output=True).returncode
-
-
-def wait_until_well(url: str) -> None:
-    """Wait until all logs have a leader, and all nodes their copies."""
-    while run("cluster", "status", "--url", url):
-        time.sleep(0.5)
 
 
 def types(url: str) -> list[str]:
@@ -58,12 +46,12 @@ def test_a_machine_is_replaced_by_one_with_another_address(
     cluster.members["b"] = Member("b", LOOPBACK, *free_ports(2))
     cluster.begin("b").wait_until_ready()
     for name, other in "ac", "ca":
-        wait_until_well(cluster.url("b"))
+        wait_until_healthy(cluster.url("b"))
         nodes[name].stop()
         append(cluster.url(other), f"Without-{name}")  # the new node is part of the majority
         cluster.begin(name).wait_until_ready()
     assert types(cluster.url("b")) == ["First", "Without-a", "Without-c"]
-    wait_until_well(cluster.url("a"))
+    wait_until_healthy(cluster.url("a"))
 
 
 def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path: Path) -> None:
@@ -93,7 +81,7 @@ def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path:
     with pyesdb.open(cluster.url("b")) as db:
         default = db.store().read("s", consistency="linearizable", timeout=60)
         assert [event.type for event in default] == ["InDefault"]
-    wait_until_well(cluster.url("b"))  # a restore waits only until a majority has a copy
+    wait_until_healthy(cluster.url("b"))  # a restore waits only until a majority has a copy
     assert run("cluster", "verify", "--url", cluster.url("b")) == 0
 
 
@@ -122,7 +110,7 @@ def test_erased_bytes_leave_the_logs_as_the_page_about_personal_data_says(
         db.restore_backup(backup)
     while not is_gone("Ada of Elm Street"):
         time.sleep(0.1)
-    wait_until_well(url)
+    wait_until_healthy(url)
     assert not is_gone("Lovelace and Daughters")
     for node in nodes.values():
         node.stop()
@@ -130,7 +118,7 @@ def test_erased_bytes_leave_the_logs_as_the_page_about_personal_data_says(
         shutil.rmtree(tmp_path / name / "log")
     cluster.start()
     assert run("cluster", "recover", "--yes", "--url", url) == 0
-    wait_until_well(url)
+    wait_until_healthy(url)
     assert is_gone("Lovelace and Daughters")
     assert types(url) == ["First"]
 

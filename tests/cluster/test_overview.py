@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from threading import Event, Thread
 from typing import Any
@@ -18,17 +16,17 @@ from pyesdb.cli.output.answers import ANSWERS
 from pyesdb.cluster.admin import status
 from pyesdb.cluster.logs.comparison import compared
 from pyesdb.cluster.logs.replication import LogSize
-from pyesdb.cluster.members import Member, cluster_of
+from pyesdb.cluster.members import Member
 from pyesdb.cluster.remedies import replacing
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.results import ClusterState, CopyState
-from tests.cli.conftest import run_here
-from tests.cluster.nodes import NAMES, Nodes
-from tests.cluster.test_placement import wait_for_followers, wait_until
-from tests.contract.remote import Serving
+from tests.support.cli.fixtures import run_here
+from tests.support.cluster.nodes import NAMES, Nodes
+from tests.support.cluster.placement import wait_for_followers
+from tests.support.cluster.status import of, served
+from tests.support.waiting import until
 
-MEMBERS = [Member(name, "127.0.0.1", 1 + n, 10 + n) for n, name in enumerate(NAMES)]
 LONGEST_S = 60
 
 
@@ -36,14 +34,6 @@ LONGEST_S = 60
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node is silent here only if a test says so, not because this process was paused."""
     monkeypatch.setattr(status, "ASK_S", LONGEST_S)
-
-
-def of(nodes: Nodes, name: str = "a") -> status.Overview:
-    """The cluster as one of the nodes sees it."""
-    cluster = cluster_of("shop", name, MEMBERS, "a secret of tests")
-    peers: Any = nodes
-    at = NAMES.index(name)
-    return status.Overview(cluster, nodes.replications[at], peers, nodes.databases[at])
 
 
 # -- comparing copies
@@ -239,7 +229,7 @@ def test_a_damaged_copy_is_found_and_replaced(nodes: Nodes, data_dir: Path) -> N
     assert not seen.verify("c", "shop", None).ok
     assert seen.verify("b", "shop", None).ok
     # a call fails in several ways while the files are exchanged
-    wait_until(lambda: follower._kept["shop"] is not damaged)
+    until(lambda: follower._kept["shop"] is not damaged)
     assert seen.verify("c", "shop", None).ok
     assert seen.verify("a", "$system", None).ok
     with pytest.raises(RequestError, match="'d' is not one of the nodes of this cluster: a, b, c"):
@@ -247,16 +237,6 @@ def test_a_damaged_copy_is_found_and_replaced(nodes: Nodes, data_dir: Path) -> N
 
 
 # -- the commands
-
-
-@contextmanager
-def served(nodes: Nodes) -> Iterator[str]:
-    """The address of node a."""
-    with ExitStack() as stack:
-        server = Serving(nodes.databases[0])
-        stack.callback(server._server.close)
-        server.application.service.overview = of(nodes)
-        yield server.url
 
 
 @pytest.mark.slow

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,12 +17,11 @@ from pyesdb.embedded.database import node_of
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import copies
 from pyesdb.operations.activity import sample
-from tests.cluster.nodes import Nodes
-from tests.cluster.served import Served, overview
-from tests.cluster.test_copies import are_equal, truncate
-
-FIVE = "abcde"
-LONGEST_S = 60
+from tests.support.cluster.copies import are_equal, truncate
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.placement import FIVE, LONGEST_S, having, hosts, wait_for_followers
+from tests.support.cluster.served import Served, overview
+from tests.support.waiting import until
 
 
 def test_copies_are_spread_and_few_move() -> None:
@@ -38,43 +36,6 @@ def test_copies_are_spread_and_few_move() -> None:
         stay = [name for name in seven.hosts(n) if name in FIVE]
         assert stay == list(five.hosts(n))[: len(stay)]
     assert five.hosts(0) == tuple(FIVE)
-
-
-def wait_until(true: Callable[[], object]) -> None:
-    end = time.monotonic() + LONGEST_S
-    while not true():
-        assert time.monotonic() < end
-        time.sleep(0.01)
-
-
-def wait_for_followers(nodes: Nodes, *store_ids: str) -> None:
-    """Wait until each node has made its copies of these new stores, if it is to have any.
-
-    A node appends an empty entry to the log of a store after it has made the file.
-    """
-    followers: list[Any] = [node_of(database).reconciler for database in nodes.databases]
-    wait_until(
-        lambda: all(
-            getattr(follower._known.get(store_id), "ready", False)
-            for follower in followers
-            for store_id in store_ids
-        )
-    )
-
-
-def having(nodes: Nodes, store_id: str) -> set[str]:
-    """The nodes that have the files of a store."""
-    return {name for name in nodes.names if (nodes.base / name / "stores" / store_id).exists()}
-
-
-def hosts(nodes: Nodes, store_id: str) -> set[str]:
-    """The nodes that are to have them."""
-    node = node_of(nodes.databases[0])
-    if node.catalog.get(store_id) is None:  # another node has created it
-        node.system.catch_up(LONGEST_S)
-    record = node.catalog.get(store_id)
-    assert record is not None
-    return set(nodes.replications[0].placement.hosts(record.incarnation))
 
 
 def problems(nodes: Nodes) -> list[str]:
@@ -102,11 +63,11 @@ def test_every_node_answers_for_every_store(served: Served) -> None:
             found = client.store(name).read("s", consistency="linearizable")
             assert [event.json() for event in found] == [*range(6)]
             assert client.get_store_status(name) == "running"
-        wait_until(partial(has_all_figures, client))
+        until(partial(has_all_figures, client))
     for name in names:
-        wait_until(lambda: having(nodes, name) == hosts(nodes, name))  # noqa: B023
+        until(lambda: having(nodes, name) == hosts(nodes, name))  # noqa: B023
         assert len(hosts(nodes, name)) == 3
-    wait_until(lambda: not problems(nodes))
+    until(lambda: not problems(nodes))
     for client in clients:
         client.close()
 
@@ -148,8 +109,8 @@ def test_a_copy_that_is_not_needed_stays_until_the_others_have_it(
             assert len(list(made.read("s"))) == 20
             made.append("s", NewEvent("E", 20))
     for name in [f"again-{number}" for number in range(5)]:
-        wait_until(lambda: having(nodes, name) == hosts(nodes, name))  # noqa: B023
-        wait_until(partial(are_equal, nodes, name))
+        until(lambda: having(nodes, name) == hosts(nodes, name))  # noqa: B023
+        until(partial(are_equal, nodes, name))
         with pyesdb.open(served.url(0)) as db:
             assert [event.json() for event in db.store(name).read("s")] == [*range(21)]
 
@@ -162,14 +123,14 @@ def test_a_default_store_that_is_used_on_other_nodes_is_not_replaced(
     with pyesdb.open(served.url(0)) as db:
         db.store().append("s", NewEvent("E"))
         db.backup_store("default", tmp_path / "backup")
-    wait_until(lambda: having(nodes, "default") == hosts(nodes, "default"))
+    until(lambda: having(nodes, "default") == hosts(nodes, "default"))
     for name in set(FIVE) - hosts(nodes, "default"):
         database = nodes.databases[nodes.names.index(name)]
         with pytest.raises(pyesdb.StoreAlreadyExists):
             database.restore_backup(tmp_path / "backup")
         with pyesdb.open(served.url(nodes.names.index(name))) as db:
             assert db.store().read("s").first()
-    wait_until(lambda: having(nodes, "default") == hosts(nodes, "default"))
+    until(lambda: having(nodes, "default") == hosts(nodes, "default"))
 
 
 @pytest.mark.slow
@@ -194,7 +155,7 @@ def test_the_only_copy_is_not_deleted(
         restore = partial(nodes.databases[0].restore_backup, tmp_path / "backup", as_=name)
         threads.append(threading.Thread(target=restore))
         threads[-1].start()
-        wait_until(lambda: (found := catalog.get(name)) and found.ready)  # noqa: B023
+        until(lambda: (found := catalog.get(name)) and found.ready)  # noqa: B023
         if "a" not in hosts(nodes, name):
             break
     record = catalog.get(name)
@@ -205,7 +166,7 @@ def test_the_only_copy_is_not_deleted(
     blocked.set()
     for thread in threads:
         thread.join()
-    wait_until(lambda: having(nodes, name) == hosts(nodes, name))
+    until(lambda: having(nodes, name) == hosts(nodes, name))
 
 
 def test_a_node_backs_up_stores_that_it_does_not_have(served: Served, tmp_path: Path) -> None:
@@ -213,7 +174,7 @@ def test_a_node_backs_up_stores_that_it_does_not_have(served: Served, tmp_path: 
     with pyesdb.open(served.url(0)) as db:
         db.create_store("shop").append("s", NewEvent("E", 0))
     nodes.catch_up()
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     for name, database in zip(nodes.names, nodes.databases, strict=True):
         made = database.backup_store("shop", tmp_path / name)
         assert made.bytes == (tmp_path / name).stat().st_size
@@ -233,8 +194,8 @@ def test_a_log_is_shortened_to_what_the_nodes_with_its_store_have(
         for number in range(20):
             store.append("s", NewEvent("E", number))
         wait_for_followers(nodes, "shop")
-        wait_until(lambda: having(nodes, "shop") == hosts(nodes, "shop"))
-        wait_until(lambda: not problems(nodes))
+        until(lambda: having(nodes, "shop") == hosts(nodes, "shop"))
+        until(lambda: not problems(nodes))
         truncate(nodes, monkeypatch)
         (log,) = [log for log in nodes.replications[0].sizes() if log.store_id == "shop"]
         assert log.first == log.last > 20

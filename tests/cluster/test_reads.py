@@ -19,11 +19,11 @@ from pyesdb.embedded.database import node_of
 from pyesdb.projections import Projection
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import shares
-from tests.cluster.nodes import Nodes
-from tests.cluster.test_copies import wait_until
-from tests.cluster.test_placement import wait_for_followers
-from tests.server import tools
-from tests.server.proxy import through_proxy
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.placement import wait_for_followers
+from tests.support.server import tools
+from tests.support.server.proxy import through_proxy
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -94,7 +94,7 @@ def test_reads_that_wait_for_the_log_delay_no_others(
                     )
                     for _ in range(count)
                 ]
-                await asyncio.to_thread(wait_until, lambda: len(queue._queued) == count)
+                await asyncio.to_thread(until, lambda: len(queue._queued) == count)
                 assert await store.version("s") == 0
             before = queue._applier.applied
             queue.follow()

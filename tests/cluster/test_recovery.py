@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import json
 import shutil
-import subprocess
-import sys
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from signal import SIGCONT, SIGKILL, SIGSTOP
 from types import SimpleNamespace
 from typing import Any
 from uuid import uuid4
@@ -23,8 +19,6 @@ from pyesdb.cluster.admin.lost_logs import Recovery, chosen
 from pyesdb.cluster.logs.replication import LogSize, Replication
 from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.nats.connection import NatsConnection
-from pyesdb.cluster.nats.process import process_of
-from pyesdb.cluster.nats.supervisor import end_left_server
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.log_generation import LogGeneration
 from pyesdb.embedded.database import node_of
@@ -38,11 +32,12 @@ from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas.catalog import renew_catalog
 from pyesdb.node.replicas.copies import list_copies, set_aside
 from pyesdb.store.offline.commit import commit_into, last_entry
-from tests.cluster.conftest import SECRET, Make, three
-from tests.cluster.monitoring import monitor_of
-from tests.cluster.nodes import Nodes
-from tests.cluster.serving import Cluster, Node
-from tests.cluster.test_copies import are_equal, fill, wait_until
+from tests.support.cluster.copies import are_equal, fill
+from tests.support.cluster.fixtures import SECRET, Make, three
+from tests.support.cluster.lost_logs import Shop, recover
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.serving import Cluster
+from tests.support.waiting import until
 
 # -- which copy the others follow
 
@@ -82,13 +77,13 @@ def test_a_copy_that_fails_is_followed_only_if_there_is_no_other() -> None:
 @pytest.mark.slow
 def test_a_copy_with_another_history_goes_to_the_trash(nodes: Nodes, data_dir: Path) -> None:
     fill(nodes, 3)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     node = node_of(nodes.databases[2])
     set_aside(node, "shop", node.catalog.records()["shop"].incarnation)
     (aside,) = (data_dir / "c" / "trash").iterdir()
     assert aside.name.startswith("shop.unknown.")
     fill(nodes, 1)
-    wait_until(lambda: are_equal(nodes, "shop"))
+    until(lambda: are_equal(nodes, "shop"))
     assert len(list(nodes.databases[2].store("shop").read("s"))) == 4
 
 
@@ -130,7 +125,7 @@ def test_a_node_without_a_catalog_copies_it_also_while_the_logs_are_lost(
 ) -> None:
     """Its own was set aside, and then the recovery was interrupted: it goes on when all run."""
     fill(nodes, 1)
-    wait_until(lambda: are_equal(nodes, "$system"))
+    until(lambda: are_equal(nodes, "$system"))
     replication = nodes.replications[2]
     nodes.databases.pop().close()
     nodes.names = "ab"
@@ -176,11 +171,11 @@ def test_a_server_that_was_away_does_not_bring_back_logs_that_were_given_up(make
             assert servers[name].begin_again(2)
             assert not servers[name].begin_again(2)
         servers["c"].start()
-        wait_until(lambda: len(servers["c"].group.refusing()) == 2)
+        until(lambda: len(servers["c"].group.refusing()) == 2)
         assert not servers["a"].group.connected() & {servers["c"].server_name}
         servers["c"].begin_again(2)
         servers["a"].wait_until_formed(60)
-        wait_until(lambda: sizes(logs) == [])
+        until(lambda: sizes(logs) == [])
     finally:
         logs.close()
         connection.close()
@@ -294,90 +289,6 @@ def test_a_second_operator_does_not_end_the_new_logs_of_the_first(recovery: Any)
 # -- a whole cluster
 
 
-def recover(url: str, *options: str) -> tuple[int, dict[str, Any]]:
-    """Run the command; its documents, by store."""
-    command = [sys.executable, "-m", "pyesdb.cli", "cluster", "recover", "--json", "--url", url]
-    done = subprocess.run([*command, *options], stdout=subprocess.PIPE, check=False)
-    found = [json.loads(line) for line in done.stdout.splitlines()]
-    return done.returncode, {log["store"]: log for log in found if "store" in log}
-
-
-class Shop:
-    """A cluster with a store, whose logs get lost."""
-
-    def __init__(self, cluster: Cluster, others: str = "bc") -> None:
-        self.cluster = cluster
-        self.nodes: dict[str, Node] = cluster.start()
-        for number in range(5):
-            self.append("a", number)
-        for name in others:
-            assert self.read(name) == [*range(5)]
-
-    def append(self, name: str, data: object) -> None:
-        with pyesdb.open(self.cluster.url(name), timeout=60) as db:
-            db.create_store("shop", exist_ok=True).append("s", NewEvent("E", data))
-
-    def append_in_vain(self) -> list[str]:
-        """Append without a majority; returns the data if the error says that it may be stored."""
-        data = str(uuid4())
-        errors = pyesdb.LeaderUnavailable, pyesdb.DeadlineExceeded, pyesdb.OutcomeUnknown
-        with pyesdb.open(self.cluster.url("a")) as db, pytest.raises(errors) as raised:
-            db.store("shop").append("s", NewEvent("E", data), timeout=1)
-        return [data] if raised.errisinstance(pyesdb.OutcomeUnknown) else []
-
-    def read(self, name: str) -> list[Any]:
-        with pyesdb.open(self.cluster.url(name), timeout=60) as db:
-            found = db.store("shop").read("s", consistency="linearizable")
-            return [event.json() for event in found]
-
-    def lose(self, names: str, *parts: str) -> None:
-        """Stop these nodes, and delete their directories, or a part of them."""
-        for name in names:
-            self.nodes[name].stop()
-        for name in names:
-            shutil.rmtree(self.cluster.folder.joinpath(name, *parts))
-
-    def start(self, names: str) -> None:
-        for name in names:
-            self.nodes[name] = self.cluster.begin(name)
-
-    def group(self) -> dict[str, Any]:
-        """The group of all log servers, as that of node a sees it."""
-        return (monitor_of(self.cluster.folder / "a").ask("/jsz") or {}).get("meta_cluster") or {}
-
-    def lose_one_log_after_the_other(self) -> None:
-        """Node b loses its logs when c has a new log server, and its former one still counts.
-
-        Nodes remove a former server within a second, so they are paused. Their log servers go on.
-        """
-        self.lose("c", "log")
-        try:
-            for name in "ab":
-                self.nodes[name].process.send_signal(SIGSTOP)
-            self.start("c")
-            wait_until(lambda: process_of(self.cluster.folder / "c" / "log") is not None)
-            self.nodes["c"].process.send_signal(SIGSTOP)
-            wait_until(lambda: self.group().get("cluster_size") == 4)
-            self.nodes["b"].stop(SIGKILL)
-            end_left_server(self.cluster.folder / "b" / "log")
-            shutil.rmtree(self.cluster.folder / "b" / "log")
-            wait_until(lambda: (group := self.group()) != {} and not group.get("leader"))
-        finally:
-            for node in self.nodes.values():
-                node.process.send_signal(SIGCONT)
-        self.start("b")
-
-    def check(self, expected: list[Any], doubtful: Collection[str] = ()) -> None:
-        """Every node takes events again, and all have the same ones."""
-        for name in "abc":
-            self.append(name, name)
-        for name in "abc":
-            found = [data for data in self.read(name) if data not in doubtful]
-            assert found == [*expected, *"abc"]
-        with pyesdb.open(self.cluster.url("a")) as db:
-            assert "shop" in db.list_stores()
-
-
 @pytest.mark.slow
 @pytest.mark.timeout(280)
 @pytest.mark.parametrize("how", ["two directories", "one log after the other"])
@@ -397,14 +308,14 @@ def test_two_of_three_nodes_have_lost_their_logs(cluster: Cluster, how: str) -> 
     with pyesdb.open(cluster.url("a")) as db:
         assert [event.json() for event in db.store("shop").read("s")] == [*range(5)]
         if how == "two directories":  # once is enough, because it takes long
-            wait_until(lambda: db.store("shop").info().stale_since is not None)
+            until(lambda: db.store("shop").info().stale_since is not None)
     assert recover(cluster.url("a"), "--yes")[0] == 0
     for name in "bc":
         shop.nodes[name].wait_until_ready()
     shop.check([*range(5)], doubtful)
     assert recover(cluster.url("b")) == (0, {})
     with pyesdb.open(cluster.url("a")) as db:
-        wait_until(lambda: db.store("shop").info().stale_since is None)
+        until(lambda: db.store("shop").info().stale_since is None)
 
 
 @pytest.mark.slow

@@ -28,16 +28,15 @@ from pyesdb.cluster.nats.connection import (
 )
 from pyesdb.log.contract import State
 from pyesdb.operations.cluster import describe
-from tests.cluster.conftest import Make
-from tests.cluster.nodes import log_servers
-from tests.cluster.serving import Cluster
-from tests.cluster.test_copies import wait_until
-from tests.cluster.test_log_server import one
-from tests.cluster.test_operating import wait_until_well
-from tests.cluster.test_replication import Answers
-from tests.cluster.test_stream_log import Server, proposing, run, stored, until
-from tests.cluster.test_zones import log as log_on
-from tests.cluster.test_zones import placed
+from tests.support.cluster.answers import Answers
+from tests.support.cluster.fake_stream import Server, proposing, run, stored, until
+from tests.support.cluster.fixtures import Make
+from tests.support.cluster.log_servers import one
+from tests.support.cluster.nodes import log_servers
+from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.cluster.zones import log as log_on
+from tests.support.cluster.zones import placed
+from tests.support.waiting import until  # noqa: F811
 
 NO_LEADER, STORED = -1, 0
 STORE_CLOSED, TOO_MANY_REQUESTS = 10077, 10167
@@ -225,14 +224,14 @@ def test_full_logs_are_reported_and_take_events_after_a_restart(cluster: Cluster
             stored_ids.append(event.id)
             return False
 
-        wait_until(is_refused)
+        until(is_refused)
         words = "full on a and b: make room on the disk of each such node and restart it"
-        wait_until(lambda: any(words in one.problem for one in describe(db, "shop").stores))
+        until(lambda: any(words in one.problem for one in describe(db, "shop").stores))
         for name in "ab":
             assert "have reached their limit of 1 MiB" in nodes[name].said
             nodes[name].stop()
             cluster.begin(name).wait_until_ready()
-        wait_until_well(cluster.url("c"))
+        wait_until_healthy(cluster.url("c"))
         count = len(stored_ids)
-        wait_until(lambda: not is_refused() and len(stored_ids) > count)
+        until(lambda: not is_refused() and len(stored_ids) > count)
         assert {event.id for event in store.read("s")} >= set(stored_ids)

@@ -14,8 +14,8 @@ from pyesdb.cluster import join
 from pyesdb.cluster.members import cluster_of
 from pyesdb.model.keys import Key
 from pyesdb.sqlite import archive, cipher
-from tests.cluster.conftest import SECRET, three
-from tests.cluster.nodes import Nodes
+from tests.support.cluster.fixtures import SECRET, three
+from tests.support.cluster.nodes import Nodes
 
 KEY = b"k" * 32
 

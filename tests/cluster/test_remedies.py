@@ -35,18 +35,19 @@ from pyesdb.node.lifecycle.nodes import set_drained, set_zone
 from pyesdb.node.replicas import copies, reconciler
 from pyesdb.operations import backups_in
 from pyesdb.store.offline.commit import commit_into
-from tests.cli.conftest import run_here
-from tests.cluster.later_node import LATER, know_later
-from tests.cluster.nodes import Nodes
-from tests.cluster.served import overview
-from tests.cluster.serving import Cluster
-from tests.cluster.test_copies import damage, fill, last_entry, wait_until
-from tests.cluster.test_cut_logs import cut
-from tests.cluster.test_overview import served
-from tests.cluster.test_placement import FIVE, having, hosts
-from tests.cluster.test_recovery import Shop, recover
-from tests.cluster.test_zones import log, placed
-from tests.machine.plugin import Recorder
+from tests.support.cli.fixtures import run_here
+from tests.support.cluster.copies import damage, fill, last_entry
+from tests.support.cluster.cut_logs import cut
+from tests.support.cluster.later_node import LATER, know_later
+from tests.support.cluster.lost_logs import Shop, recover
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.placement import FIVE, having, hosts
+from tests.support.cluster.served import overview
+from tests.support.cluster.serving import Cluster
+from tests.support.cluster.status import served
+from tests.support.cluster.zones import log, placed
+from tests.support.machine.plugin import Recorder
+from tests.support.waiting import until
 
 RENEW = "Replace the files with renewed ones, then send SIGHUP to the server (systemctl reload)"
 FOLLOWED = {
@@ -196,7 +197,7 @@ def status_when(url: str, wanted: str) -> str:
         return wanted in said
 
     try:
-        wait_until(has_it)
+        until(has_it)
     except AssertionError:
         pytest.fail(f"the status does not say {wanted!r}:\n{said}")
     return said
@@ -266,7 +267,7 @@ def test_a_problem_that_has_passed_goes_away(nodes: Nodes) -> None:
     runtime: Any = node_of(nodes.databases[2]).runtime("shop")
     shared = runtime.queue._log
     shared._connection.soon(shared._fail, pyesdb.StoreFailed("the log has lost entries"))
-    wait_until(lambda: runtime.failure != "")
+    until(lambda: runtime.failure != "")
     assert "the log has lost entries" in advised(nodes, Remedy.RESTART_NODE)
     runtime.queue._follows = False
     runtime.queue._alone(runtime.queue._follow, wait=True)  # compares the log again
@@ -291,7 +292,7 @@ def damage_copies(nodes: Nodes, names: str) -> None:
     """Damage the copies of these nodes, and let the nodes find that."""
     for name in names:
         runtime = node_of(nodes.databases[nodes.names.index(name)]).runtime("shop")
-        wait_until(runtime.close_if_idle)
+        until(runtime.close_if_idle)
         damage(runtime.path)
     for name in names:
         assert not overview(nodes).verify(name, "shop", None).ok
@@ -365,7 +366,7 @@ def test_each_warning_about_placement_ends_by_its_remedy(five: Nodes) -> None:
         said = " ".join(overview(five).describe("none").warnings)
         assert [one for one in Remedy if one in said] == list(remedies), said
         assert bool(said) == bool(remedies)
-        wait_until(lambda: having(five, "shop") == hosts(five, "shop"))
+        until(lambda: having(five, "shop") == hosts(five, "shop"))
         for name in hosts(five, "shop"):
             found = five.databases[FIVE.index(name)].store("shop")
             assert len(list(found.read("s", consistency="linearizable", timeout=60))) == 2

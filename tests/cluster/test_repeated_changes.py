@@ -12,9 +12,9 @@ from pyesdb.model import administration as a
 from pyesdb.node.node import Node
 from pyesdb.node.replicas.reconciler import Reconciler
 from pyesdb.node.replication import StoreElsewhere
-from tests.cluster.nodes import Nodes
-from tests.cluster.test_repeated_restore import shop
-from tests.server.test_repeated_requests import answer, begin, carrying_out
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.restored_store import shop
+from tests.support.server.repeated_requests import answer, begin, carrying_out
 
 
 @pytest.fixture(autouse=True)

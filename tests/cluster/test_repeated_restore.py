@@ -11,14 +11,16 @@ from typing import Any
 
 import pytest
 
-from pyesdb import Database, NewEvent, Unavailable
+from pyesdb import Unavailable
 from pyesdb.embedded.database import node_of
 from pyesdb.model import administration as a
 from pyesdb.node.replicas import copies, waiting
 from pyesdb.store.reading import answers
-from tests.cluster.nodes import Nodes
-from tests.cluster.test_placement import having, hosts, wait_until
-from tests.server.test_repeated_requests import answer, carrying_out
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.placement import having, hosts
+from tests.support.cluster.restored_store import shop
+from tests.support.server.repeated_requests import answer, carrying_out
+from tests.support.waiting import until
 
 POLLS = 10
 """A thread that has checked so often whether a node has a copy is waiting for one."""
@@ -57,7 +59,7 @@ class SlowCopies:
         _, *names = nodes.replications[0].placement.log_hosts(incarnation, 3)
         first, second = [nodes.databases[nodes.names.index(name)] for name in names]
         self.pool.submit(carrying_out(first, request))
-        wait_until(lambda: getattr(node_of(first).catalog.get("new"), "ready", False))
+        until(lambda: getattr(node_of(first).catalog.get("new"), "ready", False))
         threads: list[int] = []
 
         def again() -> set[str]:
@@ -66,7 +68,7 @@ class SlowCopies:
             return having(nodes, "new")
 
         found = self.pool.submit(again)
-        wait_until(lambda: found.done() or any(self._polls[one] >= POLLS for one in threads))
+        until(lambda: found.done() or any(self._polls[one] >= POLLS for one in threads))
         return found
 
 
@@ -76,15 +78,6 @@ def slow(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowCopies]:
     with made.pool:
         yield made
         made.go.set()
-
-
-def shop(nodes: Nodes, copies: int) -> Database:
-    """Make a store with an event. Returns a node that keeps it."""
-    nodes.databases[0]._backend.administer(a.CreateStore("shop", {"replicas": copies}))
-    nodes.catch_up()
-    database = nodes.databases[nodes.names.index(min(hosts(nodes, "shop")))]
-    database.store("shop").append("s", NewEvent("E"))
-    return database
 
 
 def test_a_repeated_copy_is_answered_when_a_majority_has_it(nodes: Nodes, slow: SlowCopies) -> None:

@@ -6,7 +6,6 @@ import time
 from contextlib import closing
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -17,17 +16,19 @@ from pyesdb.cluster.admin.take_over import TakeOver
 from pyesdb.cluster.logs.comparison import compared
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep.moving_logs import MovingLogs, leaving_server, next_change
+from pyesdb.cluster.upkeep.moving_logs import leaving_server, next_change
 from pyesdb.embedded.database import node_of
 from pyesdb.node.lifecycle.nodes import set_drained
 from pyesdb.node.lifecycle.stores import create_store
 from pyesdb.node.replicas import copies, reconciler
 from pyesdb.sqlite import archive
-from tests.cli.conftest import run_here
-from tests.cluster.nodes import Nodes
-from tests.cluster.served import overview
-from tests.cluster.test_placement import FIVE, having, hosts, wait_for_followers, wait_until
-from tests.cluster.test_zones import log, placed
+from tests.support.cli.fixtures import run_here
+from tests.support.cluster.moving import moving
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.placement import FIVE, having, hosts, wait_for_followers
+from tests.support.cluster.served import overview
+from tests.support.cluster.zones import log, placed
+from tests.support.waiting import until
 
 NO_ZONES = " " * 5
 
@@ -44,10 +45,10 @@ def test_a_store_has_its_own_number_of_copies() -> None:
 
 
 def test_the_only_replica_of_a_log_gets_others_and_is_never_removed() -> None:
-    for moving in log("a", 1), log("a", 3), log("ab", 1):
-        for replica in moving["cluster"]["replicas"]:
+    for stream in log("a", 1), log("a", 3), log("ab", 1):
+        for replica in stream["cluster"]["replicas"]:
             replica["current"] = True
-        assert leaving_server(moving, {"a"}) is None
+        assert leaving_server(stream, {"a"}) is None
     more = {"num_replicas": 3, "placement": None}
     assert next_change(log("a", 1), placed(NO_ZONES, 1, "a"), FIVE) == more
 
@@ -67,17 +68,6 @@ def test_all_is_not_well_until_the_new_replicas_have_the_log() -> None:
         found = logs.sizes([log("abc"), log(FIVE, 5, desired={}), log(FIVE, 5)])
     problems = [compared(("shop", 3), {}, [], one, "").problem for one in found]
     assert list(map(bool, problems)) == [True, True, False]
-
-
-def moving(placement: Placement, streams: Any) -> tuple[MovingLogs, Mock, Mock]:
-    """The duty of node a, its node, and what it asks JetStream."""
-    others = {f"{name}-1" for name in placement.nodes[1:]}
-    server = Mock(server_name="a-1", group=Mock(connected=lambda: others, emptied=frozenset()))
-    server.cluster.node = "a"
-    node, connection = Mock(), Mock()
-    node.catalog.placement = lambda: placement.rules
-    found = MovingLogs(server, connection, Mock(placement=placement, streams=streams), node)
-    return found, node, connection.ask
 
 
 def test_a_node_reads_the_newest_catalog_before_it_changes_the_number() -> None:
@@ -115,7 +105,7 @@ def test_two_nodes_do_not_delete_their_copies_because_of_each_other(
 ) -> None:
     """The only node that is to have a store is drained, just after it has said that it keeps it."""
     nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
-    wait_until(lambda: having(nodes, "shop") == set("abc"))
+    until(lambda: having(nodes, "shop") == set("abc"))
     by_name: dict[str, Any] = dict(zip("abc", map(node_of, nodes.databases), strict=True))
     for node in by_name.values():
         node.reconciler.stop()
@@ -129,11 +119,11 @@ def test_two_nodes_do_not_delete_their_copies_because_of_each_other(
     agree()
     record, end = by_name["a"].catalog.get("shop"), time.monotonic() + 120
     home, second, third = nodes.replications[0].placement._ranked(record.incarnation)
-    wait_until(lambda: copies.release(by_name[third], record, end))
+    until(lambda: copies.release(by_name[third], record, end))
     real = by_name[second].replication.is_kept
 
     def is_kept(copy: Any) -> bool:
-        wait_until(lambda: real(copy))
+        until(lambda: real(copy))
         set_drained(by_name[third], home, drained=True)
         agree()
         copies.release(by_name[home], record, end)
@@ -182,7 +172,7 @@ def test_three_nodes(
     wait_for_followers(nodes, "shop")
     assert having(nodes, "shop") == {home}
     db.save_template("t", replicas=3)
-    wait_until(lambda: having(nodes, "shop") == set(nodes.names))
+    until(lambda: having(nodes, "shop") == set(nodes.names))
 
     db.update_store("shop", replicas=1)
     db.backup_store("shop", tmp_path / "backup")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Coroutine
 from contextlib import closing
 from typing import Any
 from unittest.mock import Mock
@@ -19,30 +18,10 @@ from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import truncation
 from pyesdb.model.errors import Unavailable
-from tests.cluster.nodes import Nodes
+from tests.support.cluster.answers import Answers
+from tests.support.cluster.nodes import Nodes
 
 PLACED = Placement("abc", "a", 3)
-
-
-class Answers:
-    """A connection whose answers are given. The errors among them are raised."""
-
-    def __init__(self, *answers: dict[str, Any] | Exception) -> None:
-        self.left = list(answers)
-        self.asked: list[str] = []
-        self.bodies: list[object] = []
-
-    def call(self, work: Coroutine[Any, Any, Any], timeout_s: float) -> Any:
-        return asyncio.run(asyncio.wait_for(work, timeout_s))
-
-    async def ask(self, what: str, body: object = None, timeout_s: float = 0) -> dict[str, Any]:
-        assert timeout_s >= 0
-        self.asked.append(what)
-        self.bodies.append(body)
-        answer = self.left.pop(0)
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
 
 
 def test_a_log_says_how_many_replicas_it_lacks() -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from pyesdb.cluster.nats.process import process_of
-from tests.cluster.conftest import Make, three
-from tests.cluster.test_copies import wait_until
+from tests.support.cluster.fixtures import Make, three
+from tests.support.waiting import until
 
 
 @pytest.mark.slow
@@ -18,14 +18,14 @@ def test_it_waits_for_the_others_and_then_works_with_them(make: Make) -> None:
     for server in servers:
         server.start()
     alone.wait_until_formed(120)
-    wait_until(lambda: alone._had_others)
+    until(lambda: alone._had_others)
     name, pid = alone.server_name, process_of(alone.folder)
     log = alone.folder / "nats-server.log"
     logged = log.stat().st_size
 
     for server in others:
         server.stop()
-    wait_until(lambda: b"Waiting for routing" in log.read_bytes()[logged:])
+    until(lambda: b"Waiting for routing" in log.read_bytes()[logged:])
     assert process_of(alone.folder) not in (pid, None)
 
     others[0].start()

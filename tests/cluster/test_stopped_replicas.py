@@ -19,9 +19,9 @@ from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import process_of
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicas
-from tests.cluster.conftest import SECRET
-from tests.cluster.nodes import start_log_servers
-from tests.cluster.test_copies import wait_until
+from tests.support.cluster.fixtures import SECRET
+from tests.support.cluster.nodes import start_log_servers
+from tests.support.waiting import until
 
 STREAM = "JetStream stream 'PYESDB > pyesdb-3' is not current: "
 QUOTA = STREAM + "node write error: disk quota exceeded"
@@ -154,14 +154,14 @@ def test_a_replica_counts_for_the_majority_again_after_a_write_error() -> None:
             return False
 
         config = b'{"name": "log", "subjects": ["entries"], "num_replicas": 3}'
-        wait_until(lambda: answers("$JS.API.STREAM.CREATE.log", config))
-        wait_until(lambda: answers("entries", b"first"))
+        until(lambda: answers("$JS.API.STREAM.CREATE.log", config))
+        until(lambda: answers("entries", b"first"))
         pid = process_of(a.folder)
         assert pid is not None
         resource.prlimit(pid, resource.RLIMIT_FSIZE, (1, 1))
-        wait_until(lambda: answers("entries", b"second"))
+        until(lambda: answers("entries", b"second"))
 
-        wait_until(lambda: process_of(a.folder) not in (pid, None))
-        wait_until(lambda: (a.monitor.ask("/healthz") or {}).get("status") == "ok")
+        until(lambda: process_of(a.folder) not in (pid, None))
+        until(lambda: (a.monitor.ask("/healthz") or {}).get("status") == "ok")
         b.stop()
-        wait_until(lambda: answers("entries", b"third"))
+        until(lambda: answers("entries", b"third"))

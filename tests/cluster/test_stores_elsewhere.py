@@ -15,19 +15,9 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.server.calls import forwarding
 from pyesdb.server.native.session import Session
-from tests.cluster.served import Served
-from tests.cluster.test_placement import FIVE, having, hosts, wait_until
-
-
-def shop(served: Served) -> tuple[list[int], list[int]]:
-    """Make a store. Returns the nodes that keep it, and the others."""
-    with pyesdb.open(served.url(0)) as db:
-        db.create_store("shop").append("s", NewEvent("E", 0))
-    served.nodes.catch_up()
-    keeping = hosts(served.nodes, "shop")
-    wait_until(lambda: having(served.nodes, "shop") == keeping)
-    numbers = {name: number for number, name in enumerate(FIVE)}
-    return [numbers.pop(name) for name in sorted(keeping)], list(numbers.values())
+from tests.support.cluster.served import Served
+from tests.support.cluster.store_elsewhere import shop
+from tests.support.waiting import until
 
 
 @contextmanager
@@ -70,7 +60,7 @@ def test_a_call_waits_for_the_nodes_with_a_copy_although_another_one_answers(
         with unreachable(served, keeping):
             before = way.connections
             call = pool.submit(lambda: db.store("shop").append("s", NewEvent("E", 1)))
-            wait_until(lambda: way.connections >= before + 2 or call.done())  # a second round
+            until(lambda: way.connections >= before + 2 or call.done())  # a second round
         assert call.result().version == 1
 
 

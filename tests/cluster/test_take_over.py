@@ -32,10 +32,10 @@ from pyesdb.model.keys import Key
 from pyesdb.node import node
 from pyesdb.sqlite.cipher import new_check, write_check
 from pyesdb.store.offline.commit import last_entry
-from tests.cluster.conftest import SECRET, three
-from tests.cluster.nodes import log_servers
-from tests.cluster.serving import Cluster
-from tests.cluster.test_operating import run, wait_until_well
+from tests.support.cluster.commands import run
+from tests.support.cluster.fixtures import SECRET, three
+from tests.support.cluster.nodes import log_servers
+from tests.support.cluster.serving import Cluster, wait_until_healthy
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -89,7 +89,7 @@ def test_everything_stays(cluster: Cluster, tmp_path: Path) -> None:
     with pyesdb.open(cluster.url("c"), timeout=60) as db:
         found = db.store("gone").read("s", consistency="linearizable", timeout=60)
         assert [event.type for event in found] == ["Gone", "Back"]
-    wait_until_well(cluster.url("b"))
+    wait_until_healthy(cluster.url("b"))
     assert run("cluster", "verify", "--url", cluster.url("b")) == 0
     backups, back = str(tmp_path / "backups"), tmp_path / "back"
     assert run("store", "backup", "--all", "--dir", backups, "--url", cluster.url("b")) == 0

@@ -28,11 +28,11 @@ from pyesdb.cluster.upkeep.checks import _is_reached
 from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.results import CertificateState
 from pyesdb.wire import certificates
-from tests.cli.conftest import run_here
-from tests.cluster.authority import Authority
-from tests.cluster.conftest import SECRET, Make, three
-from tests.cluster.serving import Cluster
-from tests.cluster.test_copies import wait_until
+from tests.support.cli.fixtures import run_here
+from tests.support.cluster.authority import Authority
+from tests.support.cluster.fixtures import SECRET, Make, three
+from tests.support.cluster.serving import Cluster
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -188,13 +188,13 @@ def test_logs_use_a_renewed_certificate(make: Make, authority: Authority) -> Non
     tls = Tls(*authority.sign("a"), authority.ca)
     server = make(members, tls=tls)
     server.start()
-    wait_until(lambda: _is_reached(members[0]))  # `start` waits for the monitoring port only
+    until(lambda: _is_reached(members[0]))  # `start` waits for the monitoring port only
     first = certificate_of_log_port(members[0], tls)
     assert first == ssl.PEM_cert_to_DER_cert(tls.cert.read_text())
     authority.sign("a")
     second = ssl.PEM_cert_to_DER_cert(tls.cert.read_text())
     assert second != first
-    wait_until(lambda: certificate_of_log_port(members[0], tls) == second)
+    until(lambda: certificate_of_log_port(members[0], tls) == second)
 
 
 @pytest.mark.slow
@@ -210,7 +210,7 @@ def test_a_log_server_that_starts_again_does_not_take_a_refused_certificate(
     pid = process_of(server.folder)
     assert pid is not None
     os.kill(pid, signal.SIGKILL)
-    wait_until(lambda: process_of(server.folder) not in (None, pid) and _is_reached(members[0]))
+    until(lambda: process_of(server.folder) not in (None, pid) and _is_reached(members[0]))
     assert certificate_of_log_port(members[0], Tls(*authority.sign("b"), authority.ca)) == first
 
 
@@ -237,18 +237,18 @@ def test_the_advice_of_the_status_renews_a_certificate(
         with pyesdb.open(url, timeout=60) as db:
             db.create_store("shop").append("s", NewEvent("Before"), timeout=60)
         assert all("in the chain expires on" in node.said for node in nodes.values())
-        wait_until(lambda: status().count("renewed ones, then send SIGHUP") == 3)
+        until(lambda: status().count("renewed ones, then send SIGHUP") == 3)
 
         authority.sign("nodes", uses="serverAuth")
         reload_all()
-        wait_until(lambda: status().count("still uses its former certificate") == 3)
+        until(lambda: status().count("still uses its former certificate") == 3)
 
         authority.sign("nodes", kind="rsa:2048")
         reload_all()
-        wait_until(lambda: "certificate" not in (said := status()) and "all is well" in said)
+        until(lambda: "certificate" not in (said := status()) and "all is well" in said)
         renewed = ssl.PEM_cert_to_DER_cert(tls.cert.read_text())
         for member in cluster.members.values():
-            wait_until(lambda member=member: certificate_of_log_port(member, tls) == renewed)
+            until(lambda member=member: certificate_of_log_port(member, tls) == renewed)
         with pyesdb.open(url, timeout=60) as db:
             db.store("shop").append("s", NewEvent("After"), timeout=60)
             assert [event.type for event in db.store("shop").read("s")] == ["Before", "After"]

@@ -23,14 +23,15 @@ from pyesdb.model.administration import UpgradeCluster
 from pyesdb.model.commands import RaiseMachine, required
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.store.reading import answers
-from tests.cli.conftest import run_here
-from tests.cluster import later_node
-from tests.cluster.later_node import LATER, TODAY, know_later
-from tests.cluster.nodes import Nodes
-from tests.cluster.served import overview
-from tests.cluster.serving import Cluster
-from tests.cluster.test_copies import are_equal, wait_until
-from tests.machine.plugin import Recorder
+from tests.support.cli.fixtures import run_here
+from tests.support.cluster import later_node
+from tests.support.cluster.copies import are_equal
+from tests.support.cluster.later_node import LATER, TODAY, know_later
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.served import overview
+from tests.support.cluster.serving import Cluster
+from tests.support.machine.plugin import Recorder
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 AS_LATER = sys.executable, later_node.__file__
@@ -44,7 +45,7 @@ def not_replayed(replayed: Recorder, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def versions(nodes: Nodes, store_id: str) -> set[int]:
     """Those of the copies of a store, once they have the same entries."""
-    wait_until(lambda: are_equal(nodes, store_id))
+    until(lambda: are_equal(nodes, store_id))
     found = [node_of(database) for database in nodes.databases]
     copies = [node.system if store_id == "$system" else node.runtime(store_id) for node in found]
     return {copy.peek(answers.machine) for copy in copies}
@@ -155,7 +156,7 @@ def test_the_last_node_gets_the_later_release(cluster: Cluster) -> None:
     with pyesdb.open(url, timeout=60) as db:
         shop = db.create_store("shop")
         shop.append("s", NewEvent("E"), timeout=60)
-        wait_until(lambda: said("status").ok)  # so the old node has applied all entries
+        until(lambda: said("status").ok)  # so the old node has applied all entries
         found = said("status")
         assert (found.machine, [node.machine for node in found.nodes]) == (
             TODAY,
@@ -168,14 +169,14 @@ def test_the_last_node_gets_the_later_release(cluster: Cluster) -> None:
 
         old.stop()
         cluster.begin("c", wrapper=AS_LATER).wait_until_ready()
-        wait_until(lambda: said("status").ok)  # a node is ready before all logs have a leader
-        wait_until(lambda: "cluster upgrade" in run_here("cluster", "status", "--url", url).out)
+        until(lambda: said("status").ok)  # a node is ready before all logs have a leader
+        until(lambda: "cluster upgrade" in run_here("cluster", "status", "--url", url).out)
         found = said("upgrade")
         assert (found.raised, found.before, found.machine) == (True, TODAY, LATER)
         again = run_here("cluster", "upgrade", "--url", url)
         assert again.code == 0
         assert "nothing to raise" in again.out + again.err
         shop.append("s", NewEvent("E"), timeout=60)
-        wait_until(lambda: said("status").ok)
+        until(lambda: said("status").ok)
         assert said("status").machine == LATER
         assert len(list(shop.read("s"))) == 2

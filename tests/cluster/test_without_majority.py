@@ -11,10 +11,10 @@ import pytest
 import pyesdb
 from pyesdb import DeadlineExceeded, LeaderUnavailable
 from pyesdb.cluster.logs.replication import has_majority
-from tests.cluster.conftest import SECRET
-from tests.cluster.serving import Cluster
-from tests.cluster.test_copies import wait_until
-from tests.cluster.test_recovery import Shop
+from tests.support.cluster.fixtures import SECRET
+from tests.support.cluster.lost_logs import Shop
+from tests.support.cluster.serving import Cluster
+from tests.support.waiting import until
 
 
 def unheard(cluster: Cluster, name: str) -> float:
@@ -45,7 +45,7 @@ def test_two_of_three_nodes_are_down(cluster: Cluster) -> None:
         store = db.store("shop")
         began = datetime.now(UTC)
         assert store.info().stale_since is None
-        wait_until(lambda: unheard(cluster, "a") == 0)
+        until(lambda: unheard(cluster, "a") == 0)
         for name in "bc":
             shop.nodes[name].stop()
 
@@ -53,17 +53,17 @@ def test_two_of_three_nodes_are_down(cluster: Cluster) -> None:
         with pytest.raises((DeadlineExceeded, LeaderUnavailable)):
             strict.store("shop").version("s")
         assert [event.json() for event in store.read("s")] == [*range(5)]
-        wait_until(lambda: store.info().stale_since is not None)
+        until(lambda: store.info().stale_since is not None)
         since = store.info().stale_since
         assert since is not None
         assert began - timedelta(minutes=1) < since < datetime.now(UTC)
-        wait_until(lambda: all(one.stale_since for one in db.list_stores(system=True).values()))
-        wait_until(lambda: unheard(cluster, "a") == 2)
+        until(lambda: all(one.stale_since for one in db.list_stores(system=True).values()))
+        until(lambda: unheard(cluster, "a") == 2)
         doubtful += shop.append_in_vain()
 
         shop.start("b")
         shop.nodes["b"].wait_until_ready()
-        wait_until(lambda: store.info().stale_since is None)
+        until(lambda: store.info().stale_since is None)
         shop.append("a", "back")
         assert [data for data in shop.read("b") if data not in doubtful] == [*range(5), "back"]
-        wait_until(lambda: unheard(cluster, "a") == 1)
+        until(lambda: unheard(cluster, "a") == 1)

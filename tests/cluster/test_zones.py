@@ -26,28 +26,17 @@ from pyesdb.model.administration import DrainNode
 from pyesdb.node.lifecycle.nodes import set_drained, set_zone
 from pyesdb.node.lifecycle.stores import create_store
 from pyesdb.node.replicas import reconciler
-from pyesdb.node.replication import PlacementRules
-from tests.cli.conftest import run_here
-from tests.cluster.nodes import Nodes, start_log_servers
-from tests.cluster.served import Served, overview
-from tests.cluster.test_copies import are_equal
-from tests.cluster.test_placement import FIVE, having, hosts, wait_until
-from tests.cluster.test_replication import Answers
+from tests.support.cli.fixtures import run_here
+from tests.support.cluster.answers import Answers
+from tests.support.cluster.copies import are_equal
+from tests.support.cluster.nodes import Nodes, start_log_servers
+from tests.support.cluster.placement import FIVE, having, hosts
+from tests.support.cluster.served import Served, overview
+from tests.support.cluster.zones import excluding, log, placed
+from tests.support.waiting import until
 
 STORES = range(1, 301)
 Logs = dict[int, frozenset[str]]
-
-
-def placed(zones: str, copies: int = 3, drained: str = "", own: int = 0) -> Placement:
-    """Nodes a, b, ... with one letter each for their zones; a space for none.
-
-    `own`: the setting `replicas` of store 3.
-    """
-    names = "abcdefghi"[: len(zones)]
-    found = Placement(names, "a", copies)
-    known = {name: zone for name, zone in zip(names, zones, strict=True) if zone != " "}
-    found.follow(PlacementRules(frozenset(drained), known, {3: own} if own else {}))
-    return found
 
 
 def survives(nodes: Iterable[str], placement: Placement) -> bool:
@@ -109,22 +98,6 @@ def test_a_layout_that_a_lost_zone_would_stop_is_named(placement: Placement, sai
 
 
 # -- logs
-
-
-def log(nodes: str, count: int = 3, without: str = "", **group: Any) -> dict[str, Any]:
-    """A log on these nodes, whose tags exclude those in `without`."""
-    leader, *others = [f"{name}-1" for name in nodes]
-    replicas = [{"name": name, "active": 1} for name in others]
-    config = {"name": "pyesdb-3", "num_replicas": count, "metadata": {"store": "shop"}}
-    return {
-        "config": config | (excluding(without) if without else {}),
-        "state": {"messages": 0, "first_seq": 0, "last_seq": 0, "bytes": 0},
-        "cluster": {"leader": leader, "replicas": replicas, **group},
-    }
-
-
-def excluding(nodes: str) -> dict[str, Any]:
-    return {"placement": {"tags": [f"!node:{node}" for node in nodes]}}
 
 
 def test_a_log_moves_only_as_far_as_the_zones_need() -> None:
@@ -219,7 +192,7 @@ class Five:
             logs = self.logs()
             return len(logs) == 1 + len(self.all[0].catalog.records()) and true(logs)
 
-        wait_until(are_as_wanted)
+        until(are_as_wanted)
         return logs
 
     def move_until(self, true: Callable[[Logs], bool]) -> Logs:
@@ -227,7 +200,7 @@ class Five:
         return self.logs_when(true, move=True)
 
     def wait_for_copies(self, *store_ids: str) -> None:
-        wait_until(lambda: all(having(self.nodes, s) == hosts(self.nodes, s) for s in store_ids))
+        until(lambda: all(having(self.nodes, s) == hosts(self.nodes, s) for s in store_ids))
 
 
 @pytest.fixture
@@ -314,7 +287,7 @@ def test_copies_and_log_follow_the_setting_replicas(five: Five) -> None:
         overview(five.nodes).answer(DrainNode("a", drained=True))
     assert db.update_store("shop", replicas=3).origin("replicas") == "store"
     arrive(3)
-    wait_until(lambda: are_equal(five.nodes, "shop"))
+    until(lambda: are_equal(five.nodes, "shop"))
     assert [event.json() for event in db.store("shop").read("s")] == [1, 5, 3]
 
 

@@ -1,1 +1,0 @@
-"""The contract suite: every promise of the API page, run over every target that exists."""

@@ -8,7 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb import AppendCondition, NewEvent, StreamState, select
-from tests.contract.tools import everything, head, new_events, one, types, versions
+from tests.support.contract.tools import everything, head, new_events, one, types, versions
 
 MIB = 1 << 20
 

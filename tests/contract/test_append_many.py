@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, AppendCondition, StreamState, select
-from tests.contract.tools import everything, head, new_events, one
+from tests.support.contract.tools import everything, head, new_events, one
 
 NO_STREAM, EXISTS = StreamState.NO_STREAM, StreamState.EXISTS
 

@@ -16,8 +16,8 @@ from pyesdb import select
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.store import runtime
 from pyesdb.store.reading.read import Read
-from tests.contract.tools import new_events, one
-from tests.crash.faults import Gate, queue_of
+from tests.support.contract.tools import new_events, one
+from tests.support.crash.faults import Gate, queue_of
 
 
 def test_a_cancelled_append_is_withdrawn_or_committed_never_half(data_dir: Path) -> None:

@@ -15,7 +15,7 @@ from pyesdb import select
 from pyesdb.concurrency.signals import AsyncWaiter
 from pyesdb.model.commands import Claim
 from pyesdb.store.runtime import StoreRuntime
-from tests.contract.tools import one
+from tests.support.contract.tools import one
 
 SOON_S = 60.0
 

@@ -13,7 +13,7 @@ import pytest
 import pyesdb
 from pyesdb.concurrency.signals import AsyncWaiter, Head
 from pyesdb.embedded.store import EmbeddedStore
-from tests.contract.tools import new_events, one, positions
+from tests.support.contract.tools import new_events, one, positions
 
 SOON_S = 60.0
 

@@ -18,7 +18,7 @@ from pyesdb import StreamState, select
 from pyesdb.concurrency.loops import Loop
 from pyesdb.node.lifecycle import settings
 from pyesdb.store.reading.read import Read
-from tests.contract.tools import new_events, one
+from tests.support.contract.tools import new_events, one
 
 Body = Callable[[Any, Any], Coroutine[Any, Any, None]]
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from tests.contract.tools import types
+from tests.support.contract.tools import types
 
 
 def test_the_life_of_a_store_is_in_the_audit(db: Any) -> None:

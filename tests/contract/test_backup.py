@@ -19,7 +19,7 @@ import pyesdb
 from pyesdb import NewEvent, RequestError
 from pyesdb.sqlite import archive, backup, files, flushing
 from pyesdb.transfer import export_events
-from tests.contract.tools import new_events, output_of
+from tests.support.contract.tools import new_events, output_of
 
 
 @pytest.fixture

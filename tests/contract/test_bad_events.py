@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from tests.contract.tools import head, one
+from tests.support.contract.tools import head, one
 
 BAD_NAMES: dict[str, Any] = {
     "empty": "",

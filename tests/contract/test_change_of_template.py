@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from tests.contract.test_templates import full
+from tests.support.contract.templates import full
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from tests.contract.tools import one
+from tests.support.contract.tools import one
 
 ID = "0196e7a1-5b6c-7abc-8def-0123456789ab"
 MINIMAL = {"specversion": "1.0", "id": ID, "source": "/shop/orders", "type": "com.shop.placed"}

@@ -8,7 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb import AppendCondition, Query, QueryItem, StreamState, select
-from tests.contract.tools import everything, head, one
+from tests.support.contract.tools import everything, head, one
 
 
 def fill(store: Any) -> Any:

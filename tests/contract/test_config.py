@@ -13,9 +13,9 @@ import pyesdb
 from pyesdb.config.load import variable
 from pyesdb.config.settings import as_tuple
 from pyesdb.node.catalog.catalog import Catalog
-from tests.config.samples import ANYWHERE, stored, toml, word
-from tests.contract.tools import one
-from tests.stress.tools import children
+from tests.support.config.samples import ANYWHERE, stored, toml, word
+from tests.support.contract.tools import one
+from tests.support.stress.tools import children
 
 Says = Callable[[pytest.MonkeyPatch, Path], Any]
 

@@ -16,9 +16,9 @@ from pyesdb import select
 from pyesdb.api.consuming import background
 from pyesdb.concurrency import groups
 from pyesdb.concurrency.signals import SyncWaiter
-from tests.contract.test_consuming import SOON_S, seen, taken
-from tests.contract.test_slow_handlers import until
-from tests.contract.tools import new_events
+from tests.support.contract.consuming import SOON_S, seen, taken
+from tests.support.contract.leases import until
+from tests.support.contract.tools import new_events
 
 
 @pytest.fixture

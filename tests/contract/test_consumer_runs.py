@@ -12,8 +12,8 @@ import pytest
 import pyesdb
 from pyesdb import select
 from pyesdb.concurrency.signals import AsyncWaiter, SyncWaiter
-from tests.contract.test_consuming import SOON_S, seen, taken
-from tests.contract.tools import new_events, one
+from tests.support.contract.consuming import SOON_S, seen, taken
+from tests.support.contract.tools import new_events, one
 
 
 @pytest.fixture

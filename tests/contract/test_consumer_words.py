@@ -18,10 +18,10 @@ from pyesdb.api.consuming import consumer as steps
 from pyesdb.concurrency.timer import timer
 from pyesdb.model import commands
 from pyesdb.store.runtime import StoreRuntime
-from tests.contract.test_consumers_shared import MOMENT_S, in_thread
-from tests.contract.test_consuming import SOON_S, seen, taken
-from tests.contract.test_slow_handlers import later, until  # noqa: F401  (a fixture)
-from tests.contract.tools import new_events, one, positions
+from tests.support.contract.consuming import SOON_S, seen, taken
+from tests.support.contract.leases import later, until  # noqa: F401  (a fixture)
+from tests.support.contract.threads import MOMENT_S, in_thread
+from tests.support.contract.tools import new_events, one, positions
 
 
 @pytest.fixture

@@ -13,11 +13,9 @@ import pytest
 
 from pyesdb import Append, select
 from pyesdb.api.consuming.claims import PageSize
-from tests.contract.test_consuming import SOON_S, seen, taken
-from tests.contract.tools import new_events, one
-
-MOMENT_S = 0.2
-"""What goes wrong has so long to do it; what is right does not wait for it."""
+from tests.support.contract.consuming import SOON_S, seen, taken
+from tests.support.contract.threads import MOMENT_S, in_thread
+from tests.support.contract.tools import new_events, one
 
 
 @pytest.fixture
@@ -48,14 +46,6 @@ def at_submit(monkeypatch: pytest.MonkeyPatch, consumer: Any, kind: str, act: An
         return outcome
 
     monkeypatch.setattr(runtime, "submit", submitted)
-
-
-def in_thread(function: Any, wait_s: float = SOON_S) -> threading.Thread:
-    """Do it in a thread, which has so long to come to its end."""
-    thread = threading.Thread(target=function, daemon=True)
-    thread.start()
-    thread.join(wait_s)
-    return thread
 
 
 @pytest.mark.usefixtures("threads_only")

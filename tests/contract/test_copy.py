@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, NewEvent, RequestError, select
-from tests.contract.tools import everything, new_events, one, positions, types, versions
+from tests.support.contract.tools import everything, new_events, one, positions, types, versions
 
 
 def same(event: Any) -> tuple[Any, ...]:

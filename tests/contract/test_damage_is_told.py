@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import pyesdb
-from tests.contract.other import other
+from tests.support.contract.other import other
 
 
 def damage(file: Path) -> bytes:

@@ -16,7 +16,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from tests.contract.tools import one
+from tests.support.contract.tools import one
 
 
 class Colour(enum.Enum):

@@ -13,8 +13,8 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.node.lifecycle import default_store, stores
 from pyesdb.node.recovery import reconcile
-from tests.contract.other import other
-from tests.contract.tools import everything, new_events, one
+from tests.support.contract.other import other
+from tests.support.contract.tools import everything, new_events, one
 
 Bring = Callable[[Any], Any]
 

@@ -10,7 +10,7 @@ import pytest
 import pyesdb
 from pyesdb import StreamState, select
 from pyesdb.store import runtime
-from tests.contract.tools import everything, head, new_events, one, positions, versions
+from tests.support.contract.tools import everything, head, new_events, one, positions, versions
 
 NO_STREAM, EXISTS = StreamState.NO_STREAM, StreamState.EXISTS
 

@@ -15,16 +15,8 @@ from pyesdb import NewEvent, operations, select
 from pyesdb.node import scavenging
 from pyesdb.node.recovery import redacting
 from pyesdb.store import leftovers
-from tests.targets import REPLICATED
-
-MARKER = "Marker-Ada"
-
-
-def found(*places: Path, marker: str = MARKER) -> dict[str, int]:
-    """The files below some places that hold a text, and how often."""
-    files = [p for place in places for p in ([place] if place.is_file() else place.rglob("*"))]
-    counts = {str(p): p.read_bytes().count(marker.encode()) for p in files if p.is_file()}
-    return {name: count for name, count in counts.items() if count}
+from tests.support.contract.erasing import MARKER, found
+from tests.support.targets import REPLICATED
 
 
 def is_clean(result: pyesdb.ScavengeResult) -> bool:

@@ -10,7 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb import AppendCondition, StreamState, select
-from tests.contract.tools import one
+from tests.support.contract.tools import one
 
 TREE = """
 RequestError: InvalidStoreId InvalidStreamName InvalidEvent InvalidSelector InvalidConfig

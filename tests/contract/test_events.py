@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from tests.contract.tools import new_events, one
+from tests.support.contract.tools import new_events, one
 
 WHEN = datetime(2013, 1, 5, 6, 7, 8, 901_234, tzinfo=UTC)
 

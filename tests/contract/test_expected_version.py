@@ -8,7 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb import StreamState
-from tests.contract.tools import everything, head, new_events, one
+from tests.support.contract.tools import everything, head, new_events, one
 
 ANY, NO_STREAM, EXISTS = StreamState.ANY, StreamState.NO_STREAM, StreamState.EXISTS
 V = 2  # the last version in every state but "missing"

@@ -12,17 +12,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from tests.contract.tools import head, named, new_events, one, positions
-
-SOON_S = 60.0
-"""Longest wait for what must come: only a broken follower needs it."""
-
-
-def taken(follower: Any, count: int) -> list[Any]:
-    """The next `count` events, which must come."""
-    found = [follower.get(SOON_S) for _ in range(count)]
-    assert None not in found
-    return found
+from tests.support.contract.following import SOON_S, taken
+from tests.support.contract.tools import head, named, new_events, one, positions
 
 
 def later(action: Callable[[], Any]) -> threading.Thread:

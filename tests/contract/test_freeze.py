@@ -13,9 +13,9 @@ import pytest
 import pyesdb
 from pyesdb import Append, StoreStatus
 from pyesdb.node.recovery import reconcile
-from tests.contract.other import other
-from tests.contract.test_recovery import core, life
-from tests.contract.tools import everything, new_events, one
+from tests.support.contract.other import other
+from tests.support.contract.store_life import core, life
+from tests.support.contract.tools import everything, new_events, one
 
 WRITES: dict[str, Callable[[Any], Any]] = {
     "append": lambda s: s.append("s", one()),

@@ -16,8 +16,8 @@ import pyesdb
 from pyesdb import Append, Decider, NewEvent, StreamState, select
 from pyesdb.store.reading import answers
 from pyesdb.store.runtime import StoreRuntime
-from tests.contract.shop import SEATS, Seats, Sold, SoldOut, next_seat, seat_types
-from tests.contract.tools import everything, named, types, versions
+from tests.support.contract.shop import SEATS, Seats, Sold, SoldOut, next_seat, seat_types
+from tests.support.contract.tools import everything, named, types, versions
 
 
 def sold(seat: int, **more: Any) -> NewEvent:

@@ -12,9 +12,9 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, NewEvent, select
-from tests.contract.other import other
-from tests.contract.shop import SEATS, Seats, Sold, SoldOut, next_seat, seat_types
-from tests.contract.tools import one
+from tests.support.contract.other import other
+from tests.support.contract.shop import SEATS, Seats, Sold, SoldOut, next_seat, seat_types
+from tests.support.contract.tools import one
 
 WORKERS, EACH = 8, 15
 ALL = list(range(100))

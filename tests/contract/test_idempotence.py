@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, NewEvent, StreamState
-from tests.contract.tools import everything, head, new_events, one
+from tests.support.contract.tools import everything, head, new_events, one
 
 ANY, NO_STREAM, EXISTS = StreamState.ANY, StreamState.NO_STREAM, StreamState.EXISTS
 

@@ -10,9 +10,9 @@ import pytest
 
 import pyesdb
 from pyesdb import select
-from tests.contract.test_consuming import SOON_S
-from tests.contract.test_slow_handlers import later, until  # noqa: F401  (a fixture)
-from tests.contract.tools import one
+from tests.support.contract.consuming import SOON_S
+from tests.support.contract.leases import later, until  # noqa: F401  (a fixture)
+from tests.support.contract.tools import one
 
 
 @pytest.fixture

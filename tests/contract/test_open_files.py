@@ -10,7 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb.transfer import import_events
-from tests.contract.tools import one
+from tests.support.contract.tools import one
 
 LOCKED = """
 import fcntl, sys

@@ -15,7 +15,7 @@ import pytest
 
 import pyesdb
 from pyesdb.client.address import parse
-from tests.contract.tools import one, seconds, versions
+from tests.support.contract.tools import one, seconds, versions
 
 
 def test_a_directory_is_made_if_missing_with_its_parents(open_db: Any, tmp_path: Path) -> None:
@@ -230,7 +230,7 @@ def test_a_store_of_a_closed_handle_works_while_another_one_is_open(data_dir: Pa
 
 
 def test_sync_and_async_share_one_engine(runner: Any, data_dir: Path) -> None:
-    from tests.contract.faces import AsyncFace, SyncFace
+    from tests.support.contract.faces import AsyncFace, SyncFace
 
     with SyncFace().open(data_dir) as blocking, AsyncFace(runner).open(data_dir) as driven:
         assert blocking.store().append("s", one()).version == 0

@@ -10,7 +10,7 @@ import pytest
 
 from pyesdb import DeadlineExceeded, select
 from pyesdb.api.consuming import consumer as steps
-from tests.contract.tools import new_events
+from tests.support.contract.tools import new_events
 
 PAUSE_S = 100.0
 

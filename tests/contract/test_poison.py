@@ -8,8 +8,8 @@ import pytest
 
 import pyesdb
 from pyesdb import select
-from tests.contract.test_consuming import rest_of, seen
-from tests.contract.tools import one
+from tests.support.contract.consuming import rest_of, seen
+from tests.support.contract.tools import one
 
 
 def filled(store: Any, **settings: Any) -> Any:

@@ -11,8 +11,8 @@ from pyesdb import select
 from pyesdb.store.reading import read as pages
 from pyesdb.store.reading import read as reads
 from pyesdb.store.reading.read import Read
-from tests.contract.tools import new_events, one, positions
-from tests.crash.faults import applier_of
+from tests.support.contract.tools import new_events, one, positions
+from tests.support.crash.faults import applier_of
 
 
 def fill(store: Any) -> Any:

@@ -10,7 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb.store.reader import Reader
-from tests.contract.tools import new_events, one, versions
+from tests.support.contract.tools import new_events, one, versions
 
 Meanwhile = Callable[[str, Callable[[], object]], None]
 

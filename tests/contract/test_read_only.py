@@ -11,9 +11,9 @@ import pytest
 import pyesdb
 from pyesdb import Append, NewEvent, select
 from pyesdb.store.reading import read as reads
-from tests.contract.other import other
-from tests.contract.tools import new_events, one, positions, versions
-from tests.verify.tools import checkpoint
+from tests.support.contract.other import other
+from tests.support.contract.tools import new_events, one, positions, versions
+from tests.support.verify.tools import checkpoint
 
 
 def content(directory: Path) -> dict[str, str]:

@@ -14,22 +14,13 @@ import pytest
 import pyesdb
 from pyesdb import StoreStatus
 from pyesdb.node.recovery import purging
-from tests.contract.other import other
-from tests.contract.tools import everything, new_events, one, types
-
-
-def life(db: Any, store_id: str = "a") -> list[str]:
-    """The types of the events of a store's life."""
-    return [event.type for event in db.audit(store_id=store_id)]
+from tests.support.contract.other import other
+from tests.support.contract.store_life import core, life
+from tests.support.contract.tools import everything, new_events, one, types
 
 
 def trashed(db: Any) -> list[tuple[str, int]]:
     return [(found.store_id, found.incarnation) for found in db.trash()]
-
-
-def core(db: Any) -> Any:
-    """The node of a database of either face."""
-    return getattr(db, "_target", db)._backend.node
 
 
 def made(db: Any, store_id: str = "a", type: str = "First", **settings: Any) -> int:

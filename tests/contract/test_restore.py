@@ -20,7 +20,7 @@ from pyesdb.model.commands import Seal, required
 from pyesdb.node.recovery import drafts
 from pyesdb.sqlite import archive
 from pyesdb.store.offline import commit
-from tests.contract.tools import everything, new_events, positions, versions
+from tests.support.contract.tools import everything, new_events, positions, versions
 
 TRAILER = Struct(">8sIQ32s")
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from tests.contract.tools import everything, named, new_events, one, positions, versions
+from tests.support.contract.tools import everything, named, new_events, one, positions, versions
 
 
 def test_omitted_is_unchanged_and_none_is_cleared(store: Any) -> None:

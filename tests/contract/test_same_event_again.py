@@ -15,7 +15,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, Decider, NewEvent, StreamState, select
-from tests.contract.tools import everything, new_events, one
+from tests.support.contract.tools import everything, new_events, one
 
 ANY, NO_STREAM, EXISTS = StreamState.ANY, StreamState.NO_STREAM, StreamState.EXISTS
 ORDER = uuid5(NAMESPACE_URL, "order-1")

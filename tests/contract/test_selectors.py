@@ -8,7 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Query, QueryItem, select
-from tests.contract.tools import one, positions
+from tests.support.contract.tools import one, positions
 
 S = select
 CASES = {

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import logging
-import time
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb import select
-from pyesdb.api.consuming import background, claims, in_flight
-from pyesdb.api.consuming import consumer as steps
+from pyesdb.api.consuming import background
 from pyesdb.concurrency.timer import timer
-from tests.contract.test_consuming import SOON_S, taken
-from tests.contract.tools import one
+from tests.support.contract.consuming import SOON_S, taken
+from tests.support.contract.leases import (
+    later,  # noqa: F401  (a fixture)
+    until,
+)
+from tests.support.contract.tools import one
 
 
 @pytest.fixture
@@ -25,23 +26,6 @@ def sub(own_store: Any) -> Any:
         own_store.append("ab"[number % 2], one(data=number))
     own_store.save_subscription("sub", select.everything)
     return own_store
-
-
-@pytest.fixture
-def later(monkeypatch: pytest.MonkeyPatch) -> Any:
-    """Moves the monotonic clock of consumers."""
-    ahead = SimpleNamespace(seconds=0.0)
-    fake = SimpleNamespace(monotonic=lambda: time.monotonic() + ahead.seconds)
-    for module in (steps, claims, in_flight, background):
-        monkeypatch.setattr(module, "time", fake)
-    return ahead
-
-
-def until(true: Any) -> None:
-    """Wait for what must come: only a broken consumer takes long."""
-    end = time.monotonic() + SOON_S
-    while not true():
-        assert time.monotonic() < end
 
 
 def test_acknowledgements_are_stored_while_a_handler_runs(sub: Any) -> None:
@@ -84,7 +68,8 @@ def test_what_could_not_be_stored_is_said_again(
 
 
 def test_what_a_slow_handler_has_not_seen_goes_to_others_and_is_not_counted(
-    sub: Any, later: Any
+    sub: Any,
+    later: Any,  # noqa: F811
 ) -> None:
     sub.update_subscription("sub", max_retries=0)
     slow = sub.consume("sub")
@@ -104,7 +89,9 @@ def test_what_a_slow_handler_has_not_seen_goes_to_others_and_is_not_counted(
 
 
 def test_what_waited_long_is_claimed_anew_before_it_is_handed_out(
-    clock: Any, sub: Any, later: Any
+    clock: Any,
+    sub: Any,
+    later: Any,  # noqa: F811
 ) -> None:
     with sub.consume("sub") as consumer:
         consumer.ack(consumer.get(0))
@@ -115,7 +102,7 @@ def test_what_waited_long_is_claimed_anew_before_it_is_handed_out(
         assert sub.subscription_info("sub").oldest_unacked == clock.now
 
 
-def test_a_page_shrinks_to_what_is_handled_in_a_short_time(sub: Any, later: Any) -> None:
+def test_a_page_shrinks_to_what_is_handled_in_a_short_time(sub: Any, later: Any) -> None:  # noqa: F811
     with sub.consume("sub") as consumer:
         for _ in range(6):
             consumer.ack(consumer.get(0))
@@ -124,7 +111,7 @@ def test_a_page_shrinks_to_what_is_handled_in_a_short_time(sub: Any, later: Any)
         assert sub.subscription_info("sub").in_flight <= 2
 
 
-def test_what_is_late_is_in_nobodys_hands(sub: Any, later: Any, clock: Any) -> None:
+def test_what_is_late_is_in_nobodys_hands(sub: Any, later: Any, clock: Any) -> None:  # noqa: F811
     with sub.consume("sub", window=1) as consumer:
         first = consumer.get(0)
         with pytest.raises(pyesdb.WindowFull):

@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import StreamState
-from tests.contract.tools import head, named, new_events, one, versions
+from tests.support.contract.tools import head, named, new_events, one, versions
 
 NO_STREAM = StreamState.NO_STREAM
 

@@ -9,7 +9,7 @@ import pytest
 from pyesdb import select
 from pyesdb.store.reading import plan, read
 from pyesdb.store.reading.read import Read
-from tests.contract.tools import one, positions
+from tests.support.contract.tools import one, positions
 
 S = select
 SPARSE = {

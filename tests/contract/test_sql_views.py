@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent
-from tests.contract.tools import new_events, one, output_of
+from tests.support.contract.tools import new_events, one, output_of
 
 # In another process, as a person would: closing a second connection here would drop our locks.
 QUERY = """

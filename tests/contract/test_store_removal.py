@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from tests.contract.tools import new_events, one, output_of
+from tests.support.contract.tools import new_events, one, output_of
 
 # In another process: opening a live file of SQLite here would drop its locks.
 FIND = """

@@ -12,7 +12,8 @@ import pytest
 import pyesdb
 from pyesdb import StoreStatus
 from pyesdb.node.recovery import reconcile
-from tests.contract.tools import new_events, one, output_of, python, seconds, versions
+from tests.support.contract.settings import BAD_SETTINGS
+from tests.support.contract.tools import new_events, one, output_of, python, seconds, versions
 
 
 def test_create_store_returns_a_running_empty_durable_store(open_db: Any, data_dir: Path) -> None:
@@ -224,35 +225,6 @@ def test_data_dir_is_refused(db: Any, tmp_path: Path) -> None:
     assert "stores" in str(caught.value)
     assert not (tmp_path / "elsewhere").exists()
     assert "a" not in db.list_stores()
-
-
-BAD_SETTINGS: list[dict[str, Any]] = [
-    {"timeout": 0},
-    {"timeout": -1},
-    {"timeout": 121},
-    {"timeout": "15"},
-    {"timeout": True},
-    {"timeout": float("nan")},
-    {"durability": "none"},
-    {"durability": 1},
-    {"replicas": 2},
-    {"replicas": True},
-    {"description": 5},
-    {"description": "\ud800"},
-    {"tags": "eu"},
-    {"tags": [5]},
-    {"tags": 5},
-    {"indexed_payload": "customer"},
-    {"indexed_payload": [5]},
-    {"indexed_payload": [""]},
-    {"max_event_bytes": (1 << 20) + 1},
-    {"max_append_events": 10_001},
-    {"max_append_bytes": (4 << 20) + 1},
-    {"max_event_bytes": 0},
-    {"max_append_events": True},
-    {"max_append_events": "10"},
-    {"dedup_window": 60},
-]
 
 
 @pytest.mark.parametrize("settings", BAD_SETTINGS, ids=str)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from tests.contract.tools import new_events, one
+from tests.support.contract.tools import new_events, one
 
 NAMES = ["a", "order-1", "order-10", "order-2", "zoë", "日本"]
 

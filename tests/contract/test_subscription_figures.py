@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pyesdb import select
-from tests.contract.tools import one
+from tests.support.contract.tools import one
 
 
 @pytest.fixture(params=["one stream", "ten streams"])

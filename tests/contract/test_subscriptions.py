@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import select
-from tests.contract.tools import named, new_events, positions
+from tests.support.contract.tools import named, new_events, positions
 
 SELECT = select.event_type("A") | select.tags("x")
 

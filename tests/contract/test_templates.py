@@ -15,20 +15,12 @@ import pytest
 import pyesdb
 from pyesdb.config.settings import as_tuple
 from pyesdb.sqlite import files
-from tests.config.samples import ANYWHERE, stored
-from tests.contract.other import other
-from tests.contract.test_recovery import core
-from tests.contract.test_stores import BAD_SETTINGS
-from tests.contract.tools import named, new_events, one
-
-
-def full(store: Any) -> bool:
-    """Whether the store takes no event more."""
-    try:
-        store.append("s", one())
-    except pyesdb.LimitExceeded:
-        return True
-    return False
+from tests.support.config.samples import ANYWHERE, stored
+from tests.support.contract.other import other
+from tests.support.contract.settings import BAD_SETTINGS
+from tests.support.contract.store_life import core
+from tests.support.contract.templates import full
+from tests.support.contract.tools import named, new_events, one
 
 
 def template_events(db: Any) -> list[str]:

@@ -8,7 +8,7 @@ from typing import Any
 from uuid import uuid4
 
 import pyesdb
-from tests.contract.tools import one, versions
+from tests.support.contract.tools import one, versions
 
 
 def together(count: int, work: Callable[[int], Any]) -> list[Any]:

@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, Cursor, Token
-from tests.contract.tools import one
+from tests.support.contract.tools import one
 
 
 def test_a_token_survives_its_text(store: Any) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, StreamState
-from tests.contract.tools import everything, head, one
+from tests.support.contract.tools import everything, head, one
 
 
 def test_tracking_is_stored_with_the_events(store: Any) -> None:

@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, EventTypes, NewEvent, select
-from tests.contract.shop import (
+from tests.support.contract.shop import (
     OBJECTS,
     OrderPaid,
     OrderPlaced,
@@ -23,7 +23,7 @@ from tests.contract.shop import (
     shop_types,
     versioned,
 )
-from tests.contract.tools import everything, output_of
+from tests.support.contract.tools import everything, output_of
 
 
 def of_types(db: Any, store: Any, types: EventTypes) -> Any:

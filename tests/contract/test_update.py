@@ -15,11 +15,11 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.config.settings import as_tuple
 from pyesdb.store.reading import read
-from tests.config.samples import ANYWHERE, stored
-from tests.contract.other import other
-from tests.contract.test_recovery import core, life
-from tests.contract.test_stores import BAD_SETTINGS
-from tests.contract.tools import named, new_events, one, positions, versions
+from tests.support.config.samples import ANYWHERE, stored
+from tests.support.contract.other import other
+from tests.support.contract.settings import BAD_SETTINGS
+from tests.support.contract.store_life import core, life
+from tests.support.contract.tools import named, new_events, one, positions, versions
 
 # -- arguments
 

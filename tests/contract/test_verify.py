@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from tests.contract.tools import new_events, one
+from tests.support.contract.tools import new_events, one
 
 
 def test_stats_are_what_is_stored(store: Any) -> None:

@@ -1,7 +1,7 @@
 """What a mutant is: a file that names a place in the package and what to write there instead.
 
     why = "The callers are answered before COMMIT."
-    catches = ["tests/machine/test_applier.py::test_a_commit_that_fails"]
+    catches = ["tests/unit/machine/test_applier.py::test_a_commit_that_fails"]
 
     [[change]]
     function = "Applier._commit"

@@ -84,7 +84,7 @@ def tested(tests: list[str], src: Path, *options: str) -> Ran:
         "xdist",
     )
     with tempfile.NamedTemporaryFile("r", encoding="utf-8", errors="replace") as output:
-        arguments = ["-qx", "--tb=short", "-m", "", *plugin, *options, *tests]
+        arguments = ["-qx", "--tb=short", "-m", "", "--replay=0", *plugin, *options, *tests]
         process = SERVER.Process(target=_run, args=(arguments, str(src), output.name))
         process.start()
         process.join(3 * TIMEOUT_S * len(tests))
@@ -104,7 +104,6 @@ def _run(arguments: list[str], src: str, output: str) -> None:
     os.environ |= {
         "PYTHONPATH": f"{src}{os.pathsep}{ROOT}",
         "PYTHONDONTWRITEBYTECODE": "1",
-        "TESTS_REPLAY": "0",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",  # their import takes as long as a short test
     }
     sys.dont_write_bytecode = True
@@ -151,7 +150,8 @@ def main(names: list[str]) -> int:
     if not tests:
         print("mutants: none in tests/mutants")
         return 1
-    clean = tested(tests, SRC, "-n", str(WORKERS))
+    needed = [f"--require={mutant.needs}" for mutant in mutants[:1] if mutant.needs]
+    clean = tested(tests, SRC, "-n", str(WORKERS), *needed)
     if clean.code != PASSED:
         print(clean.output)
         print("mutants: the named tests must pass on the unchanged tree first")

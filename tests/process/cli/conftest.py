@@ -1,0 +1,3 @@
+from tests.support.cli.fixtures import shell
+
+__all__ = ["shell"]

@@ -1,0 +1,69 @@
+"""Killed at any step of the upgrade of a directory: the next open finishes it, nothing is lost."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import tarfile
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.node.directory import FORMAT
+from pyesdb.operations import verify_catalog
+from tests.support.crash.killed_steps import dying
+from tests.support.golden.look import HERE
+from tests.support.unpacking import unpack
+
+HOOKS = ["catalog upgraded", "directory upgraded"]
+
+
+@pytest.fixture
+def written(tmp_path: Path) -> Path:
+    """A directory of the first release."""
+    with tarfile.open(HERE / "format-1.tar.xz") as tar:
+        unpack(tar, tmp_path)
+    return tmp_path / "data"
+
+
+def prepare(written: Path, directory: Path) -> None:
+    shutil.rmtree(directory, ignore_errors=True)
+    shutil.copytree(written, directory)
+
+
+def check(directory: Path) -> None:
+    """It opens read-only as it is, then for writing, and everything in it is whole."""
+    with pyesdb.open(directory, read_only=True) as db:
+        assert db.store().version("order-1") == 3
+    with pyesdb.open(directory) as db:
+        assert verify_catalog(db).problems == ()
+        for name in ("default", "created"):
+            store = db.store(name)
+            assert store.append("order-1", NewEvent("More"), expected=3).position == 21
+            assert store.verify().problems == ()
+    assert json.loads((directory / "pyesdb.json").read_text())["format"] == FORMAT
+
+
+def test_killed_between_two_steps(written: Path, data_dir: Path) -> None:
+    data_dir = data_dir.with_name("again")
+    prepare(written, data_dir)
+    with dying(data_dir, "open", HOOKS) as following:
+        for _ in HOOKS:
+            prepare(written, data_dir)
+            assert following() == "died"
+            check(data_dir)
+
+
+@pytest.mark.slow
+def test_killed_at_any_step(written: Path, data_dir: Path) -> None:
+    data_dir = data_dir.with_name("again")
+    prepare(written, data_dir)
+    died = 0
+    with dying(data_dir, "open", [f"step:{n}" for n in range(11, 20_000, 173)]) as following:
+        while following() == "died":
+            died += 1
+            check(data_dir)
+            prepare(written, data_dir)
+    assert died >= 4

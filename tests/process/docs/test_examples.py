@@ -1,0 +1,87 @@
+"""Every ```python block of the README and of docs/ runs: page by page, in order, one namespace.
+
+`programs/` has the checks that would make the pages too long. `check_PAGE.py` imports the blocks of
+its page as the module `shop`.
+"""
+
+import importlib.util
+import re
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.docs.examples import (
+    BLOCK,
+    NEEDS,
+    PROGRAMS,
+    ROOT,
+    WITHOUT_A_PAGE,
+    program,
+    run,
+)
+
+PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
+
+
+def packages(page: Path) -> Any:
+    """What a page shows may need packages that `make test` does without."""
+    missing = [name for name in NEEDS.get(page.stem, ()) if not importlib.util.find_spec(name)]
+    why = f"{', '.join(missing)}: installed by requirements/check.txt: see `make docs`"
+    return pytest.mark.skipif(bool(missing), reason=why)
+
+
+QUICK = "README", "tutorial", "async"
+"""Pages that every run of the tests runs; `make docs` runs all."""
+
+
+def case(page: Path) -> Any:
+    """A page to run; what it shows may need ciphers, or large packages."""
+    marks = [packages(page)]
+    if page.stem == "encryption":
+        marks.append(pytest.mark.encryption)
+    elif page.stem not in QUICK:
+        marks.append(pytest.mark.slow)
+    return pytest.param(page, id=str(page.relative_to(ROOT)), marks=marks)
+
+
+WITH_CODE = [page for page in PAGES if BLOCK.search(page.read_text("utf-8"))]
+
+
+@pytest.mark.parametrize("page", [case(page) for page in WITH_CODE])
+def test_the_examples_of_a_page_run(page: Path, tmp_path: Path) -> None:
+    """The README twice in one folder: the second time it meets what the first has left there."""
+    script = tmp_path / f"page-{page.stem}.py"  # no name of a module that it imports
+    if (check := PROGRAMS / f"check_{page.stem}.py").exists():
+        (tmp_path / "shop.py").write_text(program(page), "utf-8")
+        shutil.copy(PROGRAMS / "waiting.py", tmp_path)
+        script = Path(shutil.copy(check, tmp_path))
+    else:
+        script.write_text(program(page), "utf-8")
+    for _ in range(2 if page.name == "README.md" else 1):
+        run(script)
+
+
+def test_every_check_has_its_page() -> None:
+    checked = {path.stem.removeprefix("check_") for path in PROGRAMS.glob("check_*.py")}
+    assert set(NEEDS) - {"pandas-duckdb"} <= checked <= {page.stem for page in WITH_CODE}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", WITHOUT_A_PAGE)
+def test_what_the_pages_say_without_an_example(name: str, tmp_path: Path) -> None:
+    run(Path(shutil.copy(PROGRAMS / name, tmp_path)))
+
+
+FENCES = {
+    "python", "sh", "sql", "text", "{include}", "{toctree}", "{eval-rst}",
+    "docker", "ini", "nginx", "toml", "yaml",
+}  # fmt: skip
+
+
+def test_fences_are_ones_that_are_checked() -> None:
+    """Python is spelled `python`, so that no example escapes."""
+    for page in PAGES:
+        fences = set(re.findall(r"^ *```(\S+)$", page.read_text("utf-8"), re.MULTILINE))
+        assert fences <= FENCES, page

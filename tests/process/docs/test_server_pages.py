@@ -1,0 +1,84 @@
+"""What the pages about running a server tell their reader to type, and which metrics they name."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import subprocess
+import sys
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+import pytest
+
+import pyesdb
+from pyesdb.cli import main
+from pyesdb.config.load import load
+from pyesdb.config.settings import SERVER
+from pyesdb.model.results import CertificateState
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.app import app
+from tests.support.docs.commands import HOWTO, typed
+from tests.support.server.monitoring import get, samples
+
+PAGES = sorted([*HOWTO.glob("server*.md"), *HOWTO.glob("cluster*.md"), HOWTO / "deploy.md"])
+
+
+def parse(command: click.Command, words: list[str], parent: click.Context | None = None) -> None:
+    """Parse a command line as click does, and run nothing."""
+    context = command.make_context(command.name, list(words), parent)
+    if isinstance(command, click.Group):
+        _, below, rest = command.resolve_command(context, [*context._protected_args, *context.args])
+        assert below is not None
+        parse(below, rest, context)
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_every_command_line_is_one(page: Path, tmp_path: Path) -> None:
+    lines = typed(page)
+    assert lines
+    for words in lines:  # a directory of backups must exist
+        parse(main, [str(tmp_path) if word.startswith("/backups/") else word for word in words])
+
+
+def test_every_metric_exists(tmp_path: Path) -> None:
+    text = (HOWTO / "server-monitoring.md").read_text("utf-8")
+    named = set(re.findall(r"\bpyesdb_[a-z_]+", text))
+    with pyesdb.open(tmp_path / "data") as db:
+        db.store().save_subscription("s", pyesdb.select.everything)
+        application = app(db, lambda _: Identity("operator"))
+        meter = application.service.meter
+        application.service.find("default")
+        meter.count("append", "default", 0.1, "disk_full")
+        meter.backups = {"default": 1.0}
+        meter.unheard = 0  # as on a node of a cluster
+        meter.certificate = lambda: CertificateState(datetime(2100, 1, 1, tzinfo=UTC))
+        _, answer = asyncio.run(get(application, "/metrics"))
+        application.close()
+    assert named
+    assert named - {name for name, *_ in samples(answer)} == set()
+
+
+def test_settings_for_backups_are_ones(tmp_path: Path) -> None:
+    text = (HOWTO / "backup.md").read_text("utf-8")
+    (settings,) = re.findall(r"^```toml\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+    (tmp_path / "pyesdb.toml").write_text(settings)
+    known = {setting.name for setting in SERVER if setting.name.startswith("backup_")}
+    assert set(load(tmp_path / "pyesdb.toml", {}).given) == known
+
+
+def test_a_first_start_that_was_interrupted_goes_on(tmp_path: Path) -> None:
+    """It had added the token, and not moved the file yet."""
+    text = (HOWTO / "deploy.md").read_text("utf-8")
+    (script,) = re.findall(r"args:\n +- \|\n(.*?)\n +volumeMounts", text, re.DOTALL)
+    environment = {
+        "PATH": f"{Path(sys.executable).parent}:{os.defpath}",
+        "PYESDB_DATA_DIR": str(tmp_path / "stores"),
+    }
+    for _ in range(2):
+        start = ["sh", "-ec", script.replace("/data/", f"{tmp_path}/")]
+        subprocess.run(start, env=environment, check=True, capture_output=True)
+        (tmp_path / "admin.token").rename(tmp_path / "new.token")
+    assert (tmp_path / "new.token").read_text().startswith("pyesdb_")

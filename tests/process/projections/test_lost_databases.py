@@ -1,0 +1,139 @@
+"""A read model whose server or file goes away under a projection."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from threading import Barrier
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.projections import Projection
+from tests.support.projections.fixtures import kit_of, marked
+from tests.support.projections.kits import KINDS, TABLE, Kit, needs_postgres
+
+CUT = (
+    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity "
+    "WHERE pid <> pg_backend_pid() AND backend_type = 'client backend'"
+)
+"""What a restart of the server does to its sessions."""
+
+
+@pytest.fixture(params=[marked(kind) for kind in KINDS if needs_postgres(kind)])
+def kit(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Kit]:
+    made = kit_of(request.param, tmp_path, request)
+    yield made
+    made.close()
+
+
+def test_a_server_lost_in_a_handler_is_the_drivers_error(kit: Kit) -> None:
+    """Not HandlerFailed, whose advice is to correct the handler."""
+    made = kit.projection()
+    counted, lost = made.handler("Counted"), []
+
+    def handled(tx: Any, event: Any) -> Any:
+        if not lost:
+            lost.append(event)
+            kit.change(CUT)
+        return counted(tx, event)
+
+    broken = kit.projection()
+    broken._handlers["Counted"] = handled
+    kit.append("a", 1)
+    with pytest.raises(Exception, match=r"terminat|closed|lost") as caught:
+        kit.catch_up(broken)
+    assert "OperationalError" in {cls.__name__ for cls in type(caught.value).__mro__}
+    if not kit.kind.endswith("-connection"):
+        assert kit.catch_up(broken).position == 1
+        assert kit.totals() == {"a": (1, 1)}
+
+
+def test_a_pool_of_lost_connections_is_no_obstacle(
+    request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    """As after a restart of the server."""
+    kit = kit_of("psycopg-pool", tmp_path, request)
+    made = kit.projection()
+    kit.append("a", 1)
+    held = [kit.target.getconn() for _ in range(3)]
+    for connection in held:
+        kit.target.putconn(connection)
+    kit.change(CUT)
+    assert kit.catch_up(made).position == 1
+    kit.close()
+
+
+STATEMENTS = {
+    "table": "CREATE TABLE IF NOT EXISTS made (a INT)",
+    "index": "CREATE INDEX IF NOT EXISTS made ON given (a)",
+    "view": "CREATE OR REPLACE VIEW made AS SELECT * FROM given",
+}
+
+
+@pytest.mark.parametrize("what", STATEMENTS)
+def test_many_stores_begin_at_once_on_a_new_server(
+    request: pytest.FixtureRequest, tmp_path: Path, what: str
+) -> None:
+    """PostgreSQL fails CREATE ... IF NOT EXISTS when another session does the same."""
+    kit = kit_of("psycopg", tmp_path, request)
+    kit.change("CREATE TABLE given (a INT)")
+    stores = [kit.db.create_store(f"tenant-{n}") for n in range(6)]
+    together = Barrier(len(stores))
+    made = Projection("made")
+    made.setup(lambda tx: tx.execute(STATEMENTS[what]))
+    made.on("T")(lambda tx, event: None)
+
+    def start(store: Any) -> int:
+        store.append("a", NewEvent("T"))
+        together.wait(60)
+        return made.catch_up(store, kit.url).position
+
+    with ThreadPoolExecutor(len(stores)) as pool:
+        assert list(pool.map(start, stores)) == [1] * 6
+    kit.close()
+
+
+@pytest.mark.parametrize("how", ["replaced", "removed"])
+@pytest.mark.parametrize("kind", ["sqlite", "alchemy-sqlite", "async-sqlite"])
+def test_a_file_replaced_under_a_run_is_noticed(
+    request: pytest.FixtureRequest, tmp_path: Path, kind: str, how: str
+) -> None:
+    """What is written into a file that has lost its name is read by nobody."""
+    kit = kit_of(kind, tmp_path, request)
+    made = kit.projection()
+    kit.append("a", 1)
+    with kit.running(made.projector(kit.store, kit.target)) as future:
+        kit.until(lambda: kit.totals_or_none() == {"a": (1, 1)}, future)
+        if how == "replaced":
+            other = tmp_path / "other.db"
+            with sqlite3.connect(other) as connection:
+                connection.execute(TABLE)
+            connection.close()
+            os.replace(other, kit.file)
+        else:
+            kit.file.unlink()
+        kit.append("a", 2)
+        with pytest.raises(pyesdb.Ended, match="replaced or removed"):
+            future.result(60)
+    if kind != "alchemy-sqlite":  # its pool keeps connections to the old file
+        for rest in ("-wal", "-shm"):
+            Path(f"{kit.file}{rest}").unlink(missing_ok=True)
+        assert kit.catch_up(made).position == 2
+        assert kit.totals() == {"a": (3, 2)}
+    kit.close()
+
+
+@pytest.mark.parametrize("hook", ["setup", "reset"])
+def test_executescript_in_a_hook_says_what_to_use(lite: Kit, hook: str) -> None:
+    made = lite.projection()
+    getattr(made, hook)(lambda tx: tx.executescript(f"{TABLE}; CREATE TABLE b (x);"))
+    lite.append("a", 1)
+    with pytest.raises(pyesdb.RequestError, match=r"executescript\(\) does: pass each statement"):
+        (made.catch_up if hook == "setup" else made.rebuild)(lite.store, lite.target)
+    assert lite.projection().catch_up(lite.store, lite.target).position == 1

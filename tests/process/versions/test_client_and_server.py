@@ -1,0 +1,171 @@
+"""Clients of the latest release use today's server, and today's clients use its server."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+import pyesdb
+from pyesdb.operations import add_token
+from tests.support.cluster.ports import free_ports
+from tests.support.versions.fixtures import Process, Raised, Sources, Start
+
+PAIRS = [("latest", "today"), ("today", "latest")]
+
+
+class Server:
+    """`pyesdb serve` of one version at a time, always on the same directory and port."""
+
+    def __init__(self, data: Path, sources: Sources) -> None:
+        self._data, self._sources = data, sources
+        self._process: subprocess.Popen[str] | None = None
+        (self.port,) = free_ports(1)
+        with pyesdb.open(data) as db:
+            self.token = add_token(db, "root", stores=["*"], may=["admin"])
+
+    def url(self, token: str = "") -> str:
+        return f"pyesdb://{token or self.token}@127.0.0.1:{self.port}"
+
+    def start(self, version: str) -> None:
+        command = ["serve", "--data", str(self._data), "--port", str(self.port)]
+        environment = {
+            "PYTHONPATH": str(self._sources(version)),
+            "XDG_STATE_HOME": str(self._data.with_name("state")),
+        }
+        self._process = subprocess.Popen(
+            [sys.executable, "-m", "pyesdb.cli", *command],
+            env=os.environ | environment,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        assert self._process.stdout is not None
+        assert "serving" in self._process.stdout.readline()
+
+    def kill(self) -> None:
+        if self._process is not None:
+            self._process.kill()
+            self._process.communicate()
+            self._process = None
+
+
+@pytest.fixture
+def server(data_dir: Path, sources: Sources) -> Iterator[Server]:
+    made = Server(data_dir, sources)
+    yield made
+    made.kill()
+
+
+@pytest.fixture
+def connect(start: Start, server: Server) -> Iterator[Callable[[str], Process]]:
+    """A process of a version, in which `db` is the server's database."""
+    clients: list[Process] = []
+
+    def connected(version: str) -> Process:
+        clients.append(client := start(version))
+        client(f"db = open({server.url()!r}, timeout=60)")
+        return client
+
+    yield connected
+    for client in clients:
+        client.kill()
+
+
+ASYNC = """
+import asyncio
+
+async def main():
+    async with open_async(URL, timeout=60) as db:
+        store = await db.create_store('tasks')
+        await asyncio.gather(*(store.append('s', NewEvent('E', n)) for n in range(50)))
+        return sorted([event.json() async for event in store.read('s')])
+"""
+
+
+@pytest.mark.parametrize(("client_version", "server_version"), PAIRS)
+def test_every_kind_of_call(
+    server: Server,
+    connect: Callable[[str], Process],
+    tmp_path: Path,
+    client_version: str,
+    server_version: str,
+) -> None:
+    server.start(server_version)
+    client = connect(client_version)
+    client("db.save_template('small', max_event_bytes=1000, tags=['small'])")
+    client("shop = db.create_store('shop', template='small')")
+    assert client("[shop.append('s', NewEvent('E', n)).version for n in range(80)]") == [*range(80)]
+    assert client("[e.json() for e in shop.read('s', backwards=True, limit=2)]") == [79, 78]
+    client("done = shop.append(None, NewEvent('Taken', tags=['gate']))")
+    assert client("len(shop.read_all(at_least=done.token).to_list())") == 81
+    for call, error in {
+        "shop.append('s', NewEvent('E'), expected=3)": "WrongExpectedVersion",
+        "shop.append('s', NewEvent('E', 'x' * 2000))": "LimitExceeded",
+        "shop.append('s', NewEvent('E'), condition=AppendCondition(select.tags('gate')))": (
+            "ConditionFailed"
+        ),
+        "db.store('none').version('s')": "StoreNotFound",
+        f"open({server.url('wrong')!r})": "Unauthenticated",
+    }.items():
+        with pytest.raises(Raised, match=f"^{error}:"):
+            client(call)
+
+    client("shop.record_snapshot('sum', 's', 9, {'sum': 45})")
+    assert client("shop.load('s', source='sum').snapshot.json()") == {"sum": 45}
+    client("shop.save_subscription('sub', select.event_type('Taken'))")
+    client("with shop.consume('sub') as consumer: consumer.ack(consumer.get(60))")
+    assert client("shop.subscription_info('sub').lag") == 0
+
+    backup = str(tmp_path / "shop.backup")
+    client(f"db.backup_store('shop', {backup!r})")
+    assert client(f"db.restore_backup({backup!r}, as_='restored').version('s')") == 79
+    assert client("db.copy_store('shop', 'copied', as_of=5).version('s')") == 4
+    client("db.remove_store('copied'); db.recover_store('copied'); db.freeze_store('copied')")
+    client("shop.truncate_stream('s', before_version=70); shop.scavenge()")
+    assert client("shop.verify().ok, shop.stats().events") == (True, 11)
+    assert client("list(db.list_stores())") == ["copied", "default", "restored", "shop"]
+
+    client("from pyesdb.operations import add_token")
+    token = client("add_token(db, 'reader', stores=['shop'], may=['read'])")
+    client(f"reader = open({server.url(token)!r}, timeout=60)")
+    assert client("reader.store('shop').version('s')") == 79
+    with pytest.raises(Raised, match=r"^AccessDenied:"):
+        client("reader.store('shop').append('s', NewEvent('E'))")
+
+    client(f"URL = {server.url()!r}" + ASYNC)
+    assert client("asyncio.run(main())") == [*range(50)]
+
+
+@pytest.mark.parametrize("client_version", ["latest", "today"])
+def test_a_follower_continues_over_an_upgrade_of_its_server_and_the_way_back(
+    server: Server, connect: Callable[[str], Process], client_version: str
+) -> None:
+    server.start("latest")
+    client = connect(client_version)
+    client("shop = db.create_store('shop'); follower = shop.follow()")
+    for number, version in enumerate(["", "today", "latest"]):
+        if version:
+            server.kill()
+            server.start(version)
+        assert client(f"shop.append('s', NewEvent('E', {number})).version") == number
+        assert client("next(follower).json()") == number
+
+
+def test_no_metric_is_gone(server: Server, connect: Callable[[str], Process]) -> None:
+    opener = build_opener(ProxyHandler({}))
+    opener.addheaders = [("Authorization", f"Bearer {server.token}")]
+    metrics: dict[str, set[str]] = {}
+    for version in "latest", "today":
+        server.start(version)
+        connect(version)("db.store().append('s', NewEvent('E')); db.close()")
+        with opener.open(f"http://127.0.0.1:{server.port}/metrics", timeout=60) as answer:
+            lines = answer.read().decode().splitlines()
+        metrics[version] = {line for line in lines if line.startswith("# TYPE pyesdb")}
+        server.kill()
+    assert len(metrics["latest"]) > 10
+    assert metrics["latest"] <= metrics["today"]

@@ -1,0 +1,96 @@
+"""The directories of a cluster of the latest release open today, node by node or all at once."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from tests.support.cli.fixtures import run_here
+from tests.support.cluster.fixtures import program  # noqa: F401  (a fixture)
+from tests.support.cluster.serving import Cluster, Node
+from tests.support.versions.fixtures import Sources
+
+pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.timeout(400)]
+
+
+class Mixed(Cluster):
+    """Three nodes, each of any version, and what was acknowledged to their client."""
+
+    def __init__(self, folder: Path, sources: Sources) -> None:
+        super().__init__(folder)
+        self._sources = sources
+        self.running: dict[str, Node] = {}
+        self.written: dict[str, list[str]] = {}
+
+    def run(self, version: str, names: str) -> None:
+        """Stop these nodes if they run, and start them with that version."""
+        for name in names:
+            if name in self.running:
+                self.running[name].stop()
+        wrapper = ["env", f"PYTHONPATH={self._sources(version)}"]
+        self.running |= {name: self.begin(name, wrapper=wrapper) for name in names}
+        for name in names:
+            self.running[name].wait_until_ready()
+        self.wait_for("status")
+
+    def wait_for(self, command: str) -> None:
+        end = time.monotonic() + 120
+        while (answer := run_here("cluster", command, "--json", "--url", self.url("a"))).code:
+            assert time.monotonic() < end, json.dumps(answer.documents) + answer.err
+            time.sleep(0.2)
+
+    def write(self, step: str) -> None:
+        """Through every node, create a store and append to all that there are."""
+        for name in self.members:
+            with pyesdb.open(self.url(name), timeout=60) as db:
+                db.create_store(f"{step}-{name}")
+                self.written[f"{step}-{name}"] = []
+                for store_id, types in self.written.items():
+                    db.store(store_id).append("s", NewEvent(f"{step}-{name}"))
+                    types.append(f"{step}-{name}")
+
+    def check(self) -> None:
+        for name in self.members:
+            with pyesdb.open(self.url(name), timeout=60) as db:
+                for store_id, types in self.written.items():
+                    events = db.store(store_id).read("s", consistency="linearizable")
+                    assert [event.type for event in events] == types
+        self.wait_for("verify")
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, sources: Sources) -> Iterator[Mixed]:
+    made = Mixed(tmp_path, sources)
+    try:
+        made.run("latest", "abc")
+        made.write("released")
+        yield made
+    finally:
+        made.stop()
+
+
+def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed) -> None:
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        cursor = db.store("released-a").read("s").to_list()[0].cursor
+    cluster.run("today", "abc")
+    cluster.write("upgraded")
+    cluster.check()
+    with (
+        pyesdb.open(cluster.url("b"), timeout=60) as db,
+        db.store("released-a").follow(after=cursor) as follower,
+    ):
+        assert next(follower).type == "released-b"
+
+
+@pytest.mark.slow
+def test_one_node_after_the_other_is_upgraded_and_one_goes_back(cluster: Mixed) -> None:
+    for version, name in ("today", "a"), ("today", "b"), ("today", "c"), ("latest", "b"):
+        cluster.run(version, name)
+        cluster.write(f"{version}-{name}")
+    cluster.check()

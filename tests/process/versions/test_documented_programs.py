@@ -1,0 +1,30 @@
+"""The examples in the documentation of each release run today: so do programs like them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.docs.examples import BLOCK, NEEDS, program, run
+from tests.support.versions.fixtures import Sources
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", [pytest.param("older", marks=pytest.mark.slow), "latest"])
+def test_what_was_documented_runs(
+    sources: Sources, release: str, tmp_path: Path, subtests: pytest.Subtests
+) -> None:
+    """Except for the pages about other packages, and about ciphers."""
+    released = sources(release).parent
+    pages = [released / "README.md", *sorted((released / "docs").rglob("*.md"))]
+    shown = [page for page in pages if BLOCK.search(page.read_text("utf-8"))]
+    assert len(shown) > 20
+    for page in shown:
+        if page.stem not in {*NEEDS, "encryption"}:
+            with subtests.test(page=str(page.relative_to(released))):
+                folder = tmp_path / page.stem
+                folder.mkdir()
+                script = folder / f"page-{page.stem}.py"
+                script.write_text(program(page), "utf-8")
+                run(script)

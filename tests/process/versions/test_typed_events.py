@@ -1,0 +1,15 @@
+"""Typed events that the released version stored and read back are accepted today."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.versions.fixtures import Start
+
+
+@pytest.mark.parametrize("version", ["older", "latest", "today"])
+@pytest.mark.slow
+def test_typed_events_come_back_as_they_did(start: Start, version: str) -> None:
+    process = start(version)
+    process("import typed_events")
+    assert process("typed_events.others()") == {}

@@ -1,0 +1,89 @@
+"""Every mutant finds its place in the package, and the tests that must notice it exist.
+
+Whether they notice is for `make mutants`; a change that moves or renames what a mutant names shows
+here, at once.
+"""
+
+import ast
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from tests.mutants import mutant as mutants
+
+ROOT = Path(__file__).parents[3]
+FILES = sorted((ROOT / "tests" / "mutants").glob("*.toml"))
+
+
+def test_every_mutant_finds_its_place() -> None:
+    errors = {}
+    for file in FILES:
+        try:
+            assert mutants.load(file).sources()
+        except mutants.MutantError as error:
+            errors[file.name] = str(error)
+    assert FILES
+    assert errors == {}
+
+
+@cache
+def functions_of(file: str) -> set[str]:
+    """The names of a file's test functions."""
+    path = ROOT / file
+    tree = ast.parse(path.read_text("utf-8")) if path.is_file() else ast.Module([], [])
+    functions = (ast.FunctionDef, ast.AsyncFunctionDef)
+    return {node.name for node in ast.walk(tree) if isinstance(node, functions)}
+
+
+def test_the_tests_that_must_notice_exist() -> None:
+    missing = []
+    for file in FILES:
+        for test in mutants.load(file).catches:
+            path, _, name = test.partition("::")
+            if name.partition("[")[0] not in functions_of(path):
+                missing.append(f"{file.name}: {test}")
+    assert missing == []
+
+
+@pytest.mark.parametrize(
+    ("function", "fragment", "replacement", "said"),
+    [
+        ("Applier.no_such", "a", "b", "nothing in src is named Applier.no_such"),
+        ("Applier.begin", "no such fragment", "b", "0 times, not once"),
+        ("Applier.begin", "self", "b", "times, not once"),
+        ("Applier._begin", "BEGIN IMMEDIATE", "BEGIN IMMEDIATE", "changes nothing"),
+        ("Applier._begin", "BEGIN IMMEDIATE", '"', "is no Python"),
+        ("Applier.begin", "", "b", "an empty fragment"),
+    ],
+)
+def test_what_cannot_be_changed_is_an_error(
+    function: str, fragment: str, replacement: str, said: str
+) -> None:
+    change = mutants.Change(function, fragment, replacement)
+    with pytest.raises(mutants.MutantError, match=said):
+        mutants.Mutant("m", "why", ["tests"], [change], None).sources()
+
+
+@pytest.mark.parametrize(
+    ("function", "fragment", "replacement", "written"),
+    [
+        ("drop_acked", "consumer = ?", "consumer IS NOT ?", "AND consumer IS NOT ? AND"),
+        ("_CLAIM", "AND owner = :owner", "AND owner <> :owner", "\nWHERE name = :name AND store"),
+        ("StreamState", "EXISTS =", "A_COPY =", '\n    A_COPY = "exists"\n'),
+        ("StreamState.EXISTS", '"exists"', '"is there"', '\n    EXISTS = "is there"\n'),
+        (
+            "StreamWalk.args",
+            "first = ",
+            "del self\n    first = ",
+            "\n        del self\n        first",
+        ),
+    ],
+)
+def test_statements_constants_classes_and_methods_can_be_changed(
+    function: str, fragment: str, replacement: str, written: str
+) -> None:
+    change = mutants.Change(function, fragment, replacement)
+    ((file, text),) = mutants.Mutant("m", "why", ["tests"], [change], None).sources().items()
+    assert written in text
+    assert text != mutants.texts()[file]

@@ -1,0 +1,276 @@
+"""Several files fed from one list of entries, unkindly: all end equal, whatever happened."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from pyesdb import select
+from pyesdb.log.contract import Batch, Log, Standing, State
+from pyesdb.model import commands as c
+from pyesdb.model.commands import stamped
+from pyesdb.model.limits import EXPIRES_US
+from pyesdb.model.outcomes import Appended, Outcome
+from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
+from pyesdb.sqlite import files
+from pyesdb.store.writing.applier import Applier
+from tests.support.machine.digest import logical_digest
+from tests.support.machine.lab import SECOND, START
+from tests.support.replicated.simulated import FaultRates, SharedLog
+
+FAULTS = {
+    "calm": FaultRates(0, 0, 0, 0, 0, 0, 0),
+    "usual": FaultRates(),
+    "storm": FaultRates(
+        0.6, lost=0.3, late=0.2, unconfirmed=0.4, reorder=0.8, again=0.5, replay=0.1
+    ),
+}
+
+
+class Member:
+    """One file, fed by the simulated log. It settles a batch when its last command is applied."""
+
+    def __init__(self, sim: SharedLog, path: Path) -> None:
+        files.create(path, {"database": "lab", "store": "lab", "incarnation": 1})
+        self.outcomes: dict[bytes, list[Outcome]] = {}
+        self.applied: list[int] = []
+        self.proposed: dict[bytes, Batch] = {}
+        self.applier = Applier(path, "os")
+        self.log: Log = sim.member()
+        self.log.start(0, 0, self.deliver)
+
+    def deliver(self, entries: Sequence[c.Entry]) -> None:
+        for entry in entries:
+            outcomes = self.applier.deliver(entry)
+            if outcomes is not None:
+                self._settle(entry, outcomes)
+
+    def _settle(self, entry: c.Entry, outcomes: list[Outcome]) -> None:
+        self.applied.append(entry.seq)
+        for command, outcome in zip(entry.commands, outcomes, strict=True):
+            self.outcomes.setdefault(command.id, []).append(outcome)
+        if batch := self.proposed.pop(entry.commands[-1].id, None):
+            self.log.settled(batch)
+
+    def propose(self, command: c.Command, now: int) -> None:
+        batch = Batch(stamped([command], now), now + EXPIRES_US)
+        self.proposed[command.id] = batch
+        self.log.propose(batch)
+
+    def end(self) -> tuple[bytes, str]:
+        self.applier.begin()
+        self.applier.rollback()
+        assert self.applier._tx is not None
+        return self.applier._tx.state.chain, repr(logical_digest(self.applier._connection))
+
+
+class Clock:
+    """A clock that jumps, forwards and backwards, by a seed; `now` is the right time."""
+
+    def __init__(self, random: Random) -> None:
+        self._random = random
+        self.now = START
+
+    def __call__(self) -> int:
+        return self.now + self._random.choice((0, 0, 0, -3600, 5)) * SECOND
+
+
+def some_command(random: Random, number: int) -> c.Command:
+    """One of everything that users do, on few streams, tags and types."""
+    id_ = number.to_bytes(16)
+    stream = f"s{random.randrange(4)}"
+    match random.randrange(12):
+        case 0:
+            kinds = random.choice((False, False, False, True))
+            return c.with_digest(c.DeleteStream, id_, stream, ANY, kinds and number > 250)
+        case 1:
+            return c.with_digest(c.TruncateStream, id_, stream, random.randrange(20))
+        case 2:
+            changes = {"max_count": random.choice((None, 3)), "max_age": 50 * SECOND}
+            return c.with_digest(c.SetStreamMetadata, id_, stream, changes)
+        case 3:
+            return c.with_digest(c.Scavenge, id_, 0, random.randint(1, 9))
+        case 4:
+            return c.with_digest(c.Expire, id_, START + number * SECOND, 0, 100)
+        case 5:
+            args = ("src", stream, random.randrange(5), b"%d" % number, "text/plain", b"")
+            return c.with_digest(c.RecordSnapshot, id_, *args)
+        case 6:
+            settings = {"indexed_payload": random.sample(["a", "b"], random.randrange(3))}
+            return c.with_digest(c.Configure, id_, number, settings)
+        case _:
+            return some_append(random, number, stream)
+
+
+def some_append(random: Random, number: int, stream: str) -> c.AppendEvents:
+    new = [
+        (
+            f"T{random.randrange(6)}",
+            (number * 100 + n).to_bytes(16),
+            None,
+            None,
+            b'{"a":%d,"b":"x"}' % n,
+            b"",
+            tuple(sorted(random.sample([f"t{k}" for k in range(30)], random.randrange(4)))),
+        )
+        for n in range(random.randrange(4))
+    ]
+    expected = random.choice((ANY, ANY, NO_STREAM, EXISTS, random.randrange(10)))
+    parts = [c.stream_append(stream, expected, new)]
+    if random.random() < 0.3:
+        parts.append(c.stream_append("shared", ANY, new[:1]))
+    condition = c.condition_of(select.tags("t1", "t2"), number // 2)
+    return c.append_events(
+        number.to_bytes(16),
+        parts,
+        condition if random.random() < 0.3 else None,
+        ("src", number) if random.random() < 0.3 else None,
+        many=len(parts) > 1,
+    )
+
+
+@pytest.mark.parametrize("rates", FAULTS)
+@pytest.mark.parametrize("seed", range(3))
+def test_all_files_end_equal(tmp_path: Path, seed: int, rates: str) -> None:
+    random = Random(seed)
+    clock = Clock(random)
+    sim = SharedLog(seed, clock, FAULTS[rates])
+    members = [Member(sim, tmp_path / f"{n}.db") for n in range(3)]
+    for number in range(1, 300):
+        if number == 150:
+            members.append(Member(sim, tmp_path / "late.db"))  # joins late, from the first entry
+        chosen = random.choice(members)
+        clock.now += SECOND
+        chosen.propose(some_command(random, number), clock.now)
+        for _ in range(random.randrange(3)):
+            sim.step()
+        if random.random() < 0.05:
+            chosen.applier.close()  # a process ends: what it remembered is gone
+    sim.settle()
+    ends = {member.end() for member in members}
+    assert len(ends) == 1
+    for member in members:
+        assert member.applied == list(range(1, len(sim.entries) + 1))  # in order, each once
+        assert member.outcomes == members[0].outcomes
+        member.applier.close()
+    once_each(members[0].outcomes)
+
+
+def once_each(outcomes: dict[bytes, list[Outcome]]) -> None:
+    """A command that came twice stored its events once: one first answer, then duplicates."""
+    for answers in outcomes.values():
+        appended = [answer for answer in answers if isinstance(answer, Appended)]
+        assert sum(not answer.duplicate for answer in appended) <= 1
+
+
+def test_the_faults_happen(tmp_path: Path) -> None:
+    """Without repeats and overtaking the other test would prove little."""
+    sim = SharedLog(1, Clock(Random(1)), FAULTS["storm"])
+    member = Member(sim, tmp_path / "store.db")
+    delivered: list[int] = []
+
+    def deliver(entries: Any) -> None:
+        delivered.extend(entry.seq for entry in entries)
+        member.deliver(entries)
+
+    member.log.start(0, 0, deliver)
+    for number in range(1, 60):
+        member.propose(some_command(Random(number), number), START)
+        sim.step()
+    sim.settle()
+    proposed = [entry.commands[0].id for entry in sim.entries]
+    assert len(set(proposed)) == 59 < len(proposed)
+    assert proposed != sorted(proposed)
+    assert len(delivered) > len(set(delivered)) == len(sim.entries)
+    assert member.applied == sorted(set(delivered))
+    member.applier.close()
+
+
+def test_the_same_seed_gives_the_same_run(tmp_path: Path) -> None:
+    runs = []
+    for name in "ab":
+        sim = SharedLog(5, Clock(Random(5)))
+        member = Member(sim, tmp_path / f"{name}.db")
+        for number in range(1, 50):
+            member.propose(some_command(Random(number), number), START)
+            sim.step()
+        sim.settle()
+        runs.append((sim.entries, member.end()))
+        member.applier.close()
+    assert runs[0] == runs[1]
+
+
+def test_a_closed_member_gets_nothing_more(tmp_path: Path) -> None:
+    sim = SharedLog(2, Clock(Random(2)))
+    first, second = (Member(sim, tmp_path / f"{n}.db") for n in range(2))
+    for number in range(1, 10):
+        first.propose(some_command(Random(number), number), START)
+    sim.settle()
+    second.log.close()
+    first.propose(some_command(Random(11), 11), START)
+    sim.settle()
+    assert first.applier.applied == len(sim.entries) > second.applier.applied >= 9
+    for member in (first, second):
+        member.applier.close()
+
+
+def test_without_a_leader_nothing_is_ordered_and_all_of_it_later(tmp_path: Path) -> None:
+    sim = SharedLog(3, Clock(Random(3)))
+    member = Member(sim, tmp_path / "store.db")
+    told: list[State] = []
+
+    def deliver(entries: Any) -> None:
+        told.append(member.log.standing.state)
+        member.deliver(entries)
+
+    member.log.start(0, 0, deliver)
+    sim.standing = Standing(State.NO_LEADER, 1.0)
+    member.propose(some_command(Random(1), 1), START)
+    sim.settle()
+    assert not sim.entries
+    assert set(told) == {State.NO_LEADER}
+    sim.standing = Standing(State.OPEN)
+    sim.settle()
+    assert member.applier.applied == len(sim.entries) >= 1
+    member.applier.close()
+
+
+def test_an_expired_batch_is_not_sent_again(tmp_path: Path) -> None:
+    clock = Clock(Random(4))
+    sim = SharedLog(4, lambda: clock.now, FaultRates(0, lost=1, late=0, unconfirmed=0))
+    member = Member(sim, tmp_path / "store.db")
+    member.propose(some_command(Random(1), 1), START)
+    for _ in range(50):
+        assert sim.step()
+    clock.now += EXPIRES_US + 1
+    sim.settle()
+    assert not sim.entries
+    member.applier.close()
+
+
+def test_a_thread_advances_it(tmp_path: Path) -> None:
+    """It ends with its last member, and does not wait for silence."""
+    sim = SharedLog(5, lambda: START)
+    member = Member(sim, tmp_path / "store.db")
+    done = threading.Event()
+
+    def deliver(entries: Any) -> None:
+        member.deliver(entries)
+        if len(member.outcomes) == 40:
+            done.set()
+
+    member.log.start(0, 0, deliver)
+    sim.run()
+    for number in range(1, 41):
+        member.propose(some_command(Random(number), number), START)
+    assert done.wait(60)
+    member.log.close()
+    member.applier.close()
+    while sim._runs:
+        time.sleep(0.001)

@@ -1,0 +1,70 @@
+"""`make chaos`: a run of some minutes, with its seed and what it measured."""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import nullcontext
+from pathlib import Path
+from random import SystemRandom
+from string import ascii_lowercase
+
+from tests.support.chaos.faults import APART, FAULTS, change_python
+from tests.support.chaos.history import Broken
+from tests.support.chaos.machines import Machines, missing
+from tests.support.chaos.run import run
+from tests.support.chaos.take_over import TAKE_OVER
+from tests.support.machine.plugin import other_pythons
+
+PYTHONS = "3.11", "3.12", "3.13", "3.14"
+
+
+def _has_other_pythons() -> bool:
+    """Make the environments of other versions, as `make slow` does; False if there is none."""
+    others = [one for one in PYTHONS if one != "{}.{}".format(*sys.version_info)]
+    environments = [f".venv-{version}/.made" for version in others]
+    subprocess.run(["make", "-k", *environments], cwd=Path(__file__).parents[3], check=False)
+    return bool(other_pythons())
+
+
+def main() -> int:
+    """Returns the exit code."""
+    parser = argparse.ArgumentParser(description="Runs a cluster under one fault after the other.")
+    parser.add_argument("--minutes", type=float, default=2)
+    parser.add_argument("--seed", type=int, default=SystemRandom().randrange(10**6))
+    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--faults", default=",".join([TAKE_OVER, *FAULTS]))
+    given = parser.parse_args()
+    minutes, seed, count, faults = given.minutes, given.seed, given.nodes, given.faults.split(",")
+    lacking = missing()
+    if lacking:
+        faults = [name for name in faults if FAULTS.get(name) not in APART]
+        print(f"no node is cut off or has a full disk: {lacking}")
+    if change_python.__name__ in faults and not _has_other_pythons():
+        faults.remove(change_python.__name__)
+        print(f"all nodes have the same Python: this machine has no other of {', '.join(PYTHONS)}")
+    folder = Path(tempfile.mkdtemp(prefix="pyesdb-chaos-"))
+    began = time.monotonic()
+
+    def say(text: str) -> None:
+        print(text, flush=True)
+
+    say(f"SEED={seed} MINUTES={minutes:g} NODES={count} FAULTS={','.join(faults)} in {folder}")
+    try:
+        with nullcontext() if lacking else Machines(ascii_lowercase[:count]) as machines:
+            run(folder, seed, minutes * 60, say, faults, count=count, machines=machines)
+    except (Broken, TimeoutError) as error:
+        say(f"BROKEN with SEED={seed}: {error}")
+        say(f"The logs and directories of the nodes are in {folder}")
+        return 1
+    shutil.rmtree(folder)
+    say(f"all rules held, {time.monotonic() - began:.0f} s")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,350 @@
+"""The nodes of a cluster, which can be killed, paused, cut off and started again."""
+
+from __future__ import annotations
+
+import json
+import os
+import selectors
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, TypeVar
+
+import pyesdb
+from pyesdb.cluster.dev import LocalCluster, LocalNode
+from pyesdb.cluster.members import Cluster, Member, check_members
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.process import process_of
+from pyesdb.model.administration import ListCopies, Request, VerifyCatalog
+from pyesdb.model.results import CopyState, Problem, ReplicatedStore
+from pyesdb.operations.cluster import describe
+from tests.support.chaos.history import Broken
+from tests.support.chaos.machines import Machines
+from tests.support.cluster.monitoring import monitor_of
+
+T = TypeVar("T")
+START_S = 60.0
+_ASK = "import sys; from urllib.request import urlopen; print(urlopen(sys.argv[1]).read().decode())"
+
+
+class Wrapped(LocalCluster):
+    """Its nodes may differ in how they are started. With `machines` they are in a network."""
+
+    def __init__(self, folder: Path, count: int, machines: Machines | None) -> None:
+        super().__init__(folder, count)
+        self.machines = machines
+        self.pythons: dict[str, str] = {}
+        self.hurried: defaultdict[str, set[str]] = defaultdict(set)
+        """The arguments of hasty_node.py, by node."""
+        self.taking_over: set[str] = set()
+        if machines is not None:
+            machines.mount(folder)
+            self.members = check_members(
+                [Member(member.name, machines.host(member.name)) for member in self.members]
+            )
+
+    def _start(self, cluster: Cluster) -> LocalNode:
+        name = cluster.node
+        wrapper = [] if self.machines is None else self.machines.wrapper(name)
+        if name in self.taking_over:
+            wrapper += ["sh", "-c", 'exec "$@" --take-over', "sh"]
+        python = self.pythons.get(name, sys.executable)
+        if self.hurried[name]:
+            wrapper += [python, str(Path(__file__).with_name("hasty_node.py")), *self.hurried[name]]
+        elif name in self.pythons:
+            wrapper += ["sh", "-c", 'shift; exec "$0" "$@"', python]
+        return LocalNode(cluster, self.folder, wrapper)
+
+
+class Nodes:
+    """All nodes. `folder` has their directories and logs. Without `machines` all use loopback."""
+
+    def __init__(self, folder: Path, count: int = 3, machines: Machines | None = None) -> None:
+        self.folder = folder
+        self.machines = machines
+        self._majority = count // 2 + 1
+        self._cluster = Wrapped(folder.resolve(), count, machines)
+        self._mutex = threading.Lock()
+        self._healthy: set[str] = set()
+        self._begin = 0.0
+        self._with_majority: list[tuple[float, float]] = []
+
+    @property
+    def names(self) -> list[str]:
+        return [member.name for member in self._cluster.members]
+
+    def start(self) -> None:
+        """Start all nodes for the first time."""
+        self._cluster.start()
+        for name in self.names:
+            self._changed(name, healthy=True)
+
+    def launch_all(self, taking_over: str) -> None:
+        """Start all nodes for the first time, one with --take-over, without waiting for them."""
+        self._cluster.taking_over.add(taking_over)
+        self._cluster.nodes = [self._cluster.start_node(name) for name in self.names]
+
+    def stop(self) -> None:
+        """Stop everything that runs."""
+        for node in self._cluster.nodes:
+            if node.process.poll() is None:
+                node.process.send_signal(signal.SIGCONT)
+        self._cluster.stop()
+        for node in self._cluster.nodes:
+            if node.process.stdout is not None:
+                node.process.stdout.close()
+
+    def address(self, first: int = 0) -> str:
+        """The address of all nodes, which names another one first.
+
+        With an even number the client stays there, so that a store is written through all nodes.
+        """
+        turn = first % len(self.names)
+        url = self._url(self.names[turn:] + self.names[:turn])
+        return url if first % 2 else f"{url}{'&' if '?' in url else '?'}spread=off"
+
+    def _url(self, names: Sequence[str]) -> str:
+        members = {member.name: member for member in self._cluster.members}
+        places = [f"{members[name].host}:{members[name].port}" for name in names]
+        if self.machines is None:
+            return f"pyesdb://{','.join(places)}"
+        return f"pyesdb://{self._secret()}@{','.join(places)}?tls=off"
+
+    def _secret(self) -> str:
+        return (self.folder / "secret").read_text("utf-8")
+
+    def open(self, name: str) -> pyesdb.Database:
+        """What one node has."""
+        return pyesdb.open(self._url([name]))
+
+    def data(self, name: str) -> Path:
+        """The directory of a node."""
+        return self._cluster.folder / name
+
+    def said(self, name: str) -> str:
+        """All that a node has logged."""
+        return self._node(name).log.read_text("utf-8", "replace")
+
+    def copies(self) -> dict[str, list[CopyState]]:
+        """The copies of all stores, by node."""
+        return {name: self._ask(name, ListCopies()) for name in self.names}
+
+    def wait_for_logs(self) -> None:
+        """Wait until each log is complete on all nodes: only then it survives that one is lost.
+
+        Those of stores that are created meanwhile do not count.
+        """
+        end = time.monotonic() + START_S
+        missing = set(self._incomplete_logs())
+        while missing := missing.intersection(self._incomplete_logs()):
+            if time.monotonic() > end:
+                raise TimeoutError(
+                    f"after {START_S:.0f} s these logs have too few copies: {missing}"
+                )
+            time.sleep(0.2)
+
+    def _incomplete_logs(self) -> list[str]:
+        """The streams without a leader, or without two replicas that have everything."""
+        complete: dict[str, bool] = {}
+        for name in self.names:
+            kept = json.loads((self.data(name) / "log" / "server.json").read_bytes())
+            state = self._log_state(name)
+            if state.get("meta_cluster", {}).get("cluster_size") != len(self.names):
+                return [f"the group of {name}"]
+            for account in state.get("account_details", []):
+                for stream in account.get("stream_detail", []):
+                    group: dict[str, Any] = stream.get("cluster") or {}
+                    others: list[dict[str, Any]] = group.get("replicas") or []
+                    known = complete.setdefault(stream["name"], False)
+                    if group.get("leader") == kept["server_name"] and not known:
+                        current = [each["current"] for each in others]
+                        complete[stream["name"]] = current == [True, True]
+        return [name for name, done in complete.items() if not done]
+
+    def leader(self, store: str) -> str:
+        """The node whose server leads the log of a store. It has one after `wait_for_logs`."""
+        return self._log_of(store).leader
+
+    def first_entry(self, store: str) -> int:
+        """The first entry that the log of a store still has."""
+        return self._log_of(store).first
+
+    def _log_of(self, store: str) -> ReplicatedStore:
+        end = time.monotonic() + START_S
+        with pyesdb.open(self.address()) as db:
+            while time.monotonic() < end:
+                for found in describe(db, store).stores:
+                    if found.leader:
+                        return found
+        raise TimeoutError(f"the log of {store} has no leader though a majority runs")
+
+    def _log_state(self, name: str) -> dict[str, Any]:
+        """What a nats-server says on its monitoring port, which is on the loopback of its node."""
+        monitor, path = monitor_of(self.data(name)), "/jsz?accounts=true&streams=true"
+        if self.machines is None:
+            return monitor.ask(path) or {}
+        found = subprocess.run(
+            [
+                *self.machines.wrapper(name),
+                sys.executable,
+                "-Ic",
+                _ASK,
+                f"http://{LOOPBACK}:{monitor.port}{monitor.base_path}{path}",
+            ],
+            check=False,
+            capture_output=True,
+        )
+        return json.loads(found.stdout or b"{}")
+
+    def verify_catalog(self, name: str) -> Sequence[Problem]:
+        """What is wrong with a node's copy of the catalog."""
+        return self._ask(name, VerifyCatalog()).problems
+
+    def _ask(self, name: str, request: Request[T]) -> T:
+        with self.open(name) as db:
+            return db._backend.administer(request)  # pyright: ignore[reportPrivateUsage]
+
+    # -- faults
+
+    def signal(self, name: str, number: signal.Signals, *, node: bool, log: bool) -> None:
+        """Send a signal to the process of a node, or that of its nats-server, or both."""
+        if number is not signal.SIGCONT:
+            self._changed(name, healthy=False)
+        if log and (pid := process_of(self.data(name) / "log")) is not None:
+            os.kill(pid, number)
+        if node:
+            self._node(name).process.send_signal(number)
+
+    def end(self, name: str) -> None:
+        """End a node as an operator does, and wait for it."""
+        self.signal(name, signal.SIGTERM, node=True, log=False)
+        self._node(name).process.wait(START_S)
+
+    def kill_log(self, name: str) -> None:
+        """Kill the nats-server of a node, and wait until the node has started it again."""
+        folder = self.data(name) / "log"
+        killed = process_of(folder)
+        self.signal(name, signal.SIGKILL, node=False, log=True)
+        end = time.monotonic() + START_S
+        while process_of(folder) in (None, killed):
+            if time.monotonic() > end:
+                raise TimeoutError(f"{name} has no nats-server after {START_S:.0f} s")
+            time.sleep(0.05)
+        self._changed(name, healthy=True)
+
+    def begin(self, names: Sequence[str]) -> None:
+        """Start nodes whose processes have ended, and wait until they are ready."""
+        for name in names:
+            self.launch(name)
+        self.wait_until_ready(names)
+
+    def launch(self, name: str) -> None:
+        """Start a node when its process has ended, without waiting until it is ready."""
+        old = self._node(name)
+        old.process.wait(START_S)
+        if old.process.stdout is not None:
+            old.process.stdout.close()
+        self._cluster.nodes[self.names.index(name)] = self._cluster.start_node(name)
+
+    def wait_until_ready(self, names: Sequence[str]) -> None:
+        """Wait for nodes that were launched."""
+        for name in names:
+            if not self.gets_ready(name):
+                raise Broken(f"node {name} did not start again: {self.last_words(name)}")
+
+    def gets_ready(self, name: str) -> bool:
+        """Wait until a node that was launched is ready, or has ended."""
+        output = self._node(name).process.stdout
+        assert output is not None
+        with selectors.DefaultSelector() as events:
+            events.register(output, selectors.EVENT_READ)
+            if not events.select(START_S):
+                raise TimeoutError(f"node {name} was not ready within {START_S:.0f} s")
+        is_ready = bool(output.readline())
+        self._changed(name, healthy=is_ready)
+        return is_ready
+
+    def has_ended(self, name: str) -> bool:
+        """Whether the process of a node has ended."""
+        return self._node(name).process.poll() is not None
+
+    def last_words(self, name: str) -> str:
+        """The last line that a node has logged."""
+        return self._node(name).last_words()
+
+    def change_python(self, name: str, python: str) -> None:
+        """From its next start on, a node runs with this interpreter."""
+        self._cluster.pythons[name] = python
+
+    def hurry(self, name: str, what: str) -> None:
+        """From its next start on, a node does something all the time (hasty_node.py)."""
+        self._cluster.hurried[name].add(what)
+
+    @contextmanager
+    def hurrying(self, name: str, what: str) -> Generator[None]:
+        """The same for a block that starts the node. Afterwards it is restarted as it was."""
+        self.hurry(name, what)
+        yield
+        self._cluster.hurried[name].discard(what)
+        self.wait_for_logs()
+        self.end(name)
+        self.begin([name])
+
+    def is_hurrying(self, what: str) -> bool:
+        """Whether any node does that."""
+        return any(what in found for found in self._cluster.hurried.values())
+
+    def cut_off(self, name: str, seconds: float) -> None:
+        """Unplug a node for a while. Only with `machines`."""
+        assert self.machines is not None
+        self._changed(name, healthy=False)
+        self.machines.cut_off(name)
+        time.sleep(seconds)
+        self.machines.join(name)
+        self._changed(name, healthy=True)
+
+    def separate(self, one: str, other: str, seconds: float) -> None:
+        """Let two nodes not reach each other for a while. Only with `machines`."""
+        assert self.machines is not None
+        self.machines.separate(one, other)
+        time.sleep(seconds)
+        self.machines.connect(one, other)
+
+    def fill_disk(self, name: str, seconds: float) -> None:
+        """Leave a node without disk space for a while. Only with `machines`."""
+        assert self.machines is not None
+        self._changed(name, healthy=False)
+        self.machines.fill(name)
+        time.sleep(seconds)
+        self.machines.make_room(name)
+        self._changed(name, healthy=True)
+
+    def recovered(self, name: str) -> None:
+        """Note that a node can work again."""
+        self._changed(name, healthy=True)
+
+    def with_majority(self) -> list[tuple[float, float]]:
+        """The times when a majority of the nodes was healthy."""
+        with self._mutex:
+            is_healthy = len(self._healthy) >= self._majority
+            end = [(self._begin, time.monotonic())] if is_healthy else []
+            return self._with_majority + end
+
+    def _changed(self, name: str, *, healthy: bool) -> None:
+        with self._mutex:
+            before = len(self._healthy) >= self._majority
+            (self._healthy.add if healthy else self._healthy.discard)(name)
+            after = len(self._healthy) >= self._majority
+            if after and not before:
+                self._begin = time.monotonic()
+            elif before and not after:
+                self._with_majority.append((self._begin, time.monotonic()))
+
+    def _node(self, name: str) -> LocalNode:
+        return self._cluster.nodes[self.names.index(name)]

@@ -1,0 +1,265 @@
+"""One run: start the nodes and the programs, inject faults, stop, and check everything."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from random import Random
+
+import pyesdb
+from pyesdb.model.errors import Corrupt, Unavailable
+from pyesdb.model.results import CopyState
+from tests.support.chaos.faults import FAULTS
+from tests.support.chaos.history import (
+    Broken,
+    Event,
+    check_events,
+    check_order,
+    longest_pause,
+    longest_wait,
+)
+from tests.support.chaos.load import CONSUMED, SHARED, Load, as_event
+from tests.support.chaos.machines import Machines
+from tests.support.chaos.nodes import Nodes
+from tests.support.chaos.take_over import TAKE_OVER, take_over
+from tests.support.chaos.tenants import STORES
+
+SETTLE_S = 60.0
+"""How long the nodes may take to have the same entries after the last fault."""
+PAUSE_MAX_S = 10.0
+"""How long a store may take no writes while a majority is healthy."""
+
+
+def run(
+    folder: Path,
+    seed: int,
+    seconds: float,
+    say: Callable[[str], None],
+    faults: Sequence[str],
+    pause_max_s: float = PAUSE_MAX_S,
+    count: int = 3,
+    machines: Machines | None = None,
+    tenants: int = STORES,
+) -> None:
+    """Raises Broken if a rule does not hold. `faults`: their names; `count`: that of the nodes."""
+    random = Random(seed)
+    nodes = Nodes(folder, count, machines)
+    load = Load(nodes.address, seed, tenants)
+    try:
+        began = time.monotonic()
+        if TAKE_OVER in faults:
+            say(take_over(nodes, load, random))
+        else:
+            nodes.start()
+        say(f"{count} nodes run after {time.monotonic() - began:.1f} s")
+        with pyesdb.open(nodes.address()) as db:
+            there = db.list_stores()
+            for store in (*SHARED, *load.tenants.stores):
+                if store not in there:
+                    db.create_store(store)
+        running = time.monotonic()
+        load.start()
+        try:
+            _inject(nodes, load, random, seconds, say, [one for one in faults if one != TAKE_OVER])
+            healthy = _since(nodes, running)  # until here, programs have tried to write
+        finally:
+            load.stop()
+        _check(nodes, load, say)
+        pause, at = longest_pause(load.acknowledged(), healthy)
+        say(f"the longest pause of all writes with a healthy majority: {pause:.1f} s")
+        if pause > pause_max_s:
+            raise Broken(f"no write for {pause:.1f} s, from {at:.1f} on, though two nodes ran")
+        pause, store = longest_wait(load.tenants.waits, healthy)
+        say(f"the longest pause of one store with a healthy majority: {pause:.1f} s")
+        if pause > pause_max_s:
+            raise Broken(f"{store} took no write for {pause:.1f} s, though two nodes ran")
+    finally:
+        nodes.stop()
+
+
+def _inject(
+    nodes: Nodes,
+    load: Load,
+    random: Random,
+    seconds: float,
+    say: Callable[[str], None],
+    faults: Sequence[str],
+) -> None:
+    """One fault after the other, each when writes go on after the one before."""
+    begin = time.monotonic()
+    left = random.sample(faults, len(faults))  # each once, also if that takes longer
+    _wait_for_writes(load)
+    while left or (faults and time.monotonic() < begin + seconds):
+        if not left:
+            left = random.sample(faults, len(faults))
+        nodes.wait_for_logs()
+        fault = FAULTS[left.pop()]
+        at = time.monotonic()
+        done = fault(nodes, random)
+        say(f"{at - begin:5.1f} s: {done}; all nodes run after {time.monotonic() - at:.1f} s")
+        _wait_for_writes(load)
+        since = _since(nodes, at)
+        pause = longest_pause(load.acknowledged(), since)[0]
+        wait, store = longest_wait(list(load.tenants.waits), since)
+        say(f"         all writes paused for {pause:.1f} s; those of {store} for {wait:.1f} s")
+
+
+def _since(nodes: Nodes, at: float) -> list[tuple[float, float]]:
+    """The times after `at` when a majority was healthy."""
+    return [(max(at, start), end) for start, end in nodes.with_majority() if end > at]
+
+
+def _wait_for_writes(load: Load) -> None:
+    """Wait until the shared stores have taken some more, and each of the others one."""
+    count, end = len(load.acknowledged()), time.monotonic() + SETTLE_S
+    tenants, before = load.tenants, len(load.tenants.waits)
+    while True:
+        waiting = set(tenants.stores) - {wait.store for wait in tenants.waits[before:]}
+        if not waiting and len(load.acknowledged()) >= count + 20:
+            return
+        if load.failures:
+            raise Broken(load.failures[0])
+        if time.monotonic() > end:
+            stores = ", ".join(sorted(waiting) or SHARED)
+            raise TimeoutError(
+                f"no writes to {stores} within {SETTLE_S:.0f} s though all nodes run"
+            )
+        time.sleep(0.1)
+
+
+def _check(nodes: Nodes, load: Load, say: Callable[[str], None]) -> None:
+    if load.failures:
+        raise Broken(load.failures[0])
+    outcomes = Counter(write.outcome for write in load.writes)
+    say(f"writes: {dict(outcomes)}; linearizable reads: {len(load.seen)}")
+    say(f"events handled: {len(load.handled)}; stores with a whole life: {len(load.lives)}")
+    say(f"errors: {dict(load.errors)}")
+    began = time.monotonic()
+    _wait_for_equal_copies(nodes)
+    say(f"all copies are equal after {time.monotonic() - began:.1f} s")
+    _check_catalogs(nodes, say)
+    stored = {store: _equal_events(nodes, store) for store in (*SHARED, *load.tenants.stores)}
+    for store, events in stored.items():
+        check_events(store, load.writes, events)
+        if gone := {event for where, event in load.read if where == store} - set(events):
+            raise Broken(f"{store}: a reader has seen {min(gone)}, which is not there")
+    _check_lives(nodes, load)
+    _check_handled(nodes, load, stored[SHARED[0]])
+    for store, events in stored.items():
+        for stream in {event.stream for event in events}:
+            check_order(
+                [each for each in load.writes if (each.store, each.stream) == (store, stream)],
+                [each for each in load.seen if (each.store, each.stream) == (store, stream)],
+                [event for event in events if event.stream == stream],
+            )
+
+
+def _check_catalogs(nodes: Nodes, say: Callable[[str], None]) -> None:
+    """Damage that no call has met yet is found, and gone after a restart."""
+    for name in nodes.names:
+        problems = nodes.verify_catalog(name)
+        if problems:
+            say(f"the catalog of {name} is damaged: {problems[0]}")
+            nodes.end(name)
+            nodes.begin([name])
+            if problems := nodes.verify_catalog(name):
+                raise Broken(f"the catalog of {name} stays damaged: {problems[0]}")
+
+
+def _check_lives(nodes: Nodes, load: Load) -> None:
+    """Stores that were removed and recovered are whole, and erased ones are gone."""
+    for name in nodes.names:
+        with nodes.open(name) as db:
+            there = db.list_stores()
+            for store, ids in load.lives.items():
+                if (store in there) != (ids is not None):
+                    raise Broken(f"{name}: store {store} should {'' if ids else 'not '}exist")
+                found = (
+                    [event.json()["id"] for event in db.store(store).read_all()] if ids else None
+                )
+                if found != ids:
+                    raise Broken(f"{name}: store {store} has {found}, not {ids}")
+
+
+def _check_handled(nodes: Nodes, load: Load, events: Sequence[Event]) -> None:
+    """Every event is handled, and those of a stream in their order."""
+    with pyesdb.open(nodes.address()) as db, db.store(SHARED[0]).consume(CONSUMED) as consumer:
+        end = time.monotonic() + SETTLE_S
+        while missing := set(events) - set(load.handled):
+            event = consumer.get(timeout=1)
+            if event is not None:
+                consumer.ack(event)
+                load.handled.append(as_event(event))
+            elif time.monotonic() > end:
+                raise Broken(f"{len(missing)} events were never handled, such as {min(missing)}")
+    last: dict[str, int] = {}
+    for event in dict.fromkeys(load.handled):
+        if event.version != last.get(event.stream, -1) + 1:
+            raise Broken(f"{event} was handled after version {last.get(event.stream)}")
+        last[event.stream] = event.version
+
+
+def _wait_for_equal_copies(nodes: Nodes) -> None:
+    end = time.monotonic() + SETTLE_S
+    while True:
+        try:
+            copies = nodes.copies()
+        except Unavailable as error:
+            problem = str(error)
+        else:
+            problem = _difference(copies)
+        if not problem:
+            return
+        if time.monotonic() > end:
+            raise Broken(f"the copies differ after {SETTLE_S:.0f} s: {problem}")
+        time.sleep(0.2)
+
+
+def _difference(copies: dict[str, list[CopyState]]) -> str:
+    """What differs between the nodes; "": nothing. Raises Broken if that will never end.
+
+    Each store is on three of them, the catalog on all.
+    """
+    chains: dict[tuple[str, int, int], tuple[str, str]] = {}
+    for name, found in copies.items():
+        for copy in found:
+            if copy.problem:
+                return f"{name}: {copy}"
+            place = copy.store_id, copy.incarnation, copy.entry
+            other, chain = chains.setdefault(place, (name, copy.chain))
+            if chain != copy.chain:
+                raise Broken(f"{other} and {name} have applied different entries: {place}")
+    all_copies = [copy for found in copies.values() for copy in found]
+    having = Counter((copy.store_id, copy.incarnation, copy.entry) for copy in all_copies)
+    for place, count in having.items():
+        if count != (3 if place[1] else len(copies)):
+            return f"{count} nodes have {place}"
+    return ""
+
+
+def _equal_events(nodes: Nodes, store: str) -> list[Event]:
+    """The events of a store, which all nodes have."""
+    found: dict[str, list[Event]] = {}
+    for name in nodes.names:
+        end = time.monotonic() + SETTLE_S
+        while problem := _damage(nodes, name, store):  # it was found just now, and will be repaired
+            if time.monotonic() > end:
+                raise Broken(f"{name}: {store} stays damaged: {problem}")
+            time.sleep(0.2)
+        with nodes.open(name) as db:
+            found[name] = [as_event(event) for event in db.store(store).read_all()]
+        if found[name] != found["a"]:
+            raise Broken(f"{store}: a and {name} have different events")
+    return found["a"]
+
+
+def _damage(nodes: Nodes, name: str, store: str) -> str:
+    """What is wrong with a node's copy of a store; "": nothing."""
+    try:
+        with nodes.open(name) as db:
+            report = db.store(store).verify()
+    except (Unavailable, Corrupt) as error:
+        return str(error)
+    return "" if report.ok else str(report)

@@ -1,0 +1,20 @@
+"""Moves logs between nodes without a nats-server."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import Mock
+
+from pyesdb.cluster.placement import Placement
+from pyesdb.cluster.upkeep.moving_logs import MovingLogs
+
+
+def moving(placement: Placement, streams: Any) -> tuple[MovingLogs, Mock, Mock]:
+    """The duty of node a, its node, and what it asks JetStream."""
+    others = {f"{name}-1" for name in placement.nodes[1:]}
+    server = Mock(server_name="a-1", group=Mock(connected=lambda: others, emptied=frozenset()))
+    server.cluster.node = "a"
+    node, connection = Mock(), Mock()
+    node.catalog.placement = lambda: placement.rules
+    found = MovingLogs(server, connection, Mock(placement=placement, streams=streams), node)
+    return found, node, connection.ask

@@ -1,0 +1,189 @@
+"""Three nodes in this process, each with its directory, over three real nats-servers.
+
+The nats-servers are shared by all tests of a process, and each database has streams of its own.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import tempfile
+import time
+from collections.abc import Collection
+from contextlib import ExitStack, closing, suppress
+from functools import cache
+from itertools import count, cycle
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+from pyesdb import Database
+from pyesdb.cluster.logs.comparison import has_all
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.members import Member, cluster_of
+from pyesdb.cluster.nats.connection import NatsConnection
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.supervisor import LogServer
+from pyesdb.cluster.placement import Placement
+from pyesdb.embedded.database import node_of, open_directory
+from pyesdb.model.administration import ListCopies
+from pyesdb.model.errors import Unavailable
+from pyesdb.model.results import CopyState
+from pyesdb.node import directory
+from pyesdb.node.copies.backup import write_backup
+from tests.support.cluster.ports import free_ports
+
+NAMES = "abc"
+_numbers = count()
+at_the_end = ExitStack()
+"""Closed after all tests. Not by `atexit`, which the process of a mutant does not run."""
+
+
+@cache
+def log_servers() -> list[LogServer]:
+    """Three nats-servers that have formed a cluster. They end after all tests."""
+    return start_log_servers(NAMES, at_the_end)
+
+
+def start_log_servers(names: str, stack: ExitStack) -> list[LogServer]:
+    """The nats-servers of these nodes, which have formed a cluster. They end with the stack."""
+    root = os.environ.get("PYTEST_DEBUG_TEMPROOT")
+    folder = Path(tempfile.mkdtemp(prefix="pyesdb-logs-", dir=root))
+    ports = free_ports(2 * len(names))
+    members = [Member(name, LOOPBACK, ports.pop(), ports.pop()) for name in names]
+    servers = [
+        LogServer(cluster_of("tests", name, members, "a secret of tests"), folder / name)
+        for name in names
+    ]
+
+    def end() -> None:
+        """Soon, because a worker of pytest-xdist is killed if it takes long to end."""
+        for server in servers:
+            server._stopping.set()  # else it would start the process again
+            if pid := server._pid():
+                os.kill(pid, signal.SIGKILL)
+        for server in servers:
+            server.stop()
+        shutil.rmtree(folder, ignore_errors=True)
+
+    stack.callback(end)
+    for server in servers:
+        server.start()
+    for server in servers:
+        server.wait_until_formed(60)
+    return servers
+
+
+class Nodes:
+    """The nodes of one database. It can be closed and opened again."""
+
+    def __init__(
+        self, base: Path, names: str = NAMES, servers: list[LogServer] | None = None
+    ) -> None:
+        self._servers = servers
+        self.base = base
+        self.names = names
+        self.prefix = f"test{next(_numbers)}"
+        self.identity = str(uuid4())
+        self.databases: list[Database] = []
+        self.renewals: list[None] = []
+        """One item for each copy that is being replaced. Its calls may be told to try again."""
+        self._ends: list[Any] = []
+
+    def open(self, **options: Any) -> None:
+        """Open all nodes."""
+        given = {"durability": "fsync", "timeout": 15.0, "config": None, "exclusive": False}
+        given |= {name: options[name] for name in given if name in options}
+        for name, server in zip(self.names, cycle(self._servers or log_servers())):
+            connection = NatsConnection(server.url, server.user, server.password)
+            connection.open(10)
+            placement = Placement(self.names, name, 3)
+            replication = Replication(connection, placement, self, self.prefix)
+            replication.start()
+            self._ends += [replication.close, connection.close]
+            replication.create("$system", 0)
+            directory.join(self.base / name, self.identity)
+            backend = open_directory(
+                self.base / name, create=False, read_only=False, replication=replication, **given
+            )
+            self.databases.append(Database(backend))
+
+    def close(self) -> None:
+        for database in self.databases:
+            database.close()
+        for end in self._ends:
+            end()
+        self.databases, self._ends = [], []
+
+    def catch_up(self) -> None:
+        """Let every node apply what is in the log of the catalog now."""
+        for database in self.databases:
+            node_of(database).system.catch_up(60)
+
+    def discard(self) -> None:
+        """Close for good, and delete the logs: each idle one would slow down all later tests."""
+        self.close()
+        server = (self._servers or log_servers())[0]
+        connection = NatsConnection(server.url, server.user, server.password)
+        connection.open(10)
+
+        async def delete() -> None:
+            found = await connection.ask("STREAM.NAMES", {"subject": f"{self.prefix}.log.*"})
+            for name in found["streams"] or []:
+                await connection.ask(f"STREAM.DELETE.{name}")
+
+        with closing(connection), suppress(Unavailable):
+            connection.call(delete(), 30)
+
+    @property
+    def replications(self) -> list[Any]:
+        """What each node has its logs from."""
+        return [database._backend.node.replication for database in self.databases]  # type: ignore[attr-defined]
+
+    # -- as `cluster.logs.replication.CopySource`, and as `cluster.peers.Peers`
+
+    def database(self, member: Member) -> Any:
+        return self.databases[self.names.index(member.name)]._backend
+
+    def ask(self, member: Member, request: Any, timeout_s: float) -> Any:
+        del timeout_s
+        return self.database(member).administer(request)
+
+    def copies(self, member: Member, *, durable: bool) -> list[Any]:
+        found: list[Any] = self.database(member).administer(ListCopies(durable=durable))
+        return found
+
+    def _having(self, store_id: str, incarnation: int, hosts: Collection[str] = NAMES) -> list[Any]:
+        found: list[Any] = []
+        for name, database in zip(self.names, self.databases, strict=False):  # some may be opening
+            if name not in hosts:
+                continue
+            backend: Any = database._backend
+            copies = backend.administer(ListCopies(store_id))
+            if any(copy.incarnation == incarnation and not copy.problem for copy in copies):
+                found.append(backend)
+        return found
+
+    def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
+        for backend in self._having(store_id, incarnation, self.names):
+            write_backup(backend.node, store_id, path, None)
+            return
+        raise Unavailable("no other node has a copy")
+
+    def wait_for_copies(
+        self, store_id: str, incarnation: int, hosts: Collection[str], count: int, wait_s: float
+    ) -> None:
+        end = time.monotonic() + wait_s
+        while len(self._having(store_id, incarnation, hosts)) < count:
+            assert time.monotonic() < end
+            time.sleep(0.01)
+
+    def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
+        wanted = ListCopies(copy.store_id, durable=True, marks=True)
+        for name, database in zip(self.names, self.databases, strict=True):
+            backend: Any = database._backend
+            found = backend.administer(wanted) if name in hosts else []
+            if name in hosts and not any(each.kept and has_all(each, copy) for each in found):
+                return False
+        return True

@@ -1,0 +1,36 @@
+"""Placements with zones, and descriptions of logs."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pyesdb.cluster.placement import Placement
+from pyesdb.node.replication import PlacementRules
+
+
+def placed(zones: str, copies: int = 3, drained: str = "", own: int = 0) -> Placement:
+    """Nodes a, b, ... with one letter each for their zones; a space for none.
+
+    `own`: the setting `replicas` of store 3.
+    """
+    names = "abcdefghi"[: len(zones)]
+    found = Placement(names, "a", copies)
+    known = {name: zone for name, zone in zip(names, zones, strict=True) if zone != " "}
+    found.follow(PlacementRules(frozenset(drained), known, {3: own} if own else {}))
+    return found
+
+
+def log(nodes: str, count: int = 3, without: str = "", **group: Any) -> dict[str, Any]:
+    """A log on these nodes, whose tags exclude those in `without`."""
+    leader, *others = [f"{name}-1" for name in nodes]
+    replicas = [{"name": name, "active": 1} for name in others]
+    config = {"name": "pyesdb-3", "num_replicas": count, "metadata": {"store": "shop"}}
+    return {
+        "config": config | (excluding(without) if without else {}),
+        "state": {"messages": 0, "first_seq": 0, "last_seq": 0, "bytes": 0},
+        "cluster": {"leader": leader, "replicas": replicas, **group},
+    }
+
+
+def excluding(nodes: str) -> dict[str, Any]:
+    return {"placement": {"tags": [f"!node:{node}" for node in nodes]}}

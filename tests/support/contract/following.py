@@ -1,0 +1,15 @@
+"""Takes events from a follower."""
+
+from __future__ import annotations
+
+from typing import Any
+
+SOON_S = 60.0
+"""Longest wait for what must come: only a broken follower needs it."""
+
+
+def taken(follower: Any, count: int) -> list[Any]:
+    """The next `count` events, which must come."""
+    found = [follower.get(SOON_S) for _ in range(count)]
+    assert None not in found
+    return found

@@ -1,0 +1,62 @@
+"""Runs the Python blocks of a page as one program."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).parents[3]
+
+
+PROGRAMS = Path(__file__).parent / "programs"
+
+
+BLOCK = re.compile(r"^```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+
+
+ADDRESS = "pyesdb://127.0.0.1:2115"
+"""The README's block with this address needs a server, so test_readme_server.py runs it."""
+
+
+def program(page: Path) -> str:
+    """The page's blocks as one program whose line numbers are those of the page."""
+    text = page.read_text("utf-8")
+    lines = [""] * (text.count("\n") + 1)
+    for block in BLOCK.finditer(text):
+        if page.name == "README.md" and ADDRESS in block[1]:
+            continue
+        first = text.count("\n", 0, block.start(1))
+        for offset, line in enumerate(block[1].splitlines()):
+            lines[first + offset] = line
+    return "\n".join(lines)
+
+
+NEEDS = {
+    "pandas-duckdb": ("pandas", "duckdb"),
+    "fastapi": ("fastapi", "httpx2", "uvicorn"),
+    "litestar": ("litestar", "httpx", "uvicorn"),
+    "django": ("django", "gunicorn", "httpx"),
+    "celery": ("celery",),
+}
+"""Packages that requirements/check.txt installs and requirements/test.txt does not, by page."""
+
+
+def run(script: Path) -> None:
+    """Run a page, in a session of its own: what it started ends with it, also when it hangs."""
+    process = subprocess.Popen(
+        [sys.executable, "-W", "error", str(script)], cwd=script.parent, text=True,
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True,
+        env={k: v for k, v in os.environ.items() if not k.startswith("PYESDB_")},
+    )  # fmt: skip
+    try:
+        output, _ = process.communicate(timeout=100)
+    except BaseException:
+        os.killpg(process.pid, signal.SIGKILL)
+        process.communicate()
+        raise
+    assert process.returncode == 0, output
+
+
+WITHOUT_A_PAGE = "statements.py", "other_stores.py"

@@ -1,0 +1,84 @@
+"""The options of these tests. `pytest --help` shows them.
+
+They are read before any conftest.py is imported, so modules may use `chosen` when they load.
+Programs that are not run by pytest get the defaults.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, fields
+from typing import Any, NoReturn
+
+import pytest
+
+TARGETS = (
+    *("sync", "async", "remote", "remote-async", "bytes"),
+    *("cluster", "cluster-async", "cluster-elsewhere"),
+)
+KINDS = "default", "created", "recovered", "restored", "copied", "idle", "replicated"
+OPTIONAL = "nats", "postgresql", "history", "encryption"
+
+
+def _option(default: Any, help: str, **parsing: Any) -> Any:
+    return field(default=default, metadata={"help": help, **parsing})
+
+
+def _repeated(choices: tuple[str, ...], help: str) -> Any:
+    parsing = {"help": f"{help}; may be repeated", "choices": choices, "action": "append"}
+    return field(default=(), metadata=parsing)
+
+
+@dataclass
+class Options:
+    """One field for each option."""
+
+    target: Sequence[str] = _repeated(
+        TARGETS, "run every test of the contract through this interface"
+    )
+    kind: Sequence[str] = _repeated(KINDS, "run the contract on this kind of store only")
+    replicated: bool = _option(
+        False, "send the writes of all stores through a simulated log", action="store_true"
+    )
+    require: Sequence[str] = _repeated(OPTIONAL, "fail, and do not skip, if the machine lacks this")
+    seed: str = _option("", "repeat the random choices of the run that printed this seed")
+    minutes: float = _option(10.0, "how long the tests marked `stress` run (10)", type=float)
+    stores: int = _option(3000, "how many stores the stress test of a fleet has (3000)", type=int)
+    shrink: bool = _option(
+        False, "let hypothesis shorten a failing example, which takes minutes", action="store_true"
+    )
+    replay: int = _option(16, "replay the log of one in so many stores (16); 0: none", type=int)
+
+    def as_arguments(self) -> list[str]:
+        """The same options, for another run of pytest."""
+        arguments: list[str] = []
+        for name, value in vars(self).items():
+            if value is True:
+                arguments.append(f"--{name}")
+            elif value != getattr(Options(), name):
+                values = value if isinstance(value, list) else [value]
+                arguments += [f"--{name}={one}" for one in values]
+        return arguments
+
+
+chosen = Options()
+
+
+def absent(what: str, why: str) -> NoReturn:
+    """Skip a test that needs something optional, or fail it if that is required."""
+    if what in chosen.require:
+        pytest.fail(f"--require={what}: {why}")
+    pytest.skip(why)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    group = parser.getgroup("pyesdb-tests", "the tests of PyESDB")
+    for option in fields(Options):
+        group.addoption(f"--{option.name}", default=None, **option.metadata)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    for option in fields(Options):
+        if (value := getattr(early_config.known_args_namespace, option.name)) is not None:
+            setattr(chosen, option.name, value)

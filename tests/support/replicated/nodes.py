@@ -1,0 +1,116 @@
+"""Databases whose stores are all replicated, `$system` included, each over a simulated log."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pyesdb.log.contract import Batch, Deliver, Standing, State
+from pyesdb.model.errors import Unavailable
+from pyesdb.node import registry
+from pyesdb.node.directory import is_database
+from pyesdb.node.node import Node
+from pyesdb.store.offline.commit import incarnation_of, last_entry
+from pyesdb.telemetry.clock import now_us
+from tests.support.replicated.simulated import FaultRates, SharedLog, SimulatedLog
+
+
+class Replicated:
+    """The logs of one directory, a `node.replication.Replication`. They outlive its nodes."""
+
+    default_replicas = replicas_max = 1
+
+    def __init__(self, rates: FaultRates | None = None) -> None:
+        self._rates = rates
+        self.logs: dict[int, SharedLog] = {}
+        """By incarnation."""
+
+    def create(self, store_id: str, incarnation: int, after: int = 0) -> None:
+        if incarnation not in self.logs:
+            seed = len(self.logs)
+            self.logs[incarnation] = SharedLog(seed, now_us, self._rates, after)
+
+    def log(self, store_id: str, incarnation: int) -> StoreLog:
+        return StoreLog(self.logs[incarnation])
+
+    def place_by(self, rules: Any) -> None:
+        pass
+
+    def keeps(self, incarnation: int) -> bool:
+        return True
+
+    def is_kept(self, copy: Any) -> bool:
+        return False
+
+    def stale_since(self, incarnation: int) -> int | None:
+        return None
+
+    def first_entry(self, incarnation: int) -> int:
+        return self.logs[incarnation].after + 1
+
+    def catalog_begins(self) -> int:
+        return 0
+
+    def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
+        raise Unavailable("no other node has a copy")
+
+    def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:
+        pass
+
+    def delete(self, incarnation: int) -> None:
+        self.logs.pop(incarnation, None)
+
+
+class StoreLog:
+    """A member that joins its log when it starts."""
+
+    def __init__(self, shared: SharedLog) -> None:
+        self._shared = shared
+        self._member: SimulatedLog | None = None
+
+    def start(self, applied: int, clock: int, deliver: Deliver) -> None:
+        if self._member is None:
+            self._member = self._shared.member()
+            self._member.start(applied, clock, deliver)
+            self._shared.run()
+        else:
+            self._member.start(applied, clock, deliver)
+
+    def propose(self, batch: Batch) -> None:
+        assert self._member is not None
+        self._member.propose(batch)
+
+    def settled(self, batch: Batch) -> None:
+        assert self._member is not None
+        self._member.settled(batch)
+
+    @property
+    def standing(self) -> Standing:
+        return self._member.standing if self._member else Standing(State.OPEN)
+
+    def close(self) -> None:
+        if self._member is not None:
+            self._member.close()
+
+
+def replicate(patch: pytest.MonkeyPatch) -> None:
+    """Let every directory that this process opens from now on replicate its stores."""
+    replicated: dict[Path, Replicated] = {}
+
+    def node(base: Path, **options: Any) -> Node:
+        logs = None if options["read_only"] else replicated.setdefault(base, Replicated())
+        if logs is not None:
+            stores = list(base.glob("stores/*/store.db")) if is_database(base) else []
+            for file in stores:  # of a directory that was copied
+                incarnation = incarnation_of(file, None)
+                if incarnation is not None:
+                    logs.create(file.parent.name, incarnation, last_entry(file, None))
+            logs.create("$system", 0)
+        return Node(base, **options, replication=logs)
+
+    def without(base: Path, *, replication: None = None, **options: Any) -> Node:
+        return node(base, **options)
+
+    patch.setattr(registry, "Node", without)

@@ -1,0 +1,139 @@
+"""On which faces and kinds of stores each test runs, and which of these `make slow` runs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+from zlib import crc32
+
+import pytest
+
+from tests.support.contract.applies import inapplicable
+from tests.support.options import chosen
+
+REMOTE = "remote", "remote-async"
+"""Both halves of the client, with a server in this process. Only the contract is tested on them."""
+
+CLUSTER = "cluster", "cluster-async", "cluster-elsewhere"
+"""The same with three nodes of a cluster behind it; the last one through another node, which has no
+stores. They run when `--target` names them."""
+
+FACES = tuple(chosen.target) or ("sync", "async", *REMOTE)
+"""`--target` may also name "bytes" (contract/bytes.py), as `make slow` does for a part."""
+
+LOCAL = tuple(face for face in FACES if face not in REMOTE + CLUSTER)
+KINDS: dict[str, tuple[str, ...]] = {
+    "default": FACES,
+    "created": ("sync",),
+    "recovered": ("sync",),
+    "restored": ("sync",),
+    "copied": ("async",),
+    "idle": ("async",),
+    "replicated": LOCAL,
+}
+"""Kinds of stores, and the faces on which the contract is tested. Both faces share the code that
+creates a store, so one is enough for most kinds. To a client, all kinds are alike. An idle one
+closes its files before each call. The writes of a replicated one go through a simulated log
+(tests/support/replicated/nodes.py)."""
+
+if chosen.kind:
+    KINDS = {kind: KINDS[kind] for kind in chosen.kind}
+
+OFTEN = "default"
+"""The kind that every run tests; `make slow` runs the tests on the others. What does not depend on
+the kind is tested on a created store, `own_store`."""
+
+QUICKLY = (
+    "test_append",
+    "test_expected_version",
+    "test_consuming",
+    "test_freeze",
+    "test_idempotence",
+    "test_tracking",
+)
+"""Modules that every run tests on replicated stores as well."""
+
+QUICKLY_REMOTE = (
+    "test_append",
+    "test_backup",
+    "test_consuming",
+)
+"""Modules that every run tests through a server as well, on both halves of the client."""
+
+QUICKLY_ASYNC = (
+    "test_append",
+    "test_async_",
+    "test_consuming",
+    "test_follow",
+    "test_opening",
+    "test_read_all",
+)
+"""Beginnings of the names of the contract's modules that `make test` runs on the asynchronous half
+as well. CI runs the whole contract on that half with the newest Python."""
+
+REPLICATED = chosen.replicated
+"""Whether all databases of this run are replicated, `$system` included (`make slow`)."""
+
+EVERYWHERE = bool(chosen.target)
+"""Whether each test runs on all of its targets. Otherwise `make slow` runs it on one of each group
+in ALIKE, because they share nearly all code, and everything takes half an hour more."""
+
+ALIKE = [REMOTE, ("recovered", "restored"), ("copied", "idle")]
+if REPLICATED:
+    ALIKE.append(("sync", "async"))
+
+TARGETS = [(kind, name) for kind, faces in KINDS.items() for name in faces]
+
+
+def is_wanted(item: pytest.Item) -> bool:
+    """Whether a test runs on its pair of kind and face."""
+    found, face, kind, module = _params(item), _face_of(item), _kind_of(item), item.path.stem
+    if face in REMOTE and (REPLICATED or item.path.parent.name != "contract"):
+        return False
+    if kind == "replicated" and not EVERYWHERE and module not in QUICKLY:
+        return False  # the run with --replicated has it
+    if found.get("face", FACES[0]) not in KINDS.get(found.get("store", ""), FACES):
+        return False
+    if EVERYWHERE or (face in REMOTE and module in QUICKLY_REMOTE):
+        return True
+    turn = crc32(getattr(item, "originalname", "").encode()) % 2
+    return not any(alike[turn] in (face, kind) for alike in ALIKE)
+
+
+def mark(item: pytest.Item) -> None:
+    """Mark a test that is left to `make slow`, or that says nothing about its target."""
+    face, kind, module = _face_of(item), _kind_of(item), item.path.stem
+    if _is_rare(item.path, face, kind):
+        item.add_marker("slow")
+    target = "replicated" if REPLICATED else face
+    stopped = "clock" in getattr(item, "fixturenames", ())
+    if reason := inapplicable(target, module, getattr(item, "originalname", ""), stopped=stopped):
+        item.add_marker(pytest.mark.skip(reason=reason))
+
+
+def _is_rare(file: Path, face: str, kind: str) -> bool:
+    if kind != OFTEN and not (kind == "replicated" and file.stem in QUICKLY):
+        return True
+    if chosen.target or REPLICATED:
+        return False
+    if face == "async" and file.parent.name == "contract":
+        return not file.stem.startswith(QUICKLY_ASYNC)
+    return face in REMOTE and file.stem not in QUICKLY_REMOTE
+
+
+def _params(item: pytest.Item) -> dict[str, Any]:
+    return (
+        item.callspec.params
+        if isinstance(item, pytest.Function) and hasattr(item, "callspec")
+        else {}
+    )
+
+
+def _face_of(item: pytest.Item) -> str:
+    found = _params(item)
+    return found.get("face") or found.get("kept_own") or found.get("kept_store", ("", ""))[1]
+
+
+def _kind_of(item: pytest.Item) -> str:
+    found = _params(item)
+    return found.get("store") or found.get("kept_store", (OFTEN,))[0]

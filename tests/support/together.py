@@ -1,0 +1,62 @@
+"""Which tests share a worker, because they share what takes long to make.
+
+pytest-xdist 3.8 finds no groups under pytest 9.2 (it marks node ids by an attribute that pytest
+reads no more), so the scheduler here tells them by their ids.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from xdist.scheduler import LoadScopeScheduling
+
+
+class Together(LoadScopeScheduling):
+    """Each test alone to whoever is free, but for those of a group."""
+
+    def _split_scope(self, nodeid: str) -> str:
+        file, _, test = nodeid.partition("::")
+        if file == "tests/process/cli/test_demo.py":
+            return "one worker loads the flights"
+        if file.startswith("tests/repo/tidy/"):
+            return "one worker parses the sources"
+        if "/projections/" in file and ("psycopg" in test or "postgres" in test):
+            return "one worker has a server of PostgreSQL"
+        return nodeid
+
+    def _reschedule(self, node: Any) -> None:
+        """Hand out more tests, so that the worker can go on.
+
+        It begins a test only when it knows the next one, or that there is none. A worker that
+        replaces a crashed one gets a single test from xdist and would wait for ever.
+        """
+        if node not in self.registered_collections:
+            return  # it is still collecting, and asks when it is done
+        work = self.assigned_work[node]
+        for scope in [scope for scope, tests in work.items() if all(tests.values())]:
+            del work[scope]  # xdist would count all finished tests again after each one
+        super()._reschedule(node)
+        while not node.shutting_down and self._pending_of(work) < 2:
+            super()._reschedule(node)
+
+    def remove_node(self, node: Any) -> str | None:
+        """Give the tests of a lost worker to others, without the one that crashed it."""
+        work = self.assigned_work.pop(node)
+        left = [(scope, test) for scope in work for test, done in work[scope].items() if not done]
+        if not left:
+            return None
+        scope, crashed = left[0]
+        work[scope][crashed] = True
+        self.workqueue.update(
+            {scope: tests for scope, tests in work.items() if not all(tests.values())}
+        )
+        for other in self.nodes:
+            self._reschedule(other)
+        return crashed
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Together | None:
+    """Called once, by the process that hands out tests (`-n`)."""
+    return Together(config, log) if config.getvalue("dist") == "loadgroup" else None

@@ -1,0 +1,198 @@
+"""How the log of a store takes what a server sends, without a server."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from pyesdb import LeaderUnavailable, StoreFailed
+from pyesdb.cluster.logs import stream_log
+from pyesdb.cluster.nats.connection import LOG_FULL
+from pyesdb.log.contract import Batch, State
+from pyesdb.telemetry.clock import now_us
+from tests.support.cluster.fake_stream import Server, Store, proposing, run, stored, until
+
+
+@pytest.mark.parametrize("applied", [0, 3])
+def test_nothing_is_applied_after_entries_that_the_log_has_lost(applied: int) -> None:
+    async def test() -> None:
+        server = Server(10, 20, 30)
+        store = Store(server)
+        store.numbers = [*range(1, applied + 1)]
+        store.log.start(applied, applied * 10, store.deliver)
+        await until(lambda: store.numbers == [1, 2, 3] and store.log._compared)
+        server.stored = [*server.stored[:2], stored(3, 40), stored(4, 50)]
+        store.log.arrived(server.stored[2])
+        store.log.propose(Batch([], now_us() + 60_000_000))
+        store.log.arrived(server.stored[3])
+        sent = store.log._sending
+        await until(lambda: bool(sent) and all(task.done() for task in sent.values()))
+        assert store.numbers == [1, 2, 3]
+        assert isinstance(store.log.standing.error, StoreFailed)
+
+    run(test)
+
+
+def test_entries_are_delivered_again_after_an_unexpected_error() -> None:
+    async def test() -> None:
+        store = Store(Server(10, 20, 30))
+        store.errors = [RuntimeError("the loop of a caller is closed")]
+        store.log.start(0, 0, store.deliver)
+        await until(lambda: store.numbers == [1, 2, 3])
+
+    run(test)
+
+
+def test_a_log_that_is_closed_while_it_starts_stays_closed() -> None:
+    async def test() -> None:
+        store = Store(Server(10, 20, 30))
+        store.log.start(0, 0, store.deliver)
+        store.log.close()
+        store.log.start(0, 0, store.deliver)
+        await store.closed.wait()
+        store.log.arrived(stored(1, 10))
+        await until(lambda: len(asyncio.all_tasks()) == 1)
+        assert store.log._deliver is None
+        assert store.numbers == []
+
+    run(test)
+
+
+class Refusing(Server):
+    """Takes no batch."""
+
+    def __init__(self, state: State) -> None:
+        super().__init__(10)
+        self._state = state
+
+    async def request(self, _: str, __: bytes, ___: float) -> bytes:
+        if self._state is State.NO_LEADER:
+            raise LeaderUnavailable("no leader")
+        return b'{"error": {"err_code": %d}}' % LOG_FULL
+
+
+@pytest.mark.parametrize("state", [State.NO_LEADER, State.FULL])
+def test_a_log_is_open_again_after_an_outage_that_no_batch_has_outlived(
+    state: State, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def test() -> None:
+        log, batch = await proposing(Refusing(state))
+        await until(lambda: log.standing.state is state)
+        log.works()
+        assert log.standing.state is state  # the batch finds out
+        monkeypatch.setattr(stream_log, "now_us", lambda: batch.expires + 1)
+        await until(lambda: not log._sending)
+        log.works()
+        assert log.standing.state is State.OPEN
+
+    run(test)
+
+
+def test_a_log_is_open_again_when_a_batch_was_stored_without_an_acknowledgement() -> None:
+    async def test() -> None:
+        log, batch = await proposing(Refusing(State.NO_LEADER))
+        await until(lambda: log.standing.state is State.NO_LEADER)
+        log.settled(batch)
+        await until(lambda: not log._sending)
+        assert log.standing.state is State.OPEN
+
+    run(test)
+
+
+def test_a_new_leader_gets_the_batch_that_the_former_one_never_answers() -> None:
+    sent: list[bytes] = []
+
+    class Silent(Server):
+        async def request(self, _: str, body: bytes, ___: float) -> bytes:
+            sent.append(body)
+            return await asyncio.Future[bytes]()
+
+    async def test() -> None:
+        log, _ = await proposing(Silent(10))
+        await until(lambda: len(sent) == 1)
+        log.elected()
+        await until(lambda: len(sent) == 2)
+        assert sent[0] == sent[1]
+
+    run(test)
+
+
+def test_a_copy_stays_too_old_whatever_becomes_of_a_batch() -> None:
+    class Shortened(Server):
+        async def ask(self, _: str) -> dict[str, Any]:
+            return {"state": {"first_seq": 500, "last_seq": 900}}
+
+    async def test() -> None:
+        store = Store(Shortened())
+        store.log.start(10, 0, store.deliver)
+        store.log.propose(Batch([], now_us() + 60_000_000))
+        sent = store.log._sending
+        await until(lambda: bool(sent) and all(task.done() for task in sent.values()))
+        assert store.log.standing.state is State.BEHIND
+
+    run(test)
+
+
+def test_one_old_answer_after_an_outage_is_no_lost_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr(stream_log, "time", clock)
+    lasts, errors = [None, 1, 3], []
+
+    class Returning(Server):
+        async def ask(self, _: str) -> dict[str, Any]:
+            errors.append(store.log.standing.error)
+            if (last := lasts.pop(0)) is None:
+                clock.monotonic = lambda: 3600.0
+                raise LeaderUnavailable("no leader")
+            return {"state": {"first_seq": 1, "last_seq": last}}
+
+    async def test() -> None:
+        store.log.start(2, 20, store.deliver)
+        await until(lambda: store.numbers == [3])
+
+    store = Store(Returning(10, 20, 30))
+    run(test)
+    assert errors == [None] * 3
+
+
+class Short(Server):
+    """A stream that ends with entry 1, while the answers in `infos` last."""
+
+    def __init__(self, infos: list[dict[str, Any]]) -> None:
+        super().__init__(10, 20, 30)
+        self.infos = infos
+        self.states: list[State] = []
+        self.store = Store(self)
+
+    async def ask(self, _: str) -> dict[str, Any]:
+        self.states.append(self.store.log.standing.state)
+        return self.infos.pop(0) if self.infos else await super().ask(_)
+
+
+@pytest.mark.parametrize(("leader", "meanwhile"), [("", State.OPEN), ("a-1", State.SHORT)])
+def test_only_a_leader_can_say_that_entries_are_lost_and_they_may_come_back(
+    monkeypatch: pytest.MonkeyPatch, leader: str, meanwhile: State
+) -> None:
+    async def test() -> None:
+        server.store.log.start(2, 20, server.store.deliver)
+        await until(lambda: server.store.numbers == [3])
+
+    monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", -1.0)
+    server = Short([{"state": {"first_seq": 1, "last_seq": 1}, "cluster": {"leader": leader}}])
+    run(test)
+    assert server.states == [State.OPEN, meanwhile]
+    assert server.store.log.standing[::2] == (State.OPEN, None)
+
+
+def test_a_shorter_log_with_a_later_entry_has_another_history_at_once() -> None:
+    async def test() -> None:
+        server.store.log.start(2, 20, server.store.deliver)
+        await until(lambda: bool(server.store.log.standing.error or server.store.numbers))
+
+    state = {"first_seq": 1, "last_seq": 1, "messages": 1, "last_ts": "1970-01-01T00:00:01Z"}
+    server = Short([{"state": state}])
+    run(test)
+    assert (server.store.log.standing.state, server.store.numbers) == (State.DIVERGED, [])

@@ -1,0 +1,195 @@
+"""The look behind a log's end: no good store is called damaged."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.model.commands import Seal, required
+from pyesdb.node import full_disk
+from pyesdb.sqlite import files, tail
+from pyesdb.sqlite.compacting import Compacting
+from pyesdb.store.offline import commit
+from tests.support.crash.damaged_wal import damage_log, killed, left_with_a_flipped_page
+
+
+def test_a_log_that_begins_anew_during_the_look_is_no_damage(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It has as many frames again, and what was seen in between belongs to neither of them."""
+    with pyesdb.open(data_dir) as db:
+        store = db.create_store("x")
+        path = data_dir / "stores" / "x" / "store.db"
+        looking = files.open_writer(path, durability="fsync")
+        looks: list[int] = []
+
+        def damaged(log: Path, end: int) -> bool:
+            looks.append(end)
+            if len(looks) > 1:
+                return False
+            looking.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+            while tail._end(looking) < end:
+                store.append("s", NewEvent("E"))
+            assert tail._end(looking) == end
+            return True
+
+        store.append("s", NewEvent("E"))
+        looking.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        store.append("s", NewEvent("E"))
+        monkeypatch.setattr(tail, "_damaged", damaged)
+        tail.check(looking, path)
+        looking.close()
+        assert len(looks) == 2
+
+
+@pytest.fixture
+def torn(data_dir: Path) -> Path:
+    """A log that was never synced and lost some."""
+    return left_with_a_flipped_page(data_dir, "os")
+
+
+def test_commits_behind_a_damaged_page_are_not_cut_off_when_a_store_goes(data_dir: Path) -> None:
+    """They were synced and acknowledged, and a reader is the first to open and close the file."""
+    log = Path(f"{left_with_a_flipped_page(data_dir, 'fsync')}-wal").read_bytes()
+    with pyesdb.open(data_dir) as db:
+        db.remove_store("x")
+        [trashed] = (data_dir / "trash").iterdir()
+        assert (trashed / "store.db-wal").read_bytes() == log
+        db.recover_store("x")
+        with pytest.raises(pyesdb.Corrupt, match="commits follow it"):
+            db.store("x").read("s").to_list()
+
+
+def test_an_entry_is_added_to_a_log_that_was_never_synced(torn: Path) -> None:
+    commit.commit_into(torn, [required(Seal, ("", 1), 1, True, 1)], None, durability="os")
+    with closing(files.open_reader(torn)) as reader:
+        assert files.identity_of(reader)["sealed"] == 1
+
+
+@pytest.mark.usefixtures("torn")
+def test_a_store_whose_commits_are_not_synced_is_sealed_whatever_its_log_lost(
+    data_dir: Path,
+) -> None:
+    with pyesdb.open(data_dir) as db:
+        db.remove_store("x")
+        [trashed] = (data_dir / "trash").iterdir()
+        sealed = files.open_reader(trashed / "store.db")
+        assert files.identity_of(sealed)["sealed"] == 1
+        sealed.close()
+        db.recover_store("x")
+        left = [event.json() for event in db.store("x").read("s")]
+        assert left == list(range(len(left)))
+        assert db.store("x").append("s", NewEvent("E")).version == len(left)
+
+
+@pytest.mark.parametrize("step", ["_header", "_damaged"])
+def test_a_log_that_could_not_be_checked_keeps_commits_behind_a_damaged_page(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    """The writer that opened the file is the last one to close it."""
+    log = Path(f"{left_with_a_flipped_page(data_dir, 'fsync')}-wal")
+    before = log.read_bytes()
+
+    def fails(*_: object) -> None:
+        raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+
+    with pyesdb.open(data_dir) as db:
+        with monkeypatch.context() as patch:
+            patch.setattr(tail, step, fails)
+            with pytest.raises(pyesdb.Unavailable):
+                db.store("x").append("s", NewEvent("E"))
+        assert log.read_bytes() == before
+        with pytest.raises(pyesdb.Corrupt, match="commits follow it"):
+            db.store("x").append("s", NewEvent("E"))
+
+
+def test_a_selection_is_not_copied_without_the_commits_behind_a_damaged_page(
+    data_dir: Path,
+) -> None:
+    left_with_a_flipped_page(data_dir, "fsync")
+    with pyesdb.open(data_dir) as db:
+        with pytest.raises(pyesdb.Corrupt, match="commits follow it"):
+            db.copy_store("x", "y", select=pyesdb.select.event_type("E"))
+        assert "y" not in db.list_stores()
+
+
+def test_a_read_only_handle_reads_up_to_the_damage_and_says_so_in_copies(
+    data_dir: Path, tmp_path: Path
+) -> None:
+    """`pyesdb store verify` and `pyesdb store backup` open the database read-only."""
+    damage_log(killed(data_dir, "fsync"))
+    with pyesdb.open(data_dir, read_only=True) as db:
+        store = db.store("x")
+        assert 0 < len(store.read("s").to_list()) < 40
+        assert not store.verify().ok
+        with pytest.raises(pyesdb.Corrupt, match="commits follow it"):
+            db.backup_store("x", tmp_path / "backup")
+        assert not (tmp_path / "backup").exists()
+
+
+def test_a_read_only_handle_finds_the_log_of_a_killed_process_whole(
+    data_dir: Path, tmp_path: Path
+) -> None:
+    path = killed(data_dir, "fsync")
+    with pyesdb.open(data_dir, read_only=True) as db:
+        assert db.store("x").verify().ok
+        assert db.backup_store("x", tmp_path / "backup").position == 40
+    with closing(files.open_without_checkpoint(path)) as connection:
+        assert tail._recovered_end(Path(f"{path}-wal")) == tail._end(connection) > 40
+
+
+@pytest.mark.parametrize("how", [Compacting.cut_log, Compacting.empty_log])
+def test_no_room_is_made_by_cutting_off_commits_behind_a_damaged_page(
+    data_dir: Path, how: Callable[[Compacting], bool]
+) -> None:
+    """A full disk: the logs of other stores are shortened, also of those that nobody has used."""
+    log = Path(f"{left_with_a_flipped_page(data_dir, 'fsync')}-wal")
+    before = log.read_bytes()
+    with pyesdb.open(data_dir) as db:
+        node = db._backend.node
+        assert full_disk._shorten_log(node, node.runtime("x"), how) is False
+        assert log.read_bytes() == before
+
+
+def sizes_of_a_young_log(store: pyesdb.Store, log: Path) -> set[int]:
+    """The sizes that its log has after each of some appends."""
+    found: set[int] = set()
+    for number in range(60):
+        store.append("s", NewEvent("E", number))
+        found.add(log.stat().st_size)
+    return found
+
+
+def test_a_young_log_grows_in_steps_and_is_whole_after_a_crash(data_dir: Path) -> None:
+    """Its end is written ahead as zeros, so that few syncs must write a new size."""
+    with pyesdb.open(data_dir) as db:
+        log = data_dir / "stores" / "x" / "store.db-wal"
+        assert len(sizes_of_a_young_log(db.create_store("x"), log)) < 15
+        unsynced = db.create_store("y", durability="os")
+        assert len(sizes_of_a_young_log(unsynced, log.parents[1] / "y" / log.name)) == 60
+    other = data_dir.with_name("killed")
+    path = killed(other, "fsync")
+    assert Path(f"{path}-wal").read_bytes().endswith(bytes(4096))
+    with pyesdb.open(other) as db:
+        store = db.store("x")
+        assert store.append("s", NewEvent("E")).position == len(store.read_all().to_list())
+        assert store.verify().ok
+
+
+def test_a_disk_without_room_for_zeros_has_room_for_commits(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(log: str, size: int) -> int:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(tail, "write_zeros", full)
+    with pyesdb.open(data_dir) as db:
+        log = data_dir / "stores" / "x" / "store.db-wal"
+        assert len(sizes_of_a_young_log(db.create_store("x"), log)) == 60

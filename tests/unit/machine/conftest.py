@@ -1,0 +1,3 @@
+from tests.support.machine.fixtures import lab
+
+__all__ = ["lab"]

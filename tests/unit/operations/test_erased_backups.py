@@ -1,0 +1,197 @@
+"""Backups of erased stores are marked, left out and rotated out. No other backup is."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.node.recovery import reconcile
+from pyesdb.operations import back_up, backups_in, erased_backups, newest_backups, rebuild_catalog
+from pyesdb.operations.backup_schedule import BackupSchedule
+from tests.support.cli.fixtures import run_here
+from tests.support.clock import Clock
+
+
+@pytest.fixture
+def shop(data_dir: Path) -> Iterator[Any]:
+    with pyesdb.open(data_dir, durability="os") as db:
+        db.create_store("acme").append("s", NewEvent("Moved", {"name": "Ada"}))
+        yield db
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    return tmp_path / "backups"
+
+
+def rounds(db: Any, folder: Path, count: int, keep: int = 2) -> list[int]:
+    """Make rounds of backups; returns how many backups acme has after each."""
+    left: list[int] = []
+    for _ in range(count):
+        assert [row.error for row in back_up(db, folder, keep=keep) if row.error] == []
+        left.append(len(backups_in(folder, "acme")))
+    return left
+
+
+def test_they_go_when_rotation_would_have_deleted_them(shop: Any, folder: Path) -> None:
+    rounds(shop, folder, 3, keep=3)
+    shop.remove_store("acme", purge=True)
+    assert rounds(shop, folder, 1, keep=3) == [2]
+    assert list(newest_backups(folder)) == ["default"]
+    assert rounds(shop, folder, 2, keep=3) == [1, 0]
+    assert not (folder / "acme").exists()
+
+
+def test_a_restore_of_everything_names_the_file_that_it_leaves_out(
+    shop: Any, folder: Path, tmp_path: Path
+) -> None:
+    rounds(shop, folder, 1)
+    shop.remove_store("acme", purge=True)
+    rounds(shop, folder, 1)
+    new = "--data", str(tmp_path / "new")
+    answer = run_here("store", "restore", "--from", str(folder), *new)
+    assert (answer.code, [line.split()[0] for line in answer.lines]) == (0, ["default"])
+    remedy = answer.err.partition("restore its file: pyesdb ")[2].split()
+    assert run_here(*remedy, *new).out.startswith("acme is running: 1 event")
+
+
+def test_their_own_database_leaves_them_out_before_the_next_round(
+    shop: Any, folder: Path, data_dir: Path
+) -> None:
+    rounds(shop, folder, 1)
+    shop.remove_store("acme", purge=True)
+    answer = run_here("store", "restore", "--from", str(folder), "--data", str(data_dir))
+    assert "acme is left out" in answer.err
+    assert "acme" not in shop.list_stores()
+
+
+def test_a_store_in_the_trash_keeps_its_backups(shop: Any, folder: Path) -> None:
+    rounds(shop, folder, 1)
+    shop.remove_store("acme")
+    assert rounds(shop, folder, 3) == [1, 1, 1]
+    assert "acme" in newest_backups(folder)
+
+
+def test_a_store_whose_time_in_the_trash_is_over_keeps_its_backups(shop: Any, folder: Path) -> None:
+    shop.update_store("acme", trash_keep=0)
+    rounds(shop, folder, 1)
+    shop.remove_store("acme")
+    assert list(shop.audit(store_id="acme"))[-1].type == "StoreErased"
+    assert rounds(shop, folder, 3) == [1, 1, 1]
+    assert "acme" in newest_backups(folder)
+
+
+@pytest.mark.parametrize("is_created_again", [False, True])
+def test_a_purge_of_the_trash_counts(shop: Any, folder: Path, is_created_again: bool) -> None:
+    rounds(shop, folder, 1)
+    shop.remove_store("acme")
+    if is_created_again:
+        shop.create_store("acme")
+    shop.remove_store("acme", purge=True)
+    assert rounds(shop, folder, 2) == [1, 0]
+
+
+def test_a_purge_by_an_earlier_release_counts(
+    shop: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reconcile, "_data", lambda _, old, __: {"incarnation": old.incarnation})
+    rounds(shop, folder, 1)
+    shop.remove_store("acme", purge=True)
+    assert rounds(shop, folder, 2) == [1, 0]
+
+
+def test_a_store_that_the_catalog_has_lost_keeps_its_backups(
+    shop: Any, folder: Path, data_dir: Path
+) -> None:
+    rounds(shop, folder, 1)
+    shop.close()
+    for store_id in "$system", "acme":
+        shutil.rmtree(data_dir / "stores" / store_id)
+    rebuild_catalog(data_dir)
+    with pyesdb.open(data_dir) as db:
+        assert rounds(db, folder, 3) == [1, 1, 1]
+    assert "acme" in newest_backups(folder)
+
+
+def test_an_erasure_in_another_database_marks_nothing(shop: Any, folder: Path) -> None:
+    """Released versions give the same small incarnations to the stores of different databases."""
+    rounds(shop, folder, 1)
+    erased_backups.mark(folder, "another", {"acme": [shop.store("acme").info().incarnation]})
+    assert "acme" in newest_backups(folder)
+
+
+def test_a_new_store_with_the_id_keeps_its_own(shop: Any, folder: Path) -> None:
+    rounds(shop, folder, 1)
+    shop.remove_store("acme", purge=True)
+    shop.create_store("acme")
+    assert rounds(shop, folder, 3) == [2, 2, 2]
+    assert sorted((folder / "acme").iterdir()) == backups_in(folder, "acme")
+    assert all(b"Ada" not in path.read_bytes() for path in backups_in(folder, "acme"))
+    assert newest_backups(folder)["acme"] == backups_in(folder, "acme")[-1]
+
+
+def test_backups_under_a_former_id_go_too(shop: Any, folder: Path) -> None:
+    rounds(shop, folder, 1)
+    shop.remove_store("acme")
+    shop.recover_store("acme", as_="renamed")
+    assert rounds(shop, folder, 2) == [1, 1]
+    shop.remove_store("renamed", purge=True)
+    assert rounds(shop, folder, 2) == [1, 0]
+
+
+def test_older_backups_of_another_database_stay_and_are_left_out(
+    shop: Any, folder: Path, tmp_path: Path
+) -> None:
+    rounds(shop, folder, 1)
+    [former] = backups_in(folder, "acme")
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        db.restore_backup(former)
+        rounds(db, folder, 1)
+        db.remove_store("acme", purge=True)
+        assert rounds(db, folder, 3) == [2, 1, 1]
+    assert backups_in(folder, "acme") == [former]
+    assert "acme" not in newest_backups(folder)
+
+
+def test_they_stay_while_a_store_restored_from_them_has_no_backup(
+    shop: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object, **__: object) -> None:
+        raise pyesdb.DiskFull("full")
+
+    rounds(shop, folder, 1)
+    shop.remove_store("acme", purge=True)
+    shop.restore_backup(backups_in(folder, "acme")[0])
+    monkeypatch.setattr(type(shop), "backup_store", fail)
+    back_up(shop, folder, keep=1)
+    assert len(backups_in(folder, "acme")) == 1
+
+
+def test_a_damaged_mark_still_counts(shop: Any, folder: Path) -> None:
+    rounds(shop, folder, 1)
+    shop.remove_store("acme", purge=True)
+    rounds(shop, folder, 1)
+    [mark] = (folder / "acme").glob("*.erased")
+    mark.write_bytes(b"\xff")
+    assert "acme" not in newest_backups(folder)
+    assert rounds(shop, folder, 2) == [1, 0]
+
+
+def test_a_server_counts_a_round_for_each_interval(clock: Clock, shop: Any, folder: Path) -> None:
+    def check() -> int:
+        BackupSchedule(shop, folder, every_s=3600, keep=2).back_up_due()  # as after a restart
+        return len(backups_in(folder, "acme"))
+
+    check()
+    shop.remove_store("acme", purge=True)
+    assert [check(), check(), check()] == [1, 1, 1]
+    assert "acme" not in newest_backups(folder)
+    for left in 1, 0:
+        clock.move(seconds=3600)
+        assert check() == left

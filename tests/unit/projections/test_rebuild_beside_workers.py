@@ -1,0 +1,94 @@
+"""A rebuild takes the checkpoint from who is at work, and gives it back."""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+import pytest
+
+from tests.support.projections.kits import Kit
+
+
+def test_a_rebuild_while_another_projector_runs(kit: Kit) -> None:
+    counting = kit.projection()
+    kit.append("a", 1, 2)
+    with kit.running(counting.projector(kit.store, kit.target)) as future:
+        kit.until(lambda: kit.status(counting).position == 2, future)
+        kit.change("UPDATE totals SET n = 100")
+        for _ in range(2):
+            status = kit.call(kit.projection().rebuild, kit.store, kit.other)
+            assert status.position >= 2
+            assert kit.totals() == {"a": (3, 2)}
+        kit.append("a", 3)
+        kit.until(lambda: kit.totals() == {"a": (6, 3)}, future)
+        assert not kit.status(counting).owner.startswith("rebuild")
+    assert future.result() is None
+
+
+def test_a_rebuild_that_fails_leaves_the_worker_at_work(kit: Kit) -> None:
+    counting = kit.projection()
+    broken = kit.projection()
+    broken.reset(kit.hook("DELETE FROM nowhere WHERE store = :store", "store"))
+    kit.append("a", 1)
+    with kit.running(counting.projector(kit.store, kit.target)) as future:
+        kit.until(lambda: kit.status(counting).position == 1, future)
+        with pytest.raises(Exception, match="nowhere"):
+            kit.call(broken.rebuild, kit.store, kit.other)
+        kit.append("a", 2)
+        kit.until(lambda: kit.totals() == {"a": (3, 2)}, future)
+    assert future.result() is None
+
+
+def test_events_come_while_a_rebuild_goes_on(lite: Kit) -> None:
+    """The worker waits for it, and counts each event once."""
+    counting, rebuilding = lite.projection(), lite.projection()
+    begun, appended = threading.Event(), threading.Event()
+
+    def reset(tx: Any, store: str) -> None:
+        tx.execute("DELETE FROM totals")
+        begun.set()
+        assert appended.wait(60)
+
+    rebuilding.reset(reset)
+    lite.append("a", *range(50))
+    with lite.running(counting.projector(lite.store, lite.target)) as future:
+        lite.until(lambda: lite.status(counting).position == 50, future)
+        done = lite.pool.submit(rebuilding.rebuild, lite.store, lite.target)
+        assert begun.wait(60)
+        lite.append("a", *range(50))
+        appended.set()
+        assert done.result(60).position >= 50
+        lite.until(lambda: lite.status(counting).position == 100, future)
+    assert lite.totals() == {"a": (2450, 100)}
+
+
+def test_a_worker_that_is_stopped_ends_while_a_rebuild_goes_on(lite: Kit) -> None:
+    begun, stopped = threading.Event(), threading.Event()
+    rebuilding = lite.projection()
+
+    def reset(tx: Any, store: str) -> None:
+        tx.execute("DELETE FROM totals")
+        begun.set()
+        assert stopped.wait(60)
+
+    rebuilding.reset(reset)
+    lite.append("a", 1)
+    projector = lite.projection().projector(lite.store, lite.target)
+    with lite.running(projector) as future:
+        lite.until(lambda: lite.totals_or_none() == {"a": (1, 1)}, future)
+        done = lite.pool.submit(rebuilding.rebuild, lite.store, lite.target)
+        assert begun.wait(60)
+        lite.append("a", 2)
+        projector.stop()
+        assert future.result(60) is None
+        stopped.set()
+        assert done.result(60).position == 2
+    assert lite.totals() == {"a": (3, 2)}
+
+
+def test_two_rebuilds_at_once_wait_for_each_other(lite: Kit) -> None:
+    lite.append("a", *range(20))
+    done = [lite.pool.submit(lite.projection().rebuild, lite.store, lite.target) for _ in range(4)]
+    assert {future.result(60).position for future in done} == {20}
+    assert lite.totals() == {"a": (190, 20)}

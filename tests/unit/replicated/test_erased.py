@@ -1,0 +1,77 @@
+"""A shared log keeps the bytes of erased data, so nothing reports that data as erased."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.node import scavenging
+from tests.support.cli.fixtures import run_here
+from tests.support.replicated.nodes import replicate
+from tests.support.server.tools import serving
+
+
+@pytest.fixture
+def node(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    replicate(monkeypatch)
+    with pyesdb.open(data_dir) as db:
+        shop = db.create_store("shop")
+        shop.append("customer", NewEvent("Moved", {"name": "Ada"}))
+        yield db
+
+
+@pytest.fixture
+def url(node: Any) -> Iterator[str]:
+    with serving(node, local="own") as server:
+        yield server.url("own")
+
+
+def test_a_scavenge_is_complete_but_has_not_erased(node: Any) -> None:
+    shop = node.store("shop")
+    shop.save_subscription("late", select.everything, after=0)
+    shop.delete_stream("customer")
+    held = shop.scavenge(rewrite=True)
+    assert (held.erased, held.kept_by_cluster) == (False, False)
+    shop.remove_subscription("late")
+    for rewrite in True, None, False:
+        done = shop.scavenge(rewrite=rewrite)
+        assert (done.erased, done.kept_by_cluster) == (False, True)
+
+
+def test_a_client_corrects_a_node_of_an_earlier_release(
+    url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scavenging, "ScavengeResult", lambda *_: pyesdb.ScavengeResult(1, 0))
+    with pyesdb.open(url) as db:
+        done = db.store("shop").scavenge()
+    assert (done.events, done.erased, done.kept_by_cluster) == (1, False, True)
+
+
+def test_the_command_line_says_what_stays(node: Any, url: str) -> None:
+    node.store("shop").delete_stream("customer")
+    said = run_here("store", "scavenge", "shop", "--url", url).out
+    assert "logs of the cluster still have" in said
+    assert "again" not in said
+    [scavenged] = run_here("store", "scavenge", "shop", "--url", url, "--json").documents
+    assert (scavenged["erased"], scavenged["kept_by_cluster"]) == (False, True)
+
+    purge = "store", "remove", "shop", "--purge", "--missing-ok", "--url", url
+    assert "erased" not in run_here(*purge).out
+    [removed] = run_here(*purge, "--json").documents
+    assert (removed["purged"], removed["erased"]) == (True, False)
+
+
+@pytest.mark.parametrize("from_trash", [False, True])
+def test_the_audit_and_the_error_say_it_too(node: Any, from_trash: bool) -> None:
+    if from_trash:
+        node.remove_store("shop")
+    node.remove_store("shop", purge=True, missing_ok=True)
+    last = list(node.audit(store_id="shop"))[-1]
+    assert (last.type, last.json()["kept_by_cluster"]) == ("StoreErased", True)
+    with pytest.raises(pyesdb.StoreNotFound, match="may not be erased"):
+        node.get_store_status("shop")

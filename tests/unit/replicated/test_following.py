@@ -1,0 +1,125 @@
+"""A node brings its copies in line with the catalog, whatever happens to some of them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, StoreRemoved, Unavailable
+from pyesdb.embedded.database import node_of
+from pyesdb.node import scavenging
+from pyesdb.node.node import Node
+from pyesdb.node.recovery import reconcile
+from pyesdb.node.replicas import copies, reconciler
+from tests.support.replicated.nodes import replicate
+from tests.support.waiting import until
+
+
+@pytest.fixture
+def database(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[pyesdb.Database]:
+    replicate(monkeypatch)
+    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.01)
+    with pyesdb.open(data_dir) as opened:
+        yield opened
+
+
+@pytest.mark.parametrize("error", [StoreRemoved("removed meanwhile"), OSError("no space")])
+def test_an_error_of_one_store_does_not_end_the_thread(
+    database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    node: Any = node_of(database)
+    real, raised = Node.runtime, []
+
+    def runtime(self: Node, store_id: str, wait_s: float | None = None) -> Any:
+        if wait_s == copies.STEP_S and not raised:
+            raised.append(store_id)
+            raise error
+        return real(self, store_id, wait_s)
+
+    monkeypatch.setattr(Node, "runtime", runtime)
+    database.create_store("shop")
+    until(lambda: bool(raised) and "shop" in node.reconciler._kept)
+
+
+def test_a_creation_that_was_cut_short_makes_the_log(
+    database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Killed(BaseException):
+        pass
+
+    def hook(step: str) -> None:
+        if step == "file in place":
+            raise Killed
+
+    with monkeypatch.context() as patch:
+        patch.setattr(reconcile, "hook", hook)
+        with pytest.raises(Killed):
+            database.create_store("shop")
+    database.store("shop").append("s", NewEvent("E"))
+
+
+def test_a_busy_store_does_not_keep_erased_events_in_the_others(
+    database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stores = {name: database.create_store(name) for name in ("one", "two")}
+    for store in stores.values():
+        store.append("s", NewEvent("E"))
+    tried: set[str] = set()
+
+    def run(emptying: Any, *_: Any, **__: Any) -> bool:
+        tried.add(emptying._runtime.store_id)
+        raise Unavailable("the store is busy")
+
+    monkeypatch.setattr(scavenging, "_cleaned_here", lambda _: -1)
+    monkeypatch.setattr(scavenging._Emptying, "run", run)
+    scavenging.clean_copies(node_of(database))
+    assert stores.keys() <= tried
+
+
+def test_the_log_of_an_erased_store_is_deleted_once_it_has_a_leader(
+    database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = database.create_store("shop")
+    incarnation = store.append("s", NewEvent("E")).token.incarnation
+    node: Any = node_of(database)
+    logs: Any = node.replication
+    node.reconciler.stop()  # this test does its work
+
+    def delete(incarnation: int) -> None:
+        raise Unavailable("no leader")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(logs, "delete", delete)
+        with pytest.raises(Unavailable):
+            database.remove_store("shop", purge=True)
+        reconcile.sweep(node)
+    assert incarnation in logs.logs
+    reconcile.sweep(node)
+    assert incarnation not in logs.logs
+    assert not list(node.layout.trash.iterdir())
+
+
+def test_the_follower_deletes_the_log_of_an_erased_store(
+    database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = database.create_store("shop")
+    incarnation = store.append("s", NewEvent("E")).token.incarnation
+    logs: Any = node_of(database).replication
+    real, refused = logs.delete, []
+
+    def delete(incarnation: int) -> None:
+        if len(refused) < 3:
+            refused.append(incarnation)
+            raise Unavailable("no leader")
+        real(incarnation)
+
+    monkeypatch.setattr(logs, "delete", delete)
+    with suppress(Unavailable):
+        database.remove_store("shop", purge=True)
+    until(lambda: incarnation not in logs.logs)
+    assert refused == [incarnation] * 3

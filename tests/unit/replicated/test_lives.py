@@ -1,0 +1,60 @@
+"""The life of replicated stores on one node."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+from uuid import UUID
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, OutcomeUnknown, StoreRemoved
+from pyesdb.embedded.database import node_of
+from pyesdb.log.contract import Standing, State
+from pyesdb.node.replicas import copies
+from tests.support.replicated.nodes import replicate
+
+
+@pytest.mark.parametrize("ended", [True, False])
+def test_two_threads_may_seal_a_store(ended: bool) -> None:
+    """The first one to finish closes it while the other one waits."""
+    node = SimpleNamespace(database="d")
+    record = SimpleNamespace(store_id="a", incarnation=1, removal=2)
+
+    def submit(command: Any, timeout_s: float) -> None:
+        assert command.sealed
+        assert timeout_s == 0
+        raise OutcomeUnknown("store 'a' was removed", command_id=UUID(bytes=command.id))
+
+    path = SimpleNamespace(exists=lambda: True)
+    runtime: Any = SimpleNamespace(
+        submit=submit, path=path, halted=False, ended=StoreRemoved() if ended else None
+    )
+    with nullcontext() if ended else pytest.raises(OutcomeUnknown):
+        copies.seal(cast(Any, node), runtime, cast(Any, record), 0)
+
+
+def test_a_damaged_store_can_be_removed(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    replicate(monkeypatch)
+    with pyesdb.open(data_dir) as db:
+        db.create_store("a").append("s", NewEvent("E"))
+    (data_dir / "stores" / "a" / "store.db").write_bytes(b"garbage" * 999)
+    with pyesdb.open(data_dir) as db:
+        db.remove_store("a")
+        assert [trashed.store_id for trashed in db.trash()] == ["a"]
+        assert not (data_dir / "stores" / "a").exists()
+
+
+def test_a_store_that_takes_no_entries_can_be_removed_recovered_and_read(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replicate(monkeypatch)
+    with pyesdb.open(data_dir) as db:
+        incarnation = db.create_store("a").append("s", NewEvent("E")).token.incarnation
+        logs: Any = node_of(db).replication
+        logs.logs[incarnation].standing = Standing(State.OPEN, error=pyesdb.StoreFailed("lost"))
+        db.remove_store("a")
+        assert [event.type for event in db.recover_store("a").read("s")] == ["E"]

@@ -1,0 +1,436 @@
+"""The rules of the replicated path, each alone: batches, answers, deadlines, failures, barriers."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from pyesdb.log.contract import Batch, Standing, State
+from pyesdb.model import commands as c
+from pyesdb.model.errors import (
+    Corrupt,
+    DatabaseClosed,
+    DeadlineExceeded,
+    Internal,
+    LeaderUnavailable,
+    OutcomeUnknown,
+    StoreFailed,
+    Unavailable,
+)
+from pyesdb.model.limits import EXPIRES_US
+from pyesdb.model.outcomes import Appended, Done, Refused
+from pyesdb.model.versions import ANY
+from pyesdb.store.writing import applier as applier_module
+from pyesdb.store.writing import proposer
+from pyesdb.store.writing.pending import RemoteCall
+from tests.support.replicated.members import SECOND, Call, Cluster, Member
+from tests.support.replicated.simulated import FaultRates
+
+CALM = FaultRates(0, 0, 0, 0, 0, 0, 0)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    made = Cluster(tmp_path, 1, CALM, members=2)
+    made.follow()
+    yield made
+    made.log.standing = Standing(State.OPEN)
+    made.log.settle()
+    made.close()
+
+
+def appending(number: int, *, size: int = 2, id: int | None = None) -> c.AppendEvents:
+    event = ("T", number.to_bytes(16), None, "text/plain", b"x" * size, b"", ())
+    return c.append_events((id or number).to_bytes(16), [c.stream_append("s", ANY, [event])])
+
+
+def batches(cluster: Cluster) -> list[int]:
+    """How many commands each entry has."""
+    return [len(entry.commands) for entry in cluster.log.entries]
+
+
+def without_leader(cluster: Cluster, since: float | None = None) -> None:
+    cluster.log.standing = Standing(State.NO_LEADER, time.monotonic() if since is None else since)
+
+
+# -- batches
+
+
+def test_the_calls_of_one_turn_of_a_server_share_a_batch(cluster: Cluster) -> None:
+    queue = cluster.members[0].proposer
+
+    async def serve() -> None:
+        for numbers in range(1, 6), range(6, 9):
+            for number in numbers:
+                call = RemoteCall(appending(number), lambda _: None)
+                queue.post_on(asyncio.get_running_loop(), call)
+            await asyncio.sleep(0)
+
+    asyncio.run(serve())
+    assert [len(flight.calls) for flight in queue._flights] == [5, 3]
+
+
+def test_a_call_in_flight_ends_when_the_copy_is_found_too_old(cluster: Cluster) -> None:
+    queue, call = cluster.members[0].proposer, RemoteCall(appending(1), lambda _: None)
+    queue.post(call)
+    cluster.log.standing = Standing(State.BEHIND)
+    queue._deliver([])
+    assert isinstance(call.error, OutcomeUnknown)
+
+
+def test_two_batches_are_in_flight_and_the_rest_shares_the_next(cluster: Cluster) -> None:
+    member = cluster.members[0]
+    calls = [member.post(appending(number)) for number in range(1, 31)]
+    assert len(member.proposer._flights) == proposer.BATCHES_MAX == 2
+    cluster.log.settle()
+    assert batches(cluster) == [1] * 2 + [28]
+    assert [call.answer.results[0][3] for call in calls] == list(range(1, 31))
+
+
+@pytest.mark.parametrize(("again", "sizes"), [(30, [1, 14, 15]), (4, [1, 3])])
+def test_a_second_batch_waits_for_half_of_the_callers_or_for_the_first(
+    cluster: Cluster, again: int, sizes: list[int]
+) -> None:
+    member = cluster.members[0]
+    for number in range(1, 31):
+        member.post(appending(number))
+    cluster.log.settle()
+    calls = [member.post(appending(31 + number)) for number in range(again)]
+    cluster.log.settle()
+    assert batches(cluster)[3:] == sizes
+    assert [call.answer.results[0][3] for call in calls] == list(range(31, 31 + again))
+
+
+def test_a_batch_has_half_a_megabyte_and_a_larger_command_travels_alone(cluster: Cluster) -> None:
+    member = cluster.members[0]
+    sizes = [1] * 2 + [200_000] * 5 + [900_000] + [10] * 3
+    for number, size in enumerate(sizes, 1):
+        member.post(appending(number, size=size))
+    cluster.log.settle()
+    assert batches(cluster) == [1] * 2 + [2, 2, 1, 1, 3]
+
+
+def test_a_batch_has_a_thousand_commands(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(proposer, "BATCH_BYTES_MAX", 8 << 20)
+    for number in range(1, 1510):
+        cluster.members[0].post(appending(number))
+    cluster.log.settle()
+    assert batches(cluster) == [1] * 2 + [1000, 507]
+
+
+# -- answers
+
+
+def test_a_call_is_answered_by_its_entry_whoever_proposed_it(cluster: Cluster) -> None:
+    first, second = cluster.members
+    without_leader(cluster)
+    lost = first.post(appending(1))
+    first.log.unsettled.clear()
+    cluster.log._sent.clear()  # it never arrives; the client tries another node
+    again = second.post(appending(1))
+    cluster.log.standing = Standing(State.OPEN)
+    cluster.log.settle()
+    assert isinstance(lost.answer, Appended)
+    assert isinstance(again.answer, Appended)
+    assert len(cluster.log.entries) == 1
+
+
+def test_nothing_is_answered_before_its_entry_is_applied_here(cluster: Cluster) -> None:
+    first, second = cluster.members
+    first.log.deliver, deliver = None, first.log.deliver
+    call = first.post(appending(1))
+    cluster.log.settle()
+    assert second.applied == [1]
+    assert call.answers == []
+    first.log.deliver = deliver
+    cluster.log.settle()
+    assert isinstance(call.answer, Appended)
+
+
+def test_the_same_id_with_other_content_gets_an_answer_of_its_own(cluster: Cluster) -> None:
+    member = cluster.members[0]
+    calls = [member.post(appending(number, id=1)) for number in (1, 2, 1)]
+    cluster.log.settle()
+    assert isinstance(calls[0].answer, Appended)
+    assert isinstance(calls[1].answer, Refused)
+    assert calls[1].answer.code == "command_mismatch"
+    assert calls[2].answer.duplicate
+
+
+def test_settings_of_the_catalog_come_first_in_a_batch(cluster: Cluster) -> None:
+    member = cluster.members[0]
+    member.applier.control = applier_module.Control(7, {"max_event_bytes": 10}, frozen=False)
+    call = member.post(appending(1, size=1000))
+    cluster.log.settle()
+    assert isinstance(cluster.log.entries[0].commands[0], c.Configure)
+    assert call.answer.code == "limit_exceeded"
+
+
+# -- deadlines
+
+
+def submit(member: Member, number: int, timeout_s: float, *, on_loop: bool) -> Any:
+    """A call that waits for its answer."""
+    command = appending(number)
+    if not on_loop:
+        return member.proposer.submit(command, timeout_s)
+
+    async def main() -> Any:
+        loop = asyncio.get_running_loop()
+        return await member.proposer.submit_async(command, timeout_s, loop)
+
+    return asyncio.run(main())
+
+
+@pytest.mark.parametrize("on_loop", [False, True], ids=["sync", "async"])
+def test_at_the_deadline_a_queued_call_is_not_stored_and_one_in_flight_is_in_doubt(
+    cluster: Cluster, on_loop: bool
+) -> None:
+    member = cluster.members[0]
+    without_leader(cluster)
+    with pytest.raises(OutcomeUnknown, match="it is unknown"):
+        submit(member, 1, 0.01, on_loop=on_loop)
+    with pytest.raises(DeadlineExceeded, match="nothing was stored"):
+        submit(member, 2, 0.01, on_loop=on_loop)
+    cluster.log.standing = Standing(State.OPEN)
+    cluster.log.settle()
+    assert [event for _, event in member.events()] == [(1).to_bytes(16)]
+
+
+@pytest.mark.parametrize("on_loop", [False, True], ids=["sync", "async"])
+def test_a_call_in_flight_gets_its_answer_shortly_after_the_deadline(
+    cluster: Cluster, on_loop: bool
+) -> None:
+    """Otherwise each call that begins just before its deadline would end in doubt."""
+    cluster.log.run()
+    assert isinstance(submit(cluster.members[0], 1, 0.0, on_loop=on_loop), Appended)
+
+
+def test_doubt_ends_after_two_minutes_of_the_log_s_time(cluster: Cluster) -> None:
+    member = cluster.members[0]
+    without_leader(cluster)
+    call = member.post(appending(1))
+    cluster.now += EXPIRES_US + SECOND
+    for _ in range(10):
+        cluster.log.step()
+    assert call.answers == []  # the log may still have it
+    cluster.log._sent.clear()
+    cluster.log.standing = Standing(State.OPEN)
+    cluster.log.settle()  # the member sends a barrier by itself
+    assert isinstance(call.answer, DeadlineExceeded)
+    assert member.events() == []
+    assert member.proposer._flights == []
+
+
+def test_a_long_outage_refuses_calls_at_once(cluster: Cluster) -> None:
+    without_leader(cluster, since=time.monotonic() - 60)
+    with pytest.raises(LeaderUnavailable):
+        cluster.members[0].proposer.submit(appending(1), 60)
+
+
+def test_a_full_log_refuses_calls(cluster: Cluster) -> None:
+    cluster.log.standing = Standing(State.FULL)
+    with pytest.raises(Unavailable, match="full"):
+        cluster.members[0].proposer.submit(appending(1), 60)
+
+
+def test_the_catalog_says_why_a_log_is_gone(cluster: Cluster) -> None:
+    cluster.log.standing = Standing(State.GONE)
+    with pytest.raises(Internal):
+        cluster.members[0].proposer.submit(appending(1), 60)
+
+
+# -- failures
+
+
+def test_an_entry_that_cannot_be_applied_stops_the_store_here(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    first, second = cluster.members
+    before = first.post(appending(1))
+    cluster.log.settle()
+    real = applier_module.apply
+
+    def defect(tx: Any, entry: c.Entry) -> Any:
+        if entry.seq == 2 and tx is first.applier._tx:
+            raise ZeroDivisionError("a defect")
+        return real(tx, entry)
+
+    with monkeypatch.context() as patch, caplog.at_level(logging.ERROR):
+        patch.setattr(applier_module, "apply", defect)
+        calls = [first.post(appending(number)) for number in (2, 3)]
+        cluster.log.settle()
+        with pytest.raises(StoreFailed, match=r"Entry 2 .*ZeroDivisionError: a defect"):
+            first.proposer.submit(appending(4), 60)
+    assert isinstance(before.answer, Appended)
+    assert [type(call.answer) for call in calls] == [OutcomeUnknown] * 2
+    assert "in defect" in caplog.text  # the traceback
+    assert first.chain()[0] == 1
+    assert second.chain()[0] == 3
+    first.crash()  # a new process, without the defect, goes on at entry 2
+    first.proposer.follow()
+    cluster.log.settle()
+    assert first.chain() == second.chain()
+
+
+def test_a_store_that_stops_reports_it_without_a_call(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = cluster.members
+
+    def defect(tx: Any, entry: c.Entry) -> Any:
+        raise ZeroDivisionError("a defect")
+
+    errors: list[BaseException] = []
+    second.proposer.on_error = errors.append
+    monkeypatch.setattr(applier_module, "apply", defect)
+    first.post(appending(1))
+    cluster.log.settle()
+    assert StoreFailed in map(type, errors)
+
+
+@pytest.mark.parametrize("damaged", [True, False])
+def test_a_copy_is_wanted_if_the_file_is_damaged_where_an_entry_is_applied(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, damaged: bool
+) -> None:
+    first, second = cluster.members
+
+    def stop(tx: Any, entry: c.Entry) -> Any:
+        raise Corrupt("a page") if damaged else ZeroDivisionError("a defect: the others have it")
+
+    assert not first.proposer.needs_copy
+    monkeypatch.setattr(applier_module, "apply", stop)
+    call = first.post(appending(1))
+    cluster.log.settle()
+    assert isinstance(call.answer, OutcomeUnknown)
+    assert [member.proposer.needs_copy for member in (first, second)] == [damaged] * 2
+
+
+def test_a_copy_is_wanted_if_the_file_is_damaged_where_it_is_opened(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = cluster.members
+    first.post(appending(1))
+    cluster.log.settle()
+    first.crash()
+
+    def damaged() -> None:
+        raise Corrupt("a page")
+
+    monkeypatch.setattr(first.applier, "begin", damaged)
+    first.proposer.follow()
+    assert [member.proposer.needs_copy for member in (first, second)] == [True, False]
+    with pytest.raises(Corrupt):
+        first.proposer.submit(appending(2), 60)
+
+
+@pytest.mark.parametrize("stored", [False, True], ids=["lost", "stored"])
+def test_after_a_failed_commit_the_file_is_opened_again(cluster: Cluster, stored: bool) -> None:
+    first, second = cluster.members
+    first.post(appending(1))
+    cluster.log.settle()
+    first.fail_a_commit(stored=stored)
+    calls = [first.post(appending(number)) for number in (2, 3)]
+    cluster.log.settle()
+    assert [call.answer.results[0][3] for call in calls] == [2, 3]
+    assert not any(call.answer.duplicate for call in calls)
+    assert first.chain() == second.chain()
+
+
+@pytest.mark.parametrize("place", ["propose", "_drop_withdrawn"])
+def test_an_interrupt_while_a_batch_is_sent_loses_no_call(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, place: str
+) -> None:
+    member = cluster.members[0]
+    without_leader(cluster)
+    probe = member.post(appending(1))
+    others = [member.post(appending(number)) for number in (2, 3)]  # they stay queued
+    owner = member.log if place == "propose" else member.proposer
+    real = getattr(owner, place)
+
+    def interrupted(*_: Any) -> None:
+        monkeypatch.setattr(owner, place, real)
+        raise KeyboardInterrupt
+
+    cluster.log._standing = Standing(State.OPEN)
+    monkeypatch.setattr(owner, place, interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        member.proposer.submit(appending(4), 60)
+    cluster.log.settle()
+    assert all(isinstance(call.answer, Appended) for call in (probe, *others))
+    assert not any(call.answer.duplicate for call in (probe, *others))
+
+
+def test_close_leaves_no_call_without_an_answer(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = cluster.members[0]
+    without_leader(cluster)
+    calls = [member.post(appending(number)) for number in (1, 2)]
+    member.close()
+    assert [type(call.answer) for call in calls] == [OutcomeUnknown, DatabaseClosed]
+    with pytest.raises(DatabaseClosed):
+        member.proposer.submit(appending(3), 60)
+
+
+# -- barriers, and the file alone
+
+
+def test_one_barrier_serves_all_reads_that_came_before_it_was_sent(cluster: Cluster) -> None:
+    member = cluster.members[0]
+    without_leader(cluster)
+    member.post(appending(1))
+    commands = [member.proposer.barrier() for _ in range(3)]
+    reads = [member.post(command) for command in commands]
+    write = member.post(appending(2))
+    cluster.log.standing = Standing(State.OPEN)
+    cluster.log.settle()
+    assert [call.answer for call in reads] == [Done()] * 3
+    assert isinstance(write.answer, Appended)
+    proposed = [command for entry in cluster.log.entries for command in entry.commands]
+    assert sum(isinstance(command, c.Barrier) for command in proposed) == 1
+    assert member.proposer.barrier().id != commands[0].id
+
+
+def test_an_action_has_the_file_for_itself_while_nothing_is_in_flight(cluster: Cluster) -> None:
+    member = cluster.members[0]
+    cluster.log.run()
+    began, go_on = threading.Event(), threading.Event()
+
+    def action() -> None:
+        began.set()
+        assert go_on.wait(60)
+
+    with ThreadPoolExecutor(2) as pool:
+        alone = pool.submit(member.proposer.run_if_idle, action)
+        assert began.wait(60)
+        cluster.members[1].proposer.submit(appending(1), 60)
+        own = pool.submit(member.proposer.submit, appending(2), 60)
+        while member.log.delivering is None:
+            time.sleep(0.001)
+        assert member.applied == []
+        go_on.set()
+        assert alone.result(60)
+        assert isinstance(own.result(60), Appended)
+    assert member.applied == [1, 2]
+
+
+def test_a_copy_that_arrives_much_later_changes_nothing(cluster: Cluster) -> None:
+    member = cluster.members[0]
+    call = member.post(appending(1))
+    cluster.log.settle()
+    late = msgspec.structs.replace(call.command)
+    cluster.now += 10 * EXPIRES_US
+    cluster.log.send(Batch([late], late.expires))
+    cluster.log.settle()
+    assert len(member.events()) == 1
+    assert isinstance(call, Call)

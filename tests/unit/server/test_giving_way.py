@@ -1,0 +1,130 @@
+"""A token that needs much of the server gives way to small calls of others, and still goes on."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from pyesdb.model import limits
+from pyesdb.server.calls import shares
+from pyesdb.server.calls.shares import Recent, Share
+from tests.support.server.tools import Serving
+
+
+class Clock:
+    """A clock that only `sleep` moves."""
+
+    def __init__(self) -> None:
+        self.now = 1000.0
+        self.sleeps = 0
+        self.on_sleep: Callable[[], Any] = lambda: None
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def sleep(self, seconds: float) -> None:
+        self.now += seconds
+        self.sleeps += 1
+        self.on_sleep()
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    found = Clock()
+    monkeypatch.setattr(shares, "time", found)
+    return found
+
+
+@pytest.fixture
+def tokens(clock: Clock) -> tuple[Share, Share]:
+    """One that has sent megabytes, and one whose small call is in flight."""
+    pool, recent = ThreadPoolExecutor(1), Recent()
+    noisy, quiet = Share(pool, recent), Share(pool, recent)
+    for share, sizes in ((noisy, [30_000] * 50), (quiet, [300])):
+        for size in sizes:
+            share.begun(size)
+            share.count_call()
+    return noisy, quiet
+
+
+def test_a_step_waits_until_a_small_call_of_others_has_ended(
+    clock: Clock, tokens: tuple[Share, Share]
+) -> None:
+    noisy, quiet = tokens
+    clock.on_sleep = lambda: clock.sleeps == 3 and quiet.ended(300)
+    steps: list[float] = []
+    noisy.step(lambda: steps.append(clock.now))
+    assert clock.sleeps == 3
+    assert steps == [clock.now]
+    quiet.step(lambda: steps.append(clock.now))
+    assert clock.sleeps == 3
+
+
+def test_a_step_does_not_wait_for_long(clock: Clock, tokens: tuple[Share, Share]) -> None:
+    """The small call may wait for something else, such as another process."""
+    noisy, _ = tokens
+    began = clock.now
+    noisy.give_way()
+    assert 0 < clock.now - began < 2 * shares.PATIENCE * shares.STEP_S
+    clock.now = began + shares.RECENT_S + 0.001
+    clock.sleeps = 0
+    noisy.give_way()
+    assert not clock.sleeps
+
+
+def test_equal_tokens_do_not_wait_for_each_other(clock: Clock) -> None:
+    pool, recent = ThreadPoolExecutor(1), Recent()
+    pair = Share(pool, recent), Share(pool, recent)
+    for _ in range(1000):
+        for share in pair:
+            share.begun(300)
+            share.count_call()
+    assert [share.gives_way() for share in pair] == [False, False]
+
+
+def test_commits_are_small_while_others_make_calls(
+    clock: Clock, tokens: tuple[Share, Share]
+) -> None:
+    noisy, _ = tokens
+    assert noisy.pace() == shares.STEP_EVENTS
+    assert clock.sleeps
+    clock.sleeps = 0
+    with noisy._recent.leader:  # another leader waits: there must be a thread for small calls
+        assert noisy.pace() == shares.STEP_EVENTS
+    assert not clock.sleeps
+    clock.now += shares.ALONE_S + 0.001
+    assert noisy.pace() == limits.BATCH_EVENTS_MAX
+
+
+def test_a_write_queue_asks_how_many_events_a_commit_may_have(tmp_path: Path) -> None:
+    async def main() -> int:
+        async with pyesdb.open_async(tmp_path / "data") as db:
+            store = db.store()
+            await store.append("s", NewEvent("E"))
+            runtime = db._backend.node.runtime("default")
+            runtime.queue.pace = lambda: 100
+            before = runtime.applier.newest
+            calls = [store.append(f"s{n}", [NewEvent("E") for _ in range(50)]) for n in range(10)]
+            await asyncio.gather(*calls)
+            return int(runtime.applier.newest - before)
+
+    assert asyncio.run(main()) == 5
+
+
+def test_a_server_sets_the_pace_and_counts_calls(database: Any, server: Serving) -> None:
+    token = operations.add_token(database, "seven", stores=["*"], may=["manage"])
+    with pyesdb.open(server.url(token)) as db:
+        db.store().append("s", [NewEvent("E", b"x" * 1000) for _ in range(100)])
+        assert db.store().version("s") == 99
+        (session,) = server.app.sessions
+        share = session._share
+        assert database._backend.node.runtime("default").queue.pace == share.pace
+        assert share._cost > 0.01
+    assert (share.small, share.taken) == (0, 0)

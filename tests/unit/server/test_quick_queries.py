@@ -1,0 +1,162 @@
+"""Short queries are answered without a thread, and all others with one."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Iterator
+from math import inf
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.embedded.database import node_of
+from pyesdb.model import queries as q
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.calls import quick_queries
+from pyesdb.server.native.session import Session
+from pyesdb.store.reading.connections import NotAtOnceError
+from pyesdb.store.reading.progress import head
+from tests.support.server.tools import serving
+
+RIGHTS: dict[str, Any] = {"both": {"read", "write"}, "writer": {"write"}}
+
+
+@pytest.fixture
+def on_threads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
+    """The queries that threads have got. No query counts as slow, however busy the machine is."""
+    found: list[object] = []
+    real = Session._query
+
+    def query(session: Session, call: Any) -> None:
+        found.append(call)
+        real(session, call)
+
+    monkeypatch.setattr(Session, "_query", query)
+    monkeypatch.setattr(quick_queries, "SLOW_S", inf)
+    return found
+
+
+@pytest.fixture
+def url(database: Any) -> Iterator[str]:
+    """The address of a server, with {} for the token."""
+    database.store().append("s", [NewEvent("E", number) for number in range(3)])
+
+    def authenticate(scope: Any) -> Identity:
+        name = dict(scope["headers"])[b"authorization"].decode().removeprefix("Bearer ")
+        return Identity(name, ("*",), frozenset(RIGHTS[name]))
+
+    with serving(database, authenticate=authenticate) as server:
+        yield server.url("{}")
+
+
+@pytest.fixture
+def store(database: Any, url: str, on_threads: list[object]) -> Iterator[pyesdb.Store]:
+    """A store with two idle connections to its file: the upkeep may borrow one."""
+    runtime = node_of(database).runtime("default")
+    runtime.ask(lambda _: runtime.ask(head))
+    with pyesdb.open(url.format("both")) as db:
+        assert len(list(db.store().read_all())) == 3
+        on_threads.clear()
+        yield db.store()
+
+
+def test_a_short_stream_needs_no_thread(store: pyesdb.Store, on_threads: list[object]) -> None:
+    store.append("s", NewEvent("E", 3))
+    assert store.version("s") == 3
+    assert [event.json() for event in store.read("s")] == [0, 1, 2, 3]
+    assert [event.json() for event in store.read("s", backwards=True, limit=1)] == [3]
+    assert list(store.read("other", missing_ok=True)) == []
+    assert on_threads == []
+
+
+def test_a_long_stream_goes_on_in_threads(store: pyesdb.Store, on_threads: list[object]) -> None:
+    store.append("long", [NewEvent("E", number) for number in range(100)])
+    assert [event.json() for event in store.read("long")] == [*range(100)]
+    assert len(on_threads) == 1
+
+
+def test_large_events_errors_and_the_past_are_left_to_threads(
+    store: pyesdb.Store, on_threads: list[object]
+) -> None:
+    large = "x" * 2 * quick_queries.VALUE_BYTES
+    store.append("large", NewEvent("E", large))
+    assert [event.json() for event in store.read("large")] == [large]
+    with pytest.raises(pyesdb.StreamNotFound):
+        list(store.read("other"))
+    assert [event.json() for event in store.read("s", as_of=2)] == [0, 1]
+    assert len(on_threads) == 3
+
+
+def test_after_a_slow_query_threads_answer(
+    store: pyesdb.Store, on_threads: list[object], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = [0.0]
+    real = quick_queries.answer
+
+    def slow(*args: Any) -> Any:
+        now[0] += 1
+        return real(*args)
+
+    monkeypatch.setattr(quick_queries, "perf_counter", lambda: now[0])
+    monkeypatch.setattr(quick_queries, "answer", slow)
+    monkeypatch.setattr(quick_queries, "SLOW_S", 0.5)
+    assert [store.version("s") for _ in range(3)] == [2, 2, 2]
+    assert len(on_threads) == 2
+    now[0] = quick_queries.PAUSE_FACTOR
+    assert store.version("s") == 2
+    assert len(on_threads) == 2
+
+
+def test_many_queries_do_not_make_one_turn_of_the_loop_long(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """As when all connections of a token have one. None of them is slow by itself."""
+    now = [0.0]
+
+    def ask_at_once(*_: Any) -> int:
+        now[0] += 0.4 * quick_queries.TURN_S
+        return 0
+
+    runtime, quick = Mock(ask_at_once=ask_at_once), quick_queries.QuickQueries()
+    monkeypatch.setattr(quick_queries, "perf_counter", lambda: now[0])
+
+    async def turn() -> int:
+        await asyncio.sleep(0)
+        return sum(quick.answer(runtime, q.Head()) is not None for _ in range(100))
+
+    async def turns() -> list[int]:
+        return [await turn(), await turn()]
+
+    assert asyncio.run(turns()) == [3, 3]
+
+
+def test_a_read_looks_up_only_the_types_of_its_events(store: pyesdb.Store, database: Any) -> None:
+    """A store may have any number of types, and the event loop must not read them all."""
+    store.append("many", [NewEvent(f"T{number}") for number in range(100)])
+    store.append("one", NewEvent("New"))
+    assert [event.type for event in store.read("one")] == ["New"]
+    assert set(node_of(database).runtime("default").names.types.values()) == {"E", "New"}
+
+
+def test_a_quick_query_needs_the_right_to_read(store: pyesdb.Store, url: str) -> None:
+    assert store.version("s") == 2
+    with pyesdb.open(url.format("writer")) as db:
+        db.store().append("s", NewEvent("E"))
+        with pytest.raises(pyesdb.AccessDenied):
+            db.store().version("s")
+
+
+def test_a_file_that_was_replaced_is_not_read_at_once(database: Any) -> None:
+    """As when another process has removed the store, and made a new one of that id."""
+    database.store().append("s", NewEvent("E"))
+    runtime = node_of(database).runtime("default")
+    assert runtime.ask(head) == runtime.ask_at_once(head, 1000) == 1
+    former = runtime.path.rename(runtime.path.with_name("former"))
+    shutil.copy(former, runtime.path)
+    with pytest.raises(NotAtOnceError):
+        runtime.ask_at_once(head, 1000)
+    former.replace(runtime.path)

@@ -1,0 +1,162 @@
+"""Threads of a server that meet its event loop at the worst moment."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.node.upkeep.open_stores import OpenStores
+from pyesdb.server.calls import transfers
+from pyesdb.server.calls.shares import _Line
+from pyesdb.server.calls.watches import Watcher
+from pyesdb.server.native import session
+from tests.support.server.tools import Serving, serving
+
+
+def test_a_change_during_a_report_is_reported(database: Any) -> None:
+    """Else the watcher would wait for a report that nobody makes, and report nothing any more."""
+    sent: list[Watcher] = []
+    watcher = Watcher(database._backend.find("default", None, None), (), sent.append)
+    head, external = watcher._waiters
+    loop = threading.Thread(target=watcher.report, args=(lambda error: error,))
+
+    class Woken(set[Any]):
+        def __len__(self) -> int:
+            found = super().__len__()
+            loop.start()
+            loop.join(1)  # it ends, unless it waits for this thread
+            return found
+
+    watcher._woken = Woken([head])
+    watcher.notice(external)
+    loop.join()
+    sent.clear()
+    watcher.notice(head)
+    assert sent == [watcher]
+
+
+def test_a_query_is_answered_whose_client_reads_at_that_moment(
+    database: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A thread finds the client slow, which reads everything before the query is put aside."""
+    monkeypatch.setattr(session, "OWED_MAX", 1)
+    database.store().append("s", NewEvent("E"))
+    with serving(database, open_to_all=True) as server, pyesdb.open(server.url()) as db:
+        store = db.store()
+        (found,) = server.app.sessions
+
+        class Held(list[Any]):
+            def append(self, work: Any) -> None:
+                found._loop.call_soon_threadsafe(found._was_read, 1)
+                while found._owed:
+                    time.sleep(0.01)
+                time.sleep(0.1)  # the event loop goes on, unless it waits for this thread
+                super().append(work)
+
+        def slow() -> None:
+            found._held = Held()
+            found._count_owed(1)
+
+        while found._owed:  # the greeting
+            time.sleep(0.01)
+        found._loop.call_soon_threadsafe(slow)
+        assert store.version("s") == 0
+
+
+def test_the_event_loop_closes_no_store(database: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It takes milliseconds, in which no other client would be answered."""
+    threads: list[int | None] = []
+    close = OpenStores.close
+
+    def closed(self: OpenStores, runtime: Any) -> bool:
+        threads.append(threading.get_ident())
+        return close(self, runtime)
+
+    names = ("a", "b", "c")
+    for name in names:
+        database.create_store(name)
+    database._backend.node.opened.most = 1
+    with serving(database, open_to_all=True) as server, pyesdb.open(server.url()) as db:
+        stores = [db.store(name) for name in names]
+        for store in stores:
+            store.stats()
+        monkeypatch.setattr(OpenStores, "close", closed)
+        for number in range(3):
+            for store in stores:
+                assert store.append("s", NewEvent("E")).version == number
+        assert threads
+        assert server._thread.ident not in threads
+
+
+def test_commands_for_a_closed_store_keep_their_order(database: Any) -> None:
+    async def append(url: str) -> None:
+        async with pyesdb.open_async(url) as db:
+            store = db.store()
+            await store.stats()
+            runtime = database._backend.node.runtime("default")
+            assert runtime.close_if_idle()
+            await asyncio.gather(*[store.append("s", NewEvent("E", n)) for n in range(50)])
+
+    with serving(database, open_to_all=True) as server:
+        asyncio.run(append(server.url()))
+    assert [event.json() for event in database.store().read("s")] == list(range(50))
+
+
+def test_a_server_that_ends_does_not_wait_for_a_backup(
+    database: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    steps, over = [0], threading.Event()
+
+    def endless(*arguments: Any) -> None:
+        while not over.wait(0.01):
+            steps[0] += 1
+            arguments[-1](1, 2)
+
+    monkeypatch.setattr(transfers, "write_backup", endless)
+    server = Serving(database, open_to_all=True)
+    with pyesdb.open(server.url()) as db:
+        caller = threading.Thread(target=lambda: suppressed(db, tmp_path))
+        caller.start()
+        while not steps[0]:
+            time.sleep(0.01)
+        closing = threading.Thread(target=server.close)
+        closing.start()
+        closing.join(20)
+        ended = not closing.is_alive()
+        over.set()
+    caller.join()
+    assert ended
+
+
+def suppressed(db: Any, folder: Path) -> None:
+    with contextlib.suppress(pyesdb.PyesdbError):
+        db.backup_store("default", folder / "backup")
+
+
+def test_work_goes_on_when_no_thread_could_be_had() -> None:
+    refusing = [True, False, True]
+    begun: list[Callable[[], None]] = []
+
+    def start(work: Callable[[], None]) -> None:
+        if refusing and refusing.pop(0):
+            raise RuntimeError("can't start new thread")
+        begun.append(work)
+
+    line, done = _Line(lambda: 1, start), list[int]()
+    with pytest.raises(RuntimeError):
+        line.put(lambda: done.append(0))
+    for number in (1, 2, 3):
+        line.put(partial(done.append, number))
+    while begun:
+        begun.pop()()
+    assert done == [1, 2, 3]

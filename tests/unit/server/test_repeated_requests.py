@@ -1,0 +1,156 @@
+"""A request is sent again while another node, or a process that was killed, has done a part."""
+
+from contextlib import suppress
+from contextvars import Context
+from typing import Any
+
+import pytest
+
+from pyesdb import NewEvent, Unavailable
+from pyesdb.embedded.database import node_of
+from pyesdb.model import administration as a
+from pyesdb.node.lifecycle import stores
+from pyesdb.node.recovery import reconcile
+from tests.support.server.repeated_requests import Killed, answer, begin, carrying_out
+
+CREATE = a.CreateStore("shop", {})
+ERASE = a.RemoveStore("shop", missing_ok=False, purge=True)
+
+
+def life_after(database: Any, request: a.Request[Any]) -> list[str]:
+    answer(database, request, carrying_out(database, request), again=True)
+    return [event.type.removeprefix("Store") for event in database.audit(store_id="shop")]
+
+
+def test_a_store_is_ready_when_its_creation_is_answered(database: Any) -> None:
+    begin(database, CREATE)
+    assert life_after(database, CREATE) == ["Created", "Ready"]
+
+
+def test_a_creation_that_was_given_up_begins_again(database: Any) -> None:
+    begin(database, CREATE)
+    node = node_of(database)
+    stores._give_up(node, node.catalog.records()["shop"], Unavailable("no log"))
+    assert life_after(database, CREATE) == ["Created", "CreateFailed", "Created", "Ready"]
+
+
+def test_a_store_is_erased_when_its_erasure_is_answered(database: Any) -> None:
+    database.create_store("shop")
+    begin(database, ERASE)
+    assert life_after(database, ERASE) == ["Created", "Ready", "Removed", "Erased"]
+
+
+@pytest.mark.parametrize("again", [False, True])
+@pytest.mark.parametrize("change", [CREATE, a.RemoveTemplate("small")], ids=["store", "template"])
+def test_a_request_that_another_node_finishes_meanwhile_succeeds(
+    database: Any, change: a.Request[Any], *, again: bool
+) -> None:
+    """A node keeps its answer to the first attempt, too, and the client may come back for it."""
+    database.save_template("small")
+
+    def on_both_nodes() -> None:
+        Context().run(carrying_out(database, change))
+        carrying_out(database, change)()
+
+    answer(database, change, on_both_nodes, again=again)
+    assert ("shop" in database.list_stores()) == (change is CREATE)
+
+
+@pytest.mark.parametrize("again", [False, True])
+@pytest.mark.parametrize("purge", [False, True])
+def test_a_removal_that_a_slow_node_goes_on_with_leaves_the_next_store_alone(
+    database: Any, monkeypatch: pytest.MonkeyPatch, *, purge: bool, again: bool
+) -> None:
+    """The client has had its answer from another node, and uses the id again."""
+    database.create_store("shop")
+    remove = a.RemoveStore("shop", missing_ok=False, purge=purge)
+
+    def on_another_node() -> None:
+        answer(database, remove, carrying_out(database, remove), again=True)
+        shop = database.create_store("shop") if purge else database.recover_store("shop")
+        shop.append("s", NewEvent("Later"))
+
+    def slow(*_: Any) -> None:
+        monkeypatch.undo()
+        Context().run(on_another_node)
+
+    monkeypatch.setattr(stores, "_make_short_copy", slow)
+    answer(database, remove, carrying_out(database, remove), again=again)
+    assert [event.type for event in database.store("shop").read("s")] == ["Later"]
+
+
+def test_a_change_that_comes_late_to_its_first_node_undoes_no_later_one(database: Any) -> None:
+    database.create_store("shop")
+    change = a.UpdateStore("shop", {"description": "first"})
+    answer(database, change, carrying_out(database, change), again=True)
+    database.update_store("shop", description="second")
+    answer(database, change, carrying_out(database, change), again=False)
+    assert database.store("shop").info().config.description == "second"
+
+
+def trashed(database: Any) -> None:
+    database.create_store("shop")
+    database.remove_store("shop")
+
+
+def test_an_erasure_that_another_node_finishes_includes_the_trash(database: Any) -> None:
+    trashed(database)
+    database.create_store("shop")
+    begin(database, ERASE)
+    life_after(database, ERASE)
+    assert not node_of(database).catalog.trash()
+
+
+@pytest.mark.parametrize("again", [False, True])
+def test_an_erasure_that_a_slow_node_finishes_leaves_the_next_store_in_the_trash(
+    database: Any, monkeypatch: pytest.MonkeyPatch, *, again: bool
+) -> None:
+    """The slow node has recorded the removal, or gets the request after another one has."""
+    database.create_store("shop")
+
+    def on_another_node() -> None:
+        life_after(database, ERASE)
+        trashed(database)
+
+    def slow(_: str) -> None:
+        monkeypatch.undo()
+        Context().run(on_another_node)
+
+    if again:
+        on_another_node()
+    else:
+        monkeypatch.setattr(reconcile, "hook", slow)
+    answer(database, ERASE, carrying_out(database, ERASE), again=again)
+    assert len(node_of(database).catalog.trash()) == 1
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_what_a_request_has_finished_for_another_one_is_not_its_own_work(
+    database: Any, monkeypatch: pytest.MonkeyPatch, *, is_killed: bool
+) -> None:
+    """The removal finds a store whose creation was interrupted, and records StoreReady first."""
+    begin(database, CREATE, b"another request")
+    remove = a.RemoveStore("shop", missing_ok=False, purge=False)
+
+    def on_another_node() -> None:
+        assert life_after(database, remove) == ["Created", "Ready", "Removed"]
+        database.recover_store("shop")
+
+    def slow(step: str) -> None:
+        if step == "noted StoreReady":
+            monkeypatch.undo()
+            Context().run(on_another_node)
+            if is_killed:
+                raise Killed
+
+    monkeypatch.setattr(reconcile, "hook", slow)
+    with suppress(Killed):
+        answer(database, remove, carrying_out(database, remove), again=False)
+    assert [event.type for event in database.audit(store_id="shop")][-1] == "StoreRecovered"
+
+
+def test_a_recovery_in_place_of_the_default_store_is_answered_with_its_id(database: Any) -> None:
+    trashed(database)
+    recover = a.RecoverStore("shop", database._backend.default)
+    assert carrying_out(database, recover)() == recover.as_
+    assert answer(database, recover, carrying_out(database, recover), again=True) == recover.as_

@@ -1,0 +1,309 @@
+"""A restore of everything brings back templates and access tokens, from the record of a round."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from pyesdb.client.database import SyncRemoteDatabase
+from pyesdb.model import administration as a
+from pyesdb.operations import back_up, backup_schedule, catalog_record, restoring
+from pyesdb.operations.backup_schedule import BackupSchedule
+from pyesdb.wire import codec
+from tests.support.cli.fixtures import Answer, run_here
+from tests.support.server.guarded import is_open
+from tests.support.server.tools import serving
+from tests.support.waiting import until
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    return tmp_path / "backups"
+
+
+@pytest.fixture
+def new(tmp_path: Path) -> Any:
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        yield db
+
+
+def add(db: Any, name: str, *may: str) -> str:
+    return operations.add_token(db, name, stores=["*"], may=may or ["read"])
+
+
+def names(db: Any) -> list[str]:
+    return [token.name for token in operations.tokens(db)]
+
+
+def restore(folder: Path, *words: str, code: int = 0) -> Answer:
+    target = () if "--url" in words else ("--data", str(folder.parent / "new"))
+    answer = run_here("store", "restore", "--from", str(folder), *target, *words)
+    assert answer.code == code, answer
+    return answer
+
+
+def record_of(db: Any, folder: Path) -> Path:
+    return catalog_record.path_of(folder, catalog_record.identity_of(db))
+
+
+@pytest.mark.parametrize("way", ["directory", "server", "open server"])
+def test_templates_and_tokens_come_back(database: Any, new: Any, folder: Path, way: str) -> None:
+    database.save_template("tenant", timeout=7.0, tags=["eu"], max_events=50)
+    database.create_store("acme", template="tenant", max_events=60).append("s", NewEvent("E"))
+    database.freeze_store("acme")
+    operations.add_token(database, "shop", stores=["ac*"], may=["read"], calls_per_second=99)
+    token, removed = operations.rotate_token(database, "shop"), add(database, "removed")
+    operations.remove_token(database, "removed")
+    with serving(database, local="own") as server, pyesdb.open(server.url("own")) as remote:
+        back_up(database if way == "directory" else remote, folder)
+    assert token.encode() not in record_of(database, folder).read_bytes()
+    assert record_of(database, folder).stat().st_mode & 0o777 == 0o600
+
+    with serving(new, local="own", open_to_all=way == "open server") as server:
+        url = server.url("own" if way == "server" else "")
+        answer = restore(folder, *(() if way == "directory" else ("--url", url)))
+        assert answer.lines[-2] == "template tenant is restored"
+        assert answer.lines[-1].startswith("access token shop is restored as of 2")
+        assert answer.lines[-1].endswith("may read on ac*")
+        with pyesdb.open(server.url(token)) as db:
+            assert list(db.list_stores()) == ["acme"]
+        for refused in removed, "":
+            with pytest.raises(pyesdb.Unauthenticated):
+                pyesdb.open(server.url(refused))
+    assert [found.calls_per_second for found in operations.tokens(new)] == [99]
+    assert new.templates() == database.templates()
+    new.save_template("tenant", timeout=8.0, max_events=50)
+    info = new.store("acme").info()
+    assert (info.template, info.config.timeout, info.config.max_events) == ("tenant", 8.0, 60)
+    assert info.status == "frozen"
+
+
+@pytest.mark.parametrize("is_applied", [True, False])
+def test_an_open_server_may_close_before_it_answers(
+    database: Any, new: Any, folder: Path, monkeypatch: pytest.MonkeyPatch, is_applied: bool
+) -> None:
+    administer = SyncRemoteDatabase.administer
+
+    def lose_the_answer(self: Any, request: Any, *args: Any) -> Any:
+        if not isinstance(request, a.RestoreCatalog):
+            return administer(self, request, *args)
+        if is_applied:
+            new._backend.administer(request)
+        raise pyesdb.OutcomeUnknown("the connection has ended")
+
+    add(database, "shop")
+    back_up(database, folder)
+    monkeypatch.setattr(SyncRemoteDatabase, "administer", lose_the_answer)
+    with serving(new, open_to_all=True) as server:
+        answer = restore(folder, "--url", server.url(""), code=0 if is_applied else 7)
+    assert ("access token shop is restored" in answer.out) == is_applied
+
+
+def test_under_json_stdout_has_only_stores(database: Any, folder: Path) -> None:
+    add(database, "shop")
+    back_up(database, folder)
+    answer = restore(folder, "--json")
+    assert [document["store"] for document in answer.documents] == ["default"]
+    assert (answer.error["code"], answer.error["token"]) == ("restored", "shop")
+
+
+@pytest.mark.parametrize("had_token", [True, False])
+def test_a_database_without_tokens_is_as_closed_as_it_was(
+    database: Any, new: Any, folder: Path, had_token: bool
+) -> None:
+    if had_token:
+        add(database, "leaked")
+        operations.remove_token(database, "leaked")
+    back_up(database, folder)
+    assert ("none is left" in restore(folder).err) is had_token
+    assert is_open(new) is not had_token
+
+
+def test_the_record_remembers_tokens_that_a_lost_catalog_had(
+    database: Any, new: Any, folder: Path, tmp_path: Path
+) -> None:
+    add(database, "shop")
+    back_up(database, folder)
+    database.close()
+    shutil.rmtree(tmp_path / "data" / "stores" / "$system")
+    operations.rebuild_catalog(tmp_path / "data")
+    with pyesdb.open(tmp_path / "data") as db:
+        back_up(db, folder)
+    restore(folder)
+    assert not is_open(new)
+
+
+def test_a_restore_undoes_no_removal_and_no_change(database: Any, new: Any, folder: Path) -> None:
+    add(database, "removed")
+    add(database, "rotated")
+    database.save_template("tenant", timeout=7.0)
+    back_up(database, folder)
+    restore(folder)
+    operations.remove_token(new, "removed")
+    operations.rotate_token(new, "rotated")
+    new.save_template("tenant", timeout=8.0)
+    before = catalog_record.summarize(new)
+    answer = restore(folder)
+    assert catalog_record.summarize(new) == before
+    assert answer.err.count("has or had one of that name") == 3
+
+
+def test_a_new_server_that_backs_up_first_hides_nothing(
+    database: Any, new: Any, folder: Path
+) -> None:
+    add(database, "shop")
+    database.store().append("s", NewEvent("E"))
+    back_up(database, folder)
+    add(new, "ops", "admin")
+    back_up(new, folder)
+    restore(folder)
+    assert names(new) == ["ops", "shop"]
+    assert new.store().stats().events == 1
+
+
+def test_the_newest_round_decides(database: Any, new: Any, folder: Path, tmp_path: Path) -> None:
+    add(database, "former")
+    database.create_store("only-there")
+    back_up(database, folder)
+    with pyesdb.open(tmp_path / "later", durability="os") as later:
+        add(later, "later")
+        back_up(later, folder)
+    restore(folder)
+    assert names(new) == ["later"]
+
+
+def test_backups_without_a_record_are_restored(database: Any, folder: Path) -> None:
+    back_up(database, folder)
+    record_of(database, folder).unlink()
+    (folder / "lost+found").mkdir()
+    answer = restore(folder)
+    assert len(answer.lines) == 1
+    assert "no record" in answer.err
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda content: b"",
+        lambda content: content[:-40],
+        lambda content: content.replace(b'"read"', b'"admin"'),
+        lambda content: b"\xff" + content,
+        lambda content: b"[]",
+    ],
+)
+def test_a_damaged_record_stops_the_restore(
+    database: Any, new: Any, folder: Path, damage: Callable[[bytes], bytes]
+) -> None:
+    add(database, "shop")
+    database.create_store("acme")
+    back_up(database, folder)
+    path = record_of(database, folder)
+    path.write_bytes(damage(path.read_bytes()))
+    assert f"{path}, is damaged" in restore(folder, code=9).err
+    assert (list(new.list_stores()), names(new)) == (["default"], [])
+    back_up(database, folder)  # the next round replaces it
+    restore(folder)
+    assert names(new) == ["shop"]
+
+
+def test_a_record_of_a_later_release_is_refused(database: Any, folder: Path) -> None:
+    back_up(database, folder)
+    path = record_of(database, folder)
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"version": 2}))
+    with pytest.raises(pyesdb.NewerFormat):
+        catalog_record.read(folder, catalog_record.identity_of(database))
+
+
+def test_a_record_that_cannot_be_written_is_a_failure(database: Any, folder: Path) -> None:
+    record_of(database, folder).mkdir(parents=True)
+    rows = back_up(database, folder)
+    assert [(row.store_id, bool(row.error)) for row in rows] == [
+        ("default", False),
+        ("$system", True),
+    ]
+
+
+def test_a_tenant_records_nothing_of_others(database: Any, new: Any, folder: Path) -> None:
+    token = operations.add_token(database, "acme", stores=["acme"], may=["manage"])
+    database.save_template("of-globex", timeout=7.0)
+    database.create_store("globex", template="of-globex")
+    database.remove_store("globex", purge=True)
+    database.create_store("acme")
+    with serving(database) as server, pyesdb.open(server.url(token)) as db:
+        summary = catalog_record.summarize(db)
+        assert summary is not None
+        assert (summary.tokens, summary.templates, summary.erased) == (None, {}, {})
+        made = run_here(
+            "store", "backup", "--all", "--dir", str(folder), "--url", server.url(token)
+        )
+    assert (made.code, "tokens are not recorded" in made.err) == (0, True)
+    assert "without the token of an administrator" in restore(folder).err
+    assert not is_open(new)
+
+
+def test_only_an_administrator_restores_tokens(database: Any, new: Any, folder: Path) -> None:
+    add(database, "ops", "admin")
+    back_up(database, folder)
+    with serving(new) as server:
+        answer = restore(folder, "--url", server.url(add(new, "manager", "manage")))
+    assert "token of an administrator" in answer.err
+    assert names(new) == ["manager"]
+
+
+def test_many_tokens_travel_in_several_requests(
+    database: Any, new: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(restoring, "_REQUEST_BYTES", 100)
+    for number in range(5):
+        add(database, f"tenant-{number}")
+    back_up(database, folder)
+    with serving(new, local="own") as server:
+        restore(folder, "--url", server.url("own"))
+    assert names(new) == names(database)
+
+
+def test_a_server_of_an_earlier_release_backs_up_and_restores_the_stores(
+    database: Any, new: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def decode_as_before(data: bytes) -> Any:
+        request = decode(data)
+        if isinstance(request, (a.SummarizeCatalog, a.RestoreCatalog)):
+            raise pyesdb.RequestError("this is no request")
+        return request
+
+    add(database, "shop")
+    back_up(database, folder)
+    decode = codec.decode_request
+    monkeypatch.setattr(codec, "decode_request", decode_as_before)
+    with serving(new, local="own") as server:
+        assert "too old" in restore(folder, "--url", server.url("own")).err
+        with pyesdb.open(server.url("own")) as db:
+            assert [row.error for row in back_up(db, folder)] == [""]
+
+
+def test_a_directory_drops_replicas_from_the_template_of_a_cluster(new: Any) -> None:
+    new._backend.administer(a.RestoreCatalog({"tenant": {"replicas": 5, "timeout": 7.0}}))
+    assert new.templates() == {"tenant": {"timeout": 7.0}}
+
+
+def test_a_server_rewrites_the_record_when_a_token_changes(
+    database: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def recorded() -> list[str] | None:
+        found = catalog_record.read(folder, catalog_record.identity_of(database))
+        return found and [token.name for token in found.catalog.tokens or ()]
+
+    monkeypatch.setattr(backup_schedule, "WATCH_S", 0.01)
+    monkeypatch.setattr(BackupSchedule, "_run", lambda _: None)  # as during a long backup
+    with BackupSchedule(database, folder, every_s=86400, keep=2).running():
+        add(database, "leaked")
+        until(lambda: recorded() == ["leaked"])
+        operations.remove_token(database, "leaked")
+    until(lambda: recorded() == [])  # also if the server stops at once

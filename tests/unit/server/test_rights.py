@@ -1,0 +1,53 @@
+"""Everything that a client can send needs a right; what is new needs that of an administrator."""
+
+from __future__ import annotations
+
+from typing import Any, get_args
+
+import pytest
+
+from pyesdb.model import administration as a
+from pyesdb.model import commands as c
+from pyesdb.model import queries as q
+from pyesdb.model.access import all_rights
+from pyesdb.model.errors import AccessDenied
+from pyesdb.model.names import SYSTEM
+from pyesdb.server.access.rights import Identity, needs
+from pyesdb.wire import files
+
+SHOWN_IN_PART = {
+    "ListStores", "ListTrash", "ListTemplates", "ListFigures", "ListClients", "Audit",
+    "SummarizeCatalog",
+}  # fmt: skip
+"""Their answers have only what the client may see (tests/unit/server/test_tenants.py)."""
+OF_A_TRANSFER = {"FetchPart", "EndTransfer", "SendPart", "RestoreSent"}
+"""They concern a file that the same token has begun, or name the store in it."""
+NOBODY = Identity("nobody", (), frozenset())
+
+
+BASES = (q.Query, a.Request, a.Job)
+KINDS = [*get_args(c.Command), *(kind for base in BASES for kind in base.__subclasses__())]
+
+
+def made(kind: type[Any]) -> Any:
+    """One of a kind; the fields that name stores have a name."""
+    return kind(**dict.fromkeys(kind.__struct_fields__, "tenant-8"))
+
+
+@pytest.mark.parametrize("kind", KINDS, ids=lambda kind: f"{kind.__module__}.{kind.__name__}")
+def test_a_client_without_rights_may_do_nothing(kind: type[Any]) -> None:
+    assert files.WriteBackup in a.Request.__subclasses__()
+    wanted = needs(made(kind), "tenant-8")
+    if kind.__name__ in SHOWN_IN_PART | OF_A_TRANSFER and not wanted:
+        return
+    with pytest.raises(AccessDenied):
+        NOBODY.check(wanted)
+
+
+def test_what_is_not_listed_needs_an_administrator() -> None:
+    manager = Identity("manager", ("*",), all_rights(["manage"]))
+    for unlisted in (a.SaveTemplate("small", {}), a.VerifyCatalog(), object()):
+        assert needs(unlisted, "tenant-8") == [("admin", SYSTEM)]
+        with pytest.raises(AccessDenied, match="may not administer"):
+            manager.check(needs(unlisted, "tenant-8"))
+        Identity("admin").check(needs(unlisted, "tenant-8"))
