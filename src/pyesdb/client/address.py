@@ -17,22 +17,22 @@ PORT = 2115
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _OPTIONS = ("tls", "tls_ca", "consistency", "spread", "path")
 _SECRET_AS_HOST = re.compile(r"pyesdb_[\w-]{30}|[\w+=-]{64}")
-"""A token, perhaps cut off, or a cluster secret: a part of a host name has at most 63 letters."""
+"""A possibly truncated token, or a cluster secret. A host name's label has at most 63 letters."""
 
 
 class Address(NamedTuple):
-    """Where a database is offered."""
+    """The parsed address of a server or a cluster."""
 
     hosts: tuple[tuple[str, int], ...]
     token: Secret
-    """ "": the one that a server of this machine has left."""
+    """If empty, the client uses the local token of a server on this machine."""
     default: str | None
-    """The default store that the address names; None: the server's."""
+    """The default store that the address names. If None, the server's default applies."""
     tls: bool
     tls_ca: str | None
-    """A file with the certificate of the authority that signed the server's."""
+    """A file with the certificate of the authority that signed the server's certificate."""
     linearizable: bool = False
-    """Whether every read has all that was stored before it, on any node."""
+    """Whether every read sees everything that was stored before it, on any node."""
     spread: bool = True
     """Whether the calls of each store go to its home node, instead of all to the first host."""
     path: str = ""
@@ -65,7 +65,7 @@ class Address(NamedTuple):
 
 
 def parse(target: str) -> Address:
-    """The parts of an address; raises InvalidTarget, which never shows the token.
+    """Parse an address. Raises InvalidTarget, which never shows the token.
 
     Everything before the last @ is the token: a secret may have any character.
     """

@@ -1,8 +1,8 @@
-"""Backup and restore through a server: the paths are the client's, and the files travel in parts.
+"""Backup and restore through a server: the client names the paths, and files are sent in parts.
 
-A part whose answer was lost is asked for, or sent, again. So both go on after a lost connection.
-On a quick connection a few parts are on their way at once, because each needs a round trip.
-The functions here wait on their thread, also for the asynchronous half.
+A part whose answer was lost is requested or sent again, so transfers survive a lost connection.
+On a fast connection several parts are in flight at once, because each needs a round trip.
+These functions block their thread. The asynchronous backend runs them on a worker thread.
 """
 
 from __future__ import annotations
@@ -40,20 +40,20 @@ if TYPE_CHECKING:
         """Sends a request and waits for its answer."""
 
         def __call__(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
-            """Its answer."""
+            """Return the answer."""
             ...
 
     class Begin(Protocol):
         """Sends a request; the function that it returns waits for the answer."""
 
         def __call__(self, request: Request[T]) -> Callable[[], T]:
-            """Send it."""
+            """Send the request."""
             ...
 
 
 _AT_ONCE, _QUICK_S = 4, 0.25
-"""Parts on their way, as long as each takes no longer than this. On a slow connection several would
-share it, and might miss their deadlines."""
+"""How many parts are in flight, as long as each takes no longer than this. On a slow connection,
+several parts would share the bandwidth and might miss their deadlines."""
 _OWN = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
 """The entries of a database's directory."""
 
@@ -83,8 +83,8 @@ def back_up(
 ) -> BackupInfo:
     """Let the server write a backup, and fetch it into a new file.
 
-    `own`: the file may be among those of a database, because that database wants it.
-    The first half of the progress is its writing, the second one the way here.
+    `own` allows a path inside a data directory, for a file that this database itself needs.
+    The first half of the progress covers the writing, and the second half the download.
     """
     if not own:
         check_store_id(wanted.store_id)
@@ -120,7 +120,7 @@ def back_up(
 def _fetch(
     begin: Begin, transfer: bytes, info: BackupInfo, part: Path, told: Callable[[int], None]
 ) -> None:
-    """Write the server's file into one that is complete and durable, or raise an error."""
+    """Download the server's file, verify it, and make it durable."""
     hashed, done = sha256(), 0
     with typed_errors(part):
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -141,7 +141,7 @@ def _fetch(
 
 
 def restore(ask: Ask, begin: Begin, wanted: RestoreBackup, on_progress: OnProgress | None) -> str:
-    """Send a backup to the server, which makes a store of it; returns the store's id."""
+    """Send a backup to the server, which restores it as a store. Returns the store's id."""
     source = new_file.checked_path(wanted.path)
     manifest = read_manifest(source)
     if wanted.as_ is not None:
@@ -185,7 +185,7 @@ def _end(ask: Ask, transfer: bytes) -> None:
 
 
 def _check_not_own(target: Path) -> None:
-    """Raise RequestError for a path among the files of a database of this machine."""
+    """Raise RequestError for a path among the files of a local database."""
     place = target.parent.resolve() / target.name
     for base in place.parents:
         if place.relative_to(base).parts[0] in _OWN and (base / "pyesdb.json").is_file():

@@ -1,10 +1,10 @@
-"""A second connection, for a thread whose call is the only one: it writes and reads by itself.
+"""A second connection, on which a thread sends its call and reads the answer by itself.
 
-Through the link such a call changes threads twice. A lane has none of the link's duties: whatever
-is not the usual answer ends it, and the link makes the call, once more if it was sent.
+Through the link, such a call would change threads twice. This connection handles only the usual
+answer. Anything else closes it, and the link then sends the call.
 
 Invariants:
-- A lane is used only while the link has no call, so no call overtakes another.
+- It is used only while the link has no call, so no call overtakes another.
 - Opening it, sending and receiving all end at the deadline of the call.
 - Its server is the one to which the link is connected.
 """
@@ -32,20 +32,20 @@ from pyesdb.wire import messages as m
 from pyesdb.wire.frames import binary
 
 OPEN_AFTER = 50
-"""A lane is opened after so many calls in a row that could have used one."""
+"""The connection is opened after this many consecutive calls that could have used it."""
 _OPEN_S, _AGAIN_S = 2.0, 60.0
 """How long opening may take, and when to try again after a failure."""
 _OPEN_SHARE = 0.25
 """The part of a call's timeout that opening may use. The link needs the rest if that fails."""
 _IDLE_S = 15.0
-"""A lane that was idle for longer is not used again: the server's pings begin after 20 seconds, get
-no answer, and end the connection."""
+"""A connection that was idle for longer is not reused. The server starts to ping after 20 seconds,
+and closes a connection that does not answer."""
 _LOOK_S = 1.0
-"""How often a waiting caller looks whether the link is still connected."""
+"""How often a waiting caller checks whether the link is still connected."""
 _STALLED_S = 2.0
 """A call that follows a store continues past its deadline until nothing arrives for this long."""
 _ALIVE_S = 5.0
-"""How often the server gets a sign of life while a long message arrives: its pings wait behind."""
+"""How often a pong is sent while a long message arrives, because that message delays the pings."""
 _BINARY, _PING, _PONG = 0x82, 0x89, 0x8A
 
 
@@ -54,14 +54,14 @@ class LostError(Exception):
 
 
 class Value(NamedTuple):
-    """What came back."""
+    """The encoded answer, and the last entry that the server has applied."""
 
     body: bytes
     applied: int
 
 
 class BlockingConnection:
-    """See above. Any thread may use it, but only one at a time."""
+    """The blocking connection of one link. Any thread may use it, but only one at a time."""
 
     def __init__(self, link: Link) -> None:
         self._link = link
@@ -69,19 +69,19 @@ class BlockingConnection:
         link.reconnector.blocking_call_waits = self._mutex.locked
         self._socket: socket.socket | None = None
         self._welcome: m.Welcome | None = None
-        """What the server had said to the link when the lane was opened."""
+        """The link's `welcome` at the time when this connection was opened."""
         self._place = memoryview(bytearray(16 << 10))
-        """Where small answers are received."""
+        """The receive buffer for small answers."""
         self._held = b""
-        """What was received behind the last frame."""
+        """The bytes that were received after the last frame."""
         self._n = 0
         self._alone = 0
-        """How many calls in a row could have used a lane."""
+        """How many consecutive calls could have used this connection."""
         self._used = 0.0
         self._not_before = 0.0
         self._closed = False
         self._deadline = 0.0
-        """Of the current call, or of opening (monotonic seconds)."""
+        """The deadline of the current call, or of opening (monotonic seconds)."""
         self._follows = False
         """See `OutgoingCall.follows`."""
         self._half_sent = False
@@ -150,7 +150,7 @@ class BlockingConnection:
                     case m.Failed():
                         error = codec.decode_error(message.code, message.message, message.fields)
                         again = type(error) is Unavailable and error.retry_after is not None
-                        if again and not message.n:  # the server stops, and answers this call first
+                        if again and not message.n:  # it answers this call before it shuts down
                             continue
                         if again or message.n != self._n:
                             raise ConnectionError(str(error))
@@ -163,7 +163,7 @@ class BlockingConnection:
     # -- the connection
 
     def _open(self, now: float, timeout_s: float) -> bool:
-        """Connect, if it is worth it; returns whether it is connected."""
+        """Connect if enough calls would have gained from it. Returns whether it is connected."""
         self._alone += 1
         if self._alone <= OPEN_AFTER or now < self._not_before or self._closed:
             return False
@@ -179,7 +179,7 @@ class BlockingConnection:
             (welcome,) = m.from_server(self._message())
             if not isinstance(welcome, m.Welcome):
                 raise ConnectionError(f"{welcome!r:.80}")
-        except Exception as error:  # noqa: BLE001  (whatever it is: there is the link)
+        except Exception as error:  # noqa: BLE001  (the link sends the call instead)
             logger.debug("there is no second connection: %r", error)
             self._end()
             return False
@@ -192,7 +192,7 @@ class BlockingConnection:
             found.close()
 
     def close(self) -> None:
-        """End the connection, also under a call that waits there. Any thread may do this."""
+        """Close the connection, even while a call waits on it. Any thread may call this."""
         self._closed = True
         found = self._socket
         if found is None:
@@ -219,7 +219,7 @@ class BlockingConnection:
         self._half_sent = False
 
     def _transfer(self, method: str, data: bytes | memoryview) -> int:
-        """Send or receive some bytes. After the deadline, only what needs no waiting."""
+        """Send or receive some bytes. After the deadline, it transfers only without blocking."""
         while True:
             if (found := self._socket) is None:
                 raise ConnectionError("it was closed")
@@ -239,7 +239,7 @@ class BlockingConnection:
             kind, data = self._frame()
             if kind == _BINARY:
                 return data
-            if kind != _PING:  # the end, or a message in parts
+            if kind != _PING:  # a close frame, or a fragmented message
                 raise ConnectionError(f"a frame {kind:#x}")
             self._send_pong(bytes(data))
 
@@ -281,7 +281,7 @@ class BlockingConnection:
 def connected(
     url: str, token: Secret, peer: tuple[str, int], tls: ssl.SSLContext | None, timeout_s: float
 ) -> socket.socket:
-    """A blocking socket after the handshake of a WebSocket. `peer`: the address behind `url`."""
+    """Open a blocking socket to `peer`, and complete the WebSocket handshake for `url`."""
     end = time.monotonic() + timeout_s
 
     def limit(blocking: socket.socket) -> None:
@@ -304,7 +304,7 @@ def connected(
         found.sendall(b"".join(protocol.data_to_send()))
         while protocol.state is State.CONNECTING and protocol.handshake_exc is None:
             limit(found)
-            if not (byte := found.recv(1)):  # no byte of what follows
+            if not (byte := found.recv(1)):  # do not read past the handshake
                 raise ConnectionError("the connection ended during the handshake")
             protocol.receive_data(byte)
         if protocol.handshake_exc is not None:
@@ -316,6 +316,6 @@ def connected(
 
 
 def _header(data: bytes) -> int:
-    """The size of the header of a frame; 0 if it is not whole."""
+    """The size of the header of a frame; 0 if it is incomplete."""
     size = 2 if len(data) < 2 else {126: 4, 127: 10}.get(data[1], 2)
     return size if len(data) >= size else 0

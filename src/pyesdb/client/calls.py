@@ -29,7 +29,7 @@ _ENDING_S = 10.0
 _BRIEF_S = 0.01
 """A shorter time is not deducted from a timeout."""
 _STEPS = 1_000
-"""Reports of progress that wait for a slow function. Older ones are dropped."""
+"""How many progress reports may wait for a slow callback. Older ones are dropped."""
 
 
 class Reply:
@@ -43,18 +43,18 @@ class Reply:
         self.over = False
 
     def done(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
-        """Take the answer, on the thread of the link."""
+        """Record the answer, on the thread of the link."""
         self._value, self._error = Value(value, applied), error
         self.over = True
         self._waiter.wake()
 
     def told(self, done: int, total: int) -> None:
-        """Take a report of progress, on the thread of the link."""
+        """Record a progress report, on the thread of the link."""
         self._steps.append((done, total))
         self._waiter.wake()
 
     def wait(self, on_progress: OnProgress | None) -> Value:
-        """Wait for it. The link answers every call, at the latest a second after its deadline."""
+        """Wait for the answer. The link supplies one at most a second after the deadline."""
         while not self.over or self._steps:
             if not self._steps:
                 self._waiter.wait(None)

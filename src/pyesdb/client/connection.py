@@ -33,12 +33,12 @@ OnDone = Callable[[bytes, int, PyesdbError | None], None]
 _encode = msgspec.msgpack.encode
 _WATCH_S = 120.0
 SEEN_MAX = 100_000
-"""Of so many stores without handles a client remembers what it has seen."""
+"""The number of stores without handles for which a client remembers its last seen entry."""
 
 
 @dataclass(slots=True)
 class Seen:
-    """The last entry of a store that a server has reported. No read may go back before it."""
+    """The last entry of a store that a server has reported. No read may see an older state."""
 
     entry: int = 0
 
@@ -66,7 +66,7 @@ class Known:
         self.watched = False
         """Whether the server was asked to report changes."""
         self.link: Link | None = None
-        """On which link it was asked."""
+        """The link on which the server was asked."""
         self.reported: tuple[int, ...] = ()
         """The subscriptions whose changes it reports."""
         self.changes = Changes(lambda: watch(self))
@@ -92,7 +92,7 @@ class Known:
             )
 
     def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
-        """What a server is to check after a reconnect, if anything. Raises HistoryChanged."""
+        """The mark that a server must check after a reconnect, if any. Raises HistoryChanged."""
         self.check_database(welcome)
         if isinstance(self.ended, HistoryChanged):
             raise self.ended.with_traceback(None)
@@ -103,7 +103,7 @@ class Known:
         return m.Mark(head, position, event_id) if head else None
 
     def end(self, error: PyesdbError) -> None:
-        """The store is gone: wake all waiters."""
+        """End this history with an error, and wake all waiters."""
         if isinstance(error, HistoryChanged):
             self.seen.entry = 0  # new handles must not wait for entries that are lost
         self.ended = self.ended or error
@@ -127,13 +127,13 @@ class RemoteConnection:
         self.loop = loop
         self.read_only = False
         self.timeout_s: float | None = None
-        """The deadline of calls on stores that give none; None: the setting of each store."""
+        """The default timeout of calls on stores. If None, each store's setting applies."""
         self.catalog = 0
         """The last entry of the catalog that this client has seen, on any node."""
         self._identity = ""
         """The database of the last connection."""
         self.blocking: dict[Link, BlockingConnection] = {}
-        """Only callers on threads have them."""
+        """Empty for an asynchronous client."""
         self.check_thread: Callable[[], None] | None = None
         """Called before a thread waits for an answer, if the links' loop can be blocked."""
 
@@ -159,8 +159,8 @@ class RemoteConnection:
     ) -> Callable[[], None]:
         """Send a call; returns a function that withdraws it.
 
-        `done(value, applied, error)` is called once, on the loop of the link. `again`: whether the
-        lane has sent it before.
+        `done(value, applied, error)` is called once, on the loop of the link. `again` is true if
+        the blocking connection has already sent the call.
         """
         call = PendingCall(sent, time.monotonic() + sent.timeout_s, done, on_progress)
         call.doubtful = again and call.changes
@@ -186,7 +186,7 @@ class RemoteConnection:
             raise AccessDenied("the database was opened with read_only=True: open it without")
 
     def known(self, store_id: str, found: m.Found) -> Known:
-        """What is known of a store; one object for each history."""
+        """Return the shared state of a store. There is one object for each history."""
         key, welcome = (store_id, found.incarnation), self.homes.of(store_id).welcome
         with self._mutex:
             known = self._known.get(key)
@@ -199,7 +199,7 @@ class RemoteConnection:
             return known
 
     def known_of(self, store_id: str) -> list[Known]:
-        """The histories of an id of which this client has handles."""
+        """The histories of a store id for which this client has handles."""
         with self._mutex:
             return [known for known in self._known.values() if known.store_id == store_id]
 
@@ -210,8 +210,8 @@ class RemoteConnection:
     # -- changes
 
     def _watch(self, known: Known) -> None:
-        """Called when something begins to wait: the server reports changes from now on."""
-        with self._watching:  # the server goes by the last one, which must name all of them
+        """Ask the server to report changes. Called when a follower or consumer starts to wait."""
+        with self._watching:  # the server uses the last watch, so it must name every subscription
             subscriptions = known.subscriptions()
             if known.watched and known.reported == subscriptions:
                 return
@@ -243,7 +243,7 @@ class RemoteConnection:
                 known.changes.notify_all()
 
     def _ended(self, link: Link, error: PyesdbError) -> None:
-        """Let all waiters read, which raises why the link has ended."""
+        """Wake all waiters. Their next read raises the error that ended the link."""
         if link is self.link:
             for other in self.homes.links[1:]:
                 other.reconnector.give_up(error)
@@ -266,12 +266,12 @@ class RemoteConnection:
             known.changes.groups.changed(number)
 
     def close_members(self) -> None:
-        """Let the consumers of this client return what they hold, and wait briefly for them."""
+        """Make this client's consumers release their events, and wait briefly for them."""
         close_members([known.changes.groups for known in list(self._known.values())], of_all=True)
 
 
 def _end() -> None:
-    """At exit: let consumers that were not closed send their acks, and return what they hold."""
+    """At exit, make unclosed consumers send their acks and release their events."""
     for connection in list(_open):
         if connection.link.ended is None:
             connection.close_members()

@@ -1,4 +1,4 @@
-"""A database of a server, as the public classes use it: for callers on threads, and for tasks."""
+"""The synchronous and the asynchronous backend for a database on a server."""
 
 from __future__ import annotations
 
@@ -52,20 +52,20 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 _DEFAULT_S = BY_NAME["timeout"].default
 _OPEN_MIN_S = 1.0
-"""The least time for opening. A timeout that is enough for a call may not be for handshakes."""
+"""The minimum timeout for opening. One that suffices for a call may be too short for handshakes."""
 _LONG_S = 24 * 3600.0
 _found = msgspec.msgpack.Decoder(m.Found)
 _READS = Audit, DescribeStore, ListStores, ListTemplates, ListTokens, ListTrash
-"""Reads of the catalog. What an operator asks about nodes must work without a majority."""
+"""Reads of the catalog. Requests about nodes are not listed: they must work without a majority."""
 
 
 class RemoteDatabase:
-    """The part that both halves share; see `api.backend.OpenDatabase`."""
+    """The part that both backends share; see `api.backend.OpenDatabase`."""
 
     def __init__(
         self, connection: RemoteConnection, timeout_s: float | None, *, read_only: bool
     ) -> None:
-        """`timeout_s` None: calls on a store have its setting, and others the default."""
+        """If `timeout_s` is None, calls on a store use its setting, and other calls the default."""
         self.connection = connection
         welcome = connection.link.welcome
         if welcome is None:
@@ -106,7 +106,7 @@ class RemoteDatabase:
         return OutgoingCall("request", "", None, body, limit, id_, applied, about)
 
     def _administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
-        """The answer to a request, for a thread that waits."""
+        """Send a request, and block until it is answered."""
         if type(request) in codec.LOCAL:
             from pyesdb.client.backups import carry_out
 
@@ -196,7 +196,7 @@ class SyncRemoteDatabase(RemoteDatabase):
         connection.check_thread = thread.check if thread.is_green else None
 
     def find(self, store_id: str, types: Types | None, timeout_s: float | None) -> SyncRemoteStore:
-        """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
+        """Find a running store. Raises StoreNotFound, StoreFailed or StoreStarting."""
         calls = self._finding(store_id, timeout_s)
         try:
             sent = next(calls)
@@ -208,22 +208,22 @@ class SyncRemoteDatabase(RemoteDatabase):
             return self.find(store_id, types, timeout_s)
 
     def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
-        """The answer to a request about stores."""
+        """Send an administrative request, and return its answer."""
         check_progress(on_progress)
         return self._administer(request, on_progress)
 
     def ask_soon(self, request: Request[T], timeout_s: float) -> T:
-        """The answer to a short request; raises an error if it takes longer than this."""
+        """Send a short request with its own timeout, and return its answer."""
         return self._answer(request, call(self.connection, self._request(request, timeout_s)))
 
     def copy_store(self, store_id: str, path: Path) -> None:
-        """Write a backup of a store into a new file, which may be among those of a database."""
+        """Write a backup of a store into a new file, which may be inside a data directory."""
         from pyesdb.client.backups import back_up
 
         back_up(self._administer, self._begin, BackUpStore(store_id, str(path)), own=True)
 
     def close(self) -> None:
-        """Return what consumers hold, and end the connection."""
+        """Release the events that consumers hold, and close the connection."""
         link = self.connection.link
         for blocking in self.connection.blocking.values():
             blocking.close()
@@ -270,7 +270,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
     async def find(
         self, store_id: str, types: Types | None, timeout_s: float | None
     ) -> AsyncRemoteStore:
-        """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
+        """Find a running store. Raises StoreNotFound, StoreFailed or StoreStarting."""
         self.check()
         calls = self._finding(store_id, timeout_s)
         try:
@@ -283,7 +283,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
             return await self.find(store_id, types, timeout_s)
 
     async def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
-        """The answer to a request about stores; `on_progress` is called on another thread."""
+        """Send an administrative request. `on_progress` is called on another thread."""
         self.check()
         if type(request) in codec.LOCAL:
 
@@ -296,7 +296,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
         return self._answer(request, value)
 
     async def close(self) -> None:
-        """Return what consumers hold, and end the connection."""
+        """Release the events that consumers hold, and close the connection."""
         self._closed = True
         connection = self.connection
         if connection.link.ended is not None:
@@ -319,7 +319,7 @@ def _warn(database: RemoteDatabase) -> None:
 
 
 async def _connected(address: Address, timeout_s: float | None) -> RemoteConnection:
-    import_module("pyesdb.client.websocket")  # the time for this is not the server's
+    import_module("pyesdb.client.websocket")  # the import must not count against the timeout
     loop = Loop()
     connection = RemoteConnection(address, loop, loop.check())
     try:

@@ -47,7 +47,7 @@ _UNMARKED_REFUSALS = (
     b"a page of another site may not connect to this server",
     b"this server does not answer to the name ",
 )
-"""How the refusals of servers begin that do not send `REFUSAL_HEADER` yet."""
+"""The first words of refusals by older servers, which do not send `REFUSAL_HEADER`."""
 
 _log_of_websockets = logging.getLogger("pyesdb.websockets")
 _log_of_websockets.setLevel(logging.INFO)  # DEBUG would log the handshake, and the token in it
@@ -70,7 +70,7 @@ class Dialer:
         self._file_problem = ""
         """Why the token file had no token when it was last read."""
         self._left_over = Secret("")
-        """A local token that the server has refused: a killed server has left it behind."""
+        """A local token that the server has refused. A killed server left its file."""
         self._refusal: PyesdbError | None = None
         """The last refusal of a handshake."""
         self._proxied: WeakSet[WebSocket] = WeakSet()
@@ -173,7 +173,7 @@ class Dialer:
 
 
 def _with_tls_advice(address: Address, error: Exception) -> str:
-    """Describe a handshake that broke off. Most often only one side uses TLS."""
+    """Describe a handshake that was aborted. Most often only one side uses TLS."""
     what = str(error) or "the connection was closed during the handshake"
     if address.between_nodes:
         return f"{what}. Check that the node runs, and that all nodes have the same TLS options"

@@ -1,12 +1,12 @@
 """The home of each store of a cluster: the node to which all clients send its calls.
 
-So the nodes share the work, and the clients of one store see each other's events at once. A node
-names the home when a store is found, as one of the hosts of the client's address. There is a link
-for each host, which connects when it is first needed, and goes on with the other hosts if it must.
+This spreads the work over the nodes, and the clients of one store see each other's events at once.
+A node names the home when a store is found, as one of the hosts in the client's address. Each host
+has a link, which connects when it is first needed and fails over to the other hosts.
 
 Invariants:
 - A store that has handles keeps its link, so none of its calls overtakes another.
-- All links end with the first one, which has the requests, and the stores without a home.
+- All links end with the first one, which carries the requests and the stores without a home.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pyesdb.client.link import Link
 
 STORES_MAX = 100_000
-"""Of so many stores the home is remembered. Then only of those that have handles."""
+"""How many homes are remembered. At this limit, those stores that have no handles are forgotten."""
 ASK_AGAIN_S = 60.0
 """How often a store without handles may get another home, because the nodes may have changed."""
 
@@ -59,14 +59,14 @@ class Homes:
         return self.links[0] if found is None else found.link
 
     def knows(self, store_id: str, incarnation: int | None = None) -> bool:
-        """Whether no node need be asked for the home of an id, or of one of its histories."""
+        """Whether the home of a store id, or of one of its histories, is known without asking."""
         found = self._by_store.get(store_id)
         if found is None:
             return len(self.links) == 1
         return incarnation is None or incarnation <= found.incarnation
 
     def is_due(self, store_id: str) -> bool:
-        """Whether it is time to ask for the home of a store again. True once for each time."""
+        """Whether it is time to ask for the home of a store again. True once per interval."""
         found = self._by_store.get(store_id)
         if found is None or (now := time.monotonic()) < found.due:
             return False
@@ -79,7 +79,7 @@ class Homes:
             self._by_store.pop(store_id, None)
 
     def settle(self, store_id: str, incarnation: int, host: int | None) -> Link:
-        """Take the number of the host that a node has named, unless the store has a home already.
+        """Record the index of the host that a node has named, unless the store already has a home.
 
         Returns the link of the store.
         """

@@ -1,7 +1,7 @@
-"""The connection of a client to its server, which lasts longer than one of the network.
+"""A client's logical connection to a server. It outlives each network connection.
 
-A link runs on one event loop and may be used from any thread. After a lost connection it connects
-again, and sends once more what was not answered: commands have ids, so the server stores each once.
+A link runs on one event loop and may be used from any thread. After a lost connection it reconnects
+and resends the unanswered calls. Commands have ids, so the server stores each one once.
 
 Invariants:
 - Every call is answered once: by the server, or with an error at its deadline.
@@ -47,8 +47,8 @@ _LOST = "the connection was lost before the answer came"
 GRACE_S = 1.0
 """How long after its deadline a command that was sent may still be answered."""
 _TOGETHER = 8
-"""So many calls of tasks are sent before the turn of their loop has ended. The server works on them
-while the other tasks make theirs."""
+"""Tasks send this many calls without waiting for the end of the loop's iteration. The server works
+on them while the other tasks prepare their calls."""
 _AWAY_S = 1.0
 """How long the query of a follower or consumer waits for a connection. Its caller then checks
 whether it was stopped, and asks again."""
@@ -58,7 +58,7 @@ class History(Protocol):
     """What a client has seen of one store; see `connection.Known`."""
 
     def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
-        """What a server is to check, if anything. Raises HistoryChanged."""
+        """The mark that a server must check, if any. Raises HistoryChanged."""
         ...
 
     def end(self, error: PyesdbError) -> None:
@@ -67,7 +67,7 @@ class History(Protocol):
 
 
 class OutgoingCall(NamedTuple):
-    """What is sent. `id`: of the command or the request."""
+    """The content of a call. `id` identifies a command or a request."""
 
     kind: m.Kind
     store: str
@@ -78,9 +78,9 @@ class OutgoingCall(NamedTuple):
     applied: int = 0
     """The last entry of the store that this client has seen."""
     about: str = ""
-    """The store whose home is to answer a request."""
+    """The store whose home must answer this request."""
     follows: bool = False
-    """Whether a follower or consumer asks, and repeats the query after a failure. Its deadline is
+    """Whether this is a query that a follower or consumer repeats after a failure. Its deadline is
     extended while long messages arrive, because on a slow network no attempt would succeed."""
     known: History | None = None
     """The history that the caller's handle belongs to."""
@@ -88,7 +88,7 @@ class OutgoingCall(NamedTuple):
     """What the client of a forwarded call has seen."""
 
     def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
-        """What a server is to check. Raises HistoryChanged if it must not get this call."""
+        """The mark that a server must check. Raises HistoryChanged if it must not get the call."""
         return self.mark if self.known is None else self.known.mark_for(welcome)
 
 
@@ -120,11 +120,11 @@ class PendingCall:
         self.parts: list[bytes] = []
         """The first parts of a long answer."""
         self.n = 0
-        """Its number on the present connection; 0: it was not sent there."""
+        """Its number on the current connection, or 0 if it was not sent there."""
         self.paused = False
         """Whether the server has refused it for now, and asked for a pause."""
         self.late = False
-        """Whether its deadline has passed, or its caller has left, and the server was told."""
+        """Whether the server was asked to cancel it, after its deadline or for its caller."""
         self.doubtful = False
         """Whether an earlier connection has sent it, so that it may have been carried out."""
 
@@ -162,10 +162,10 @@ class Link:
         """The thread of the loop."""
         self._mutex = new_lock()
         self._new: deque[PendingCall] = deque()
-        """Calls of other threads that the loop has not seen yet."""
+        """New calls that the loop has not taken yet."""
         self._waking = False
         self._waiting: deque[PendingCall] = deque()
-        """Calls that wait for a connection, or for room in it."""
+        """Calls that wait for a connection, or for capacity on it."""
         self._sent: dict[int, PendingCall] = {}
         self.sent_bytes = 0
         self._last = 0
@@ -174,18 +174,18 @@ class Link:
         self._armed = float("inf")
         self.connected = False
         self._leaving = False
-        """Whether the server stops: it answers what it has, and the rest waits for another one."""
+        """Whether the server is shutting down. It answers sent calls; new ones wait here."""
         self.welcome: m.Welcome | None = None
-        """What the server said at the present or last connection."""
+        """The server's greeting on the current or last connection."""
         self.closed: PyesdbError | None = None
         self._made = self._answered_calls = 0
-        """How many calls there were, counted under the mutex, and are answered, on the loop."""
+        """Calls made (counted under the mutex) and calls answered (counted on the loop)."""
 
     # -- calls
 
     @property
     def forked(self) -> bool:
-        """Whether this is a child of the process that has the connection."""
+        """Whether this process is a child of the one that owns the connection."""
         return not self._mark[0]
 
     @property
@@ -199,7 +199,7 @@ class Link:
 
     @property
     def busy(self) -> bool:
-        """Whether a call is not answered."""
+        """Whether any call is unanswered."""
         return self._made != self._answered_calls
 
     def kinds_in_flight(self) -> set[m.Kind]:
@@ -212,13 +212,13 @@ class Link:
             raise ended.with_traceback(None)
 
     def call(self, call: PendingCall) -> None:
-        """Send a call. Any thread may do this."""
+        """Send a call. Any thread may call this."""
         if call.doubtful and (ended := self.ended) is not None:
             raise _unknown(call.sent, str(ended))
         self.check()
         try:
             with self._mutex:
-                if self.closed is not None:  # a moment ago, and nobody takes new calls any more
+                if self.closed is not None:  # closed a moment ago, so the call would never be sent
                     raise self.closed.with_traceback(None)
                 self._new.append(call)
                 self._made += 1
@@ -229,26 +229,26 @@ class Link:
                 else:
                     self.loop.call_soon_threadsafe(self._take_new)
             elif len(self._new) >= _TOGETHER and threading.get_ident() == self._thread:  # noqa: SIM102
-                # only in a task of the user is no step of the link half done
+                # a user's task cannot interrupt the link in the middle of a step
                 if asyncio.current_task(self.loop) not in (None, self.reconnector.task):
                     self._take_new()
         except RuntimeError:  # the loop was closed a moment ago
             self.check()
             raise
-        except BaseException:  # of a signal handler: later calls would rely on this wake-up
+        except BaseException:  # from a signal handler; later calls would rely on this wake-up
             with suppress(RuntimeError):
                 self.loop.call_soon_threadsafe(self._take_new)
             raise
 
     def after_sending(self, function: Callable[[], None]) -> None:
-        """On the loop: call a function when the new calls are sent. On other threads: at once."""
+        """Call a function after the new calls are sent; outside of the loop, immediately."""
         if threading.get_ident() == self._thread and self.closed is None:
             self.loop.call_soon(function)
         else:
             function()
 
     def cancel(self, call: PendingCall) -> None:
-        """Tell the server that nobody waits any more. Any thread may do this."""
+        """Withdraw a call whose caller has stopped waiting. Any thread may call this."""
         with suppress(RuntimeError):  # the loop is closed
             self.loop.call_soon_threadsafe(self._cancel, call)
 
@@ -392,7 +392,7 @@ class Link:
                 self._done(call, b"", 0, error)
                 continue
             call.n, call.doubtful = 0, call.changes
-            if call.late:  # nobody waits for it, so it must not be stored later
+            if call.late:  # its caller has left, so it must not be stored later
                 self._done(call, b"", 0, _not_sent(call, self.reconnector))
             else:
                 self._waiting.appendleft(call)
@@ -441,7 +441,7 @@ class Link:
             self._done(call, b"", 0, error)
 
     def _refused_for_now(self, call: PendingCall, pause_s: float) -> None:
-        """The server has not begun the call, so it waits here until it can be sent again."""
+        """Queue a call that the server has not started, and resend it after a pause."""
 
         def resume() -> None:
             call.paused = False
@@ -460,11 +460,11 @@ class Link:
     # -- the end
 
     async def close(self) -> None:
-        """End the connection. Calls in flight raise DatabaseClosed. Any loop may do this."""
+        """End the connection. Calls in flight raise DatabaseClosed. Any loop may call this."""
         if asyncio.get_running_loop() is not self.loop:
             with self._mutex:
                 self.closed = self.closed or DatabaseClosed()
-            with suppress(RuntimeError):  # the loop is closed. Else it may be idle: do not wait
+            with suppress(RuntimeError):  # the loop may be closed or idle, so do not wait for it
                 self.loop.call_soon_threadsafe(self.reconnector.give_up, DatabaseClosed())
             return
         self.reconnector.give_up(DatabaseClosed())
@@ -526,7 +526,7 @@ def _unknown(sent: OutgoingCall, why: str) -> OutcomeUnknown:
 
 
 def _frames(messages: list[bytes]) -> list[bytes]:
-    """Messages as few frames as their size allows."""
+    """Pack messages into as few frames as their size allows."""
     found: list[bytes] = []
     part: list[bytes] = []
     size = 0

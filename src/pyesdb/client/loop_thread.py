@@ -25,7 +25,7 @@ _BLOCKED_S, _POLL_S = 1.0, 0.01
 
 
 class LoopThread:
-    """An event loop on a thread of its own."""
+    """An event loop on a dedicated thread."""
 
     loop: asyncio.AbstractEventLoop
     is_green: bool

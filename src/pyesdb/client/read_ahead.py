@@ -1,4 +1,4 @@
-"""Asks for the next page of a long read while the caller works on the one before.
+"""Prefetches the next page of a long read while the caller processes the current one.
 
 Invariants:
 - A read has at most one page that its caller has not asked for.
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pyesdb.model.queries import ReadState
 
 AFTER_PAGES = 3
-"""Shorter reads ask for each page when it is needed: many callers leave after the first events."""
+"""Shorter reads fetch each page on demand, because many callers stop after the first events."""
 
 
 class _Asked:
@@ -95,5 +95,5 @@ class ReadAhead:
         with suppress(PyesdbError):  # the caller gets it for this page, or for the next one
             if error is None and (state := codec.following_of(value)) is not None:
                 self._next = _Asked(self._connection, self._call_for(state))
-        # else the caller would keep the interpreter, and nothing would be sent until it waits again
+        # otherwise the caller would hold the GIL, and nothing would be sent until it waits again
         self._connection.link.after_sending(partial(done, value, applied, error))

@@ -1,4 +1,4 @@
-"""One store of a server, as the public classes use it: for callers on threads, and for tasks."""
+"""The synchronous and the asynchronous backend for one store on a server."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 JOB_S = 30 * 24 * 3600.0
-"""Long work has no deadline of its own."""
+"""The timeout of a job, which is practically unlimited."""
 _position = itemgetter(3)
 _WITH_EVENTS = q.Page, q.Examined, q.PollResult
 _FROM_ANY_COPY = q.ContinueRead, q.Progress, q.Head, q.Examine, q.EventsAt, q.Poll
@@ -42,7 +42,7 @@ _FOLLOWING = frozenset((q.Examine, q.EventsAt, q.Poll))
 
 
 class RemoteStore:
-    """The part that both halves share; see `api.backend.RunningStore`."""
+    """The part that both backends share; see `api.backend.RunningStore`."""
 
     def __init__(self, connection: RemoteConnection, known: Known, types: Types | None) -> None:
         self.connection = connection
@@ -63,11 +63,11 @@ class RemoteStore:
         return Token(self.incarnation, max(applied, self.known.seen.entry))
 
     def is_away(self, error: BaseException) -> bool:
-        """Whether the server did not answer, in contrast to one that answered with this error."""
+        """True if the error means that the server did not answer; False if the server raised it."""
         return isinstance(error, ConnectionLost) or getattr(error, "unanswered", False)
 
     def blocked_by(self) -> str:
-        """What keeps commands from being stored: only the server knows."""
+        """Always empty, because only the server knows what blocks commands."""
         return ""
 
     def post(self, command: Command, on_answer: OnAnswer) -> None:
@@ -106,7 +106,7 @@ class RemoteStore:
         )
 
     def read_ahead(self, read: q.ReadStream | q.ReadAll) -> ReadAhead:
-        """What asks for the pages of a long read."""
+        """Create the prefetcher for a long read."""
         return ReadAhead(self.connection, lambda at: self._query(q.ContinueRead(read, at), None))
 
     def _job(self, job: Job[Any]) -> OutgoingCall:
@@ -122,9 +122,9 @@ class RemoteStore:
         )
 
     def _latest(self, timeout_s: float) -> OutgoingCall | None:
-        """A call that is answered when its node has all that was committed before it.
+        """A call that is answered when its node has applied every earlier commit.
 
-        None for a single server, which always has that.
+        Returns None for a single server, which is always up to date.
         """
         welcome = self.connection.link.welcome
         if welcome is None or not welcome.shared:
@@ -197,11 +197,11 @@ class SyncRemoteStore(RemoteStore):
             self._saw(call(self.connection, latest).applied)
 
     def read(self, query: q.ReadStream | q.ReadAll) -> PagedRead:
-        """A read, not begun."""
+        """Create a read that has not started yet."""
         return PagedRead(self, query)
 
     def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
-        """Do long work on the server. An error of `on_progress` ends it."""
+        """Run a job on the server. An error of `on_progress` ends it."""
         check_progress(on_progress)
         return self._result(job, call(self.connection, self._job(job), on_progress))
 
@@ -210,7 +210,7 @@ R = TypeVar("R", SyncRemoteStore, "AsyncRemoteStore")
 
 
 class _Position(Generic[R]):
-    """Where a read is. Its pages are queries of their own, so it survives a lost connection."""
+    """The position of a read. Each page is a separate query, so it survives a lost connection."""
 
     def __init__(self, store: R, query: q.ReadStream | q.ReadAll) -> None:
         self._store = store
@@ -293,9 +293,9 @@ class AsyncRemoteStore(RemoteStore):
             self._saw((await call_async(self.connection, latest)).applied)
 
     def read(self, query: q.ReadStream | q.ReadAll) -> AsyncPagedRead:
-        """A read, not begun."""
+        """Create a read that has not started yet."""
         return AsyncPagedRead(self, query)
 
     async def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
-        """Do long work on the server. Cancelling ends it."""
+        """Run a job on the server. Cancelling ends it."""
         return self._result(job, await call_async(self.connection, self._job(job), on_progress))

@@ -1,6 +1,6 @@
-"""The WebSocket of a link, which takes and gives messages without a task for each direction.
+"""The WebSocket of a link, which sends and receives without a task for each direction.
 
-Those tasks and their queues cost a call more than the rest of its way through the client.
+The library's tasks and queues would cost more per call than the rest of the client.
 """
 
 import asyncio
@@ -20,14 +20,14 @@ BytesLike = bytes | bytearray | memoryview
 TICK_S = 0.5
 """Silence is counted in ticks, because a program that blocks its event loop receives nothing."""
 KEEPALIVE_TICKS, DEAD_TICKS = 10, 30
-"""How often a server gets a ping, and after how much silence it is given up. The pings also show
+"""How often a server gets a ping, and after how much silence it is abandoned. The pings also show
 the server that a client is alive while it receives a long message."""
 PING_TICKS, SILENT_TICKS = 2, 8
-"""The same while calls wait that another node can answer."""
+"""The same two limits while calls are waiting that another node could answer."""
 STALLED_S = 2.0
 """A message has stopped arriving if no part of it came for this long."""
 TICK_BYTES = 16 << 10
-"""What a slow network carries in a tick. A ping waits behind the calls that were sent before it,
+"""What a slow network carries in a tick. A ping is delayed by the calls sent before it,
 and older servers send nothing while they receive a long message."""
 
 
@@ -41,7 +41,7 @@ class WebSocket(ClientConnection):
         super().__init__(*arguments, **options)
         self.on_message: Callable[[BytesLike], bool] | None = None
         self._begun: list[BytesLike] = []
-        """The first frames of a message. A proxy may divide it."""
+        """The first frames of a message. A proxy may fragment it."""
         self._incoming = Frames(masked=False)
         self._heard = False
         """Whether something was received since the last tick."""
@@ -54,7 +54,7 @@ class WebSocket(ClientConnection):
         return time.monotonic() < self._last_part + STALLED_S
 
     def data_received(self, data: bytes) -> None:
-        """Take what the server sends. Called by the event loop."""
+        """Handle bytes from the server. Called by the event loop."""
         self._heard = True
         for whole, part in self._incoming.split(data):
             if not whole:
@@ -67,7 +67,7 @@ class WebSocket(ClientConnection):
                 super().process_event(Frame(Opcode.BINARY, part))
 
     def process_event(self, event: Event) -> None:
-        """Take a frame. Called by the library."""
+        """Handle a frame. Called by the library."""
         if (
             self.on_message is None
             or not isinstance(event, Frame)
@@ -90,7 +90,7 @@ class WebSocket(ClientConnection):
         return self.protocol.state is State.OPEN and not self.transport.is_closing()
 
     def send_now(self, frames: list[bytes]) -> None:
-        """Send messages without waiting for the network. A connection that ends ignores them."""
+        """Send messages without waiting for the network. A closing connection ignores them."""
         if self._is_open:  # else `recv` raises why it ends
             for data in frames:
                 self.transport.write(binary(data, masked=True))
@@ -110,7 +110,7 @@ class WebSocket(ClientConnection):
     ) -> None:
         """Send pings, and end the connection if no byte at all arrives for too long.
 
-        `is_urgent()`: whether calls wait that another node can answer.
+        `is_urgent()`: whether calls are waiting that another node could answer.
         """
         silent = urgent = 0
         ahead: int | None = None  # the size of the calls before the first ping of this silence

@@ -29,7 +29,7 @@ class Checked(NamedTuple):
     """A certificate that may be used."""
 
     context: ssl.SSLContext
-    """For the port of clients."""
+    """The TLS context for the client port."""
     expires: datetime
     """When the certificate expires, or an authority in its chain if that is earlier."""
     warnings: tuple[str, ...] = ()
@@ -75,7 +75,7 @@ def check_for_nodes(
 
     Between nodes both sides show their certificate, so this one is tried on both sides.
     `ca`: the authorities; None for those of the system.
-    `is_alone`: the cluster has one node, so only clients meet the certificate.
+    `is_alone`: the cluster has one node, so only clients see the certificate.
     """
     with _reading(cert, key, ca):
         server, client = _server(cert, key), _client(ca)
@@ -110,7 +110,7 @@ def has_expired(expires: datetime) -> bool:
 
 
 def expiry_warning(expires: datetime) -> str:
-    """What to say about a certificate that expires soon or has expired; else ""."""
+    """The warning for a certificate that expires soon or has expired; otherwise ""."""
     if expires - to_datetime(now_us()) > WARN_BEFORE:
         return ""
     return (

@@ -1,10 +1,10 @@
 """Commands, queries, requests and their answers as bytes (msgpack), and back.
 
-What is sent says which answer it gets, so an answer carries no type. Decoding checks every type and
-raises RequestError for bytes that mean nothing; values are checked by those who use them.
+The type of a call determines the type of its answer, so an answer carries no type. Decoding checks
+every type and raises RequestError for malformed bytes. The code that uses a value validates it.
 
-Events make up most of what is sent. So they are rows without the names of their fields, and what
-all events of a store have in common (`Origin`) is added where they arrive.
+Events make up most of the traffic, so they are rows without field names. The receiver adds what
+all events of a store have in common (`Origin`).
 """
 
 from collections.abc import Callable
@@ -93,13 +93,13 @@ def _events(rows: list[EventRow], origin: Origin) -> list[RecordedEvent]:
 
 
 LOCAL = a.BackUpStore, a.RestoreBackup
-"""Requests that name a path. It means nothing in another process, which must not open it either. So
-the file travels (`files`)."""
+"""Requests that name a path. Another process must not open that path, so the file itself is
+transferred (`files`)."""
 
 
 @cache
 def _decoder_of(base: type) -> msgspec.msgpack.Decoder[Any]:
-    """For all kinds of queries, requests or jobs that are sent."""
+    """The decoder for all queries, requests or jobs that may be sent."""
     kinds = [kind for kind in base.__subclasses__() if kind not in LOCAL]
     return msgspec.msgpack.Decoder(Union[tuple(kinds)])  # noqa: UP007  (made of a list)
 
@@ -116,40 +116,40 @@ def _decode(decoder: msgspec.msgpack.Decoder[T], data: bytes, what: str) -> T:
 
 
 def encode_command(command: Command) -> bytes:
-    """A command as bytes."""
+    """Encode a command."""
     return _encoder.encode(command)
 
 
 def decode_command(data: bytes) -> Command:
-    """A command of bytes; raises RequestError."""
+    """Decode a command. Raises RequestError."""
     return _decode(_commands, data, "command")
 
 
 def encode_outcome(outcome: Outcome) -> bytes:
-    """The outcome of a command as bytes."""
+    """Encode the outcome of a command."""
     return _encoder.encode(outcome)
 
 
 def decode_outcome(data: bytes) -> Outcome:
-    """An outcome of bytes; raises RequestError."""
+    """Decode an outcome. Raises RequestError."""
     return _decode(_outcomes, data, "outcome")
 
 
 def encode_query(query: Query) -> bytes:
-    """A query as bytes."""
+    """Encode a query."""
     return _encoder.encode(query)
 
 
 def decode_query(data: bytes) -> Query:
-    """A query of bytes; raises RequestError."""
+    """Decode a query. Raises RequestError."""
     return _decode(_decoder_of(q.Query), data, "query")
 
 
 def encode_request(request: Request) -> bytes:
-    """A request about stores as bytes.
+    """Encode an administrative request.
 
-    Its ids and settings are checked first, because not every wrong value has a form in msgpack.
-    Raises what the call raises for a directory of this process.
+    Its ids and settings are checked first, because msgpack cannot encode every invalid value.
+    Raises the same errors as the call does on a local directory.
     """
     sent = _checked(request)
     try:
@@ -201,17 +201,17 @@ def _check_id(store_id: object) -> None:
 
 
 def decode_request(data: bytes) -> Request:
-    """A request of bytes; raises RequestError."""
+    """Decode a request. Raises RequestError."""
     return _decode(_decoder_of(a.Request), data, "request")
 
 
 def encode_job(job: Job) -> bytes:
-    """Long work on a store as bytes."""
+    """Encode a job, which is long work on a store."""
     return _encoder.encode(job)
 
 
 def decode_job(data: bytes) -> Job:
-    """Long work of bytes; raises RequestError."""
+    """Decode a job. Raises RequestError."""
     return _decode(_decoder_of(a.Job), data, "job")
 
 
@@ -260,7 +260,7 @@ def _answer_to(
 
 
 def encode_answer(answer: object) -> bytes:
-    """The answer to a query, request or job as bytes."""
+    """Encode the answer to a query, request or job."""
     pack = _PACK.get(type(answer))
     if pack is not None:
         return _encoder.encode(pack(answer))
@@ -299,14 +299,14 @@ def _long_integer(_code: int, digits: memoryview) -> int:
 
 
 def decode_answer(asked: Query | Request | Job, data: bytes, origin: Origin) -> Any:
-    """The answer to `asked`; its events get `origin`. Raises RequestError."""
+    """Decode the answer to `asked`. Its events get `origin`. Raises RequestError."""
     decoder, unpack = _answer_to(type(asked))
     found = _decode(decoder, data, "answer")
     return found if unpack is None else unpack(found, origin)
 
 
 def following_of(page: bytes) -> q.ReadState | None:
-    """Where a read goes on after a page, without decoding its events. Raises RequestError."""
+    """Where a read continues after a page, without decoding its events. Raises RequestError."""
     return _decode(_page_ends, page, "page").following
 
 
@@ -314,7 +314,7 @@ def following_of(page: bytes) -> q.ReadState | None:
 
 
 def encode_fields(error: PyesdbError) -> dict[str, Any]:
-    """The fields of an error, in types that msgpack has, each with the name of its own type."""
+    """Encode the fields of an error as msgpack values, each with the name of its type."""
     found: dict[str, Any] = {}
     for name, value in error.__dict__.items():
         if isinstance(value, StreamState):
@@ -327,7 +327,7 @@ def encode_fields(error: PyesdbError) -> dict[str, Any]:
 
 
 def decode_error(code: str, message: str, fields: dict[str, Any]) -> PyesdbError:
-    """The error that another process raised, as the same class with the same fields."""
+    """Rebuild an error of another process, with the same class and fields."""
     found: dict[str, Any] = {}
     for name, (kind, value) in fields.items():
         match kind:

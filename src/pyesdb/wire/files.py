@@ -1,7 +1,7 @@
-"""Backups between a client and its server: files that travel in parts.
+"""Backups between a client and its server: the requests that transfer a file in parts.
 
-Each side names files of its own machine only. A transfer has an id that its client has made. A part
-that was lost with a connection is asked for, or sent, again.
+Each side names only files on its own machine. The client creates the id of a transfer. A part that
+was lost with a connection is requested or sent again.
 """
 
 from hashlib import sha256
@@ -17,7 +17,7 @@ PART_BYTES = 1 << 20
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True):
-    """Bytes of a file. None are left at its end."""
+    """A range of a file. `data` is empty at the end of the file."""
 
     offset: int
     data: bytes
@@ -45,7 +45,7 @@ class WriteBackup(Request[BackupInfo], frozen=True):
     transfer: bytes
     store_id: str
     name: str
-    """What errors call the file."""
+    """The name of the file in error messages."""
 
 
 class FetchPart(Request[Part], frozen=True):
@@ -65,11 +65,11 @@ class SendPart(Request[int], frozen=True):
     transfer: bytes
     part: Part
     total: int = 0
-    """How many bytes the file has, so that one that is too large is refused at its first part."""
+    """The size of the file, so that the server can refuse an oversized file at its first part."""
 
 
 class RestoreSent(Request[str], frozen=True):
-    """Make a store of the backup that was sent; the answer is its id."""
+    """Restore the backup that was sent. The answer is the id of the new store."""
 
     LONG: ClassVar[bool] = True
 

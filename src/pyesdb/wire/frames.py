@@ -1,8 +1,8 @@
 """Frames of a WebSocket in their usual form: one whole binary message each.
 
-The library `websockets` reads a frame by generators, and writes it through several objects, which
-costs a call more than its own message does. Here are the shortcuts for this one form. All others
-(parts, pings, the end of a connection, errors) stay the library's.
+The `websockets` library reads a frame with generators and writes it through several objects, which
+costs more than encoding the call. This module is a fast path for that one form. The library still
+handles fragments, pings, close frames and errors.
 """
 
 from collections.abc import Iterator
@@ -44,13 +44,13 @@ class Frames:
         self._bit = _MASKED if masked else 0
         self._mask = 4 if masked else 0
         self._begun: bytes | None = None
-        """The beginning of a header. None: the handshake has not ended."""
+        """An incomplete header, or None before the end of the handshake."""
         self._last = b""
         """The end of the handshake so far."""
         self._left = 0
-        """What is missing of a frame whose beginning was given to the library."""
+        """The number of missing bytes of a frame whose beginning was passed to the library."""
         self._usual = True
-        """Whether no message came in parts so far. Else the library takes everything."""
+        """False after the first fragmented message. From then on the library handles all data."""
 
     def split(self, data: bytes) -> Iterator[tuple[bool, bytes]]:
         """Divide received data, in order: (True, a message) or (False, data for the library)."""
@@ -84,7 +84,7 @@ class Frames:
             at = following
 
     def _shake_hands(self, data: bytes) -> None:
-        """Look for the empty line that ends the handshake; frames begin with the next data."""
+        """Search for the empty line that ends the handshake; frames begin with the next data."""
         if self._begun is not None:
             return
         seen = self._last + data
@@ -96,7 +96,7 @@ class Frames:
             self._usual = found == len(seen) - 4
 
     def _payload(self, data: bytes, at: int) -> tuple[int, int]:
-        """Where the payload of a frame begins, and its size; (0, 0) if the header is not whole."""
+        """Where the payload of a frame begins, and its size; (0, 0) for an incomplete header."""
         if len(data) < at + 2:
             return 0, 0
         size = data[at + 1] & 0x7F

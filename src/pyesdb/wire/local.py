@@ -1,7 +1,7 @@
-"""The local token: a server on loopback leaves one for the other programs of its user.
+"""The local token, which a server on loopback writes for the other programs of its user.
 
-It is new at each start, so what another program has learned from an old one is worthless. A file is
-for one address and port: a program that listens on another address of this machine gets no token.
+It changes at each start, so a leaked old token is useless. Each file is for one address and port,
+so a program that listens on another address of this machine never receives the token.
 """
 
 import os
@@ -22,7 +22,7 @@ def _path(host: str, port: int) -> Path:
 
 @contextmanager
 def local_token(host: str, port: int) -> Generator[Secret]:
-    """Leave a new token while a server listens there. Raises OSError, RuntimeError."""
+    """Keep a new token in the file while a server listens. Raises OSError, RuntimeError."""
     path, secret = _path(host, port), new_secret()
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     draft = path.with_suffix(f".{os.getpid()}")
@@ -39,9 +39,9 @@ def local_token(host: str, port: int) -> Generator[Secret]:
 
 
 def find_local_token(host: str, port: int) -> tuple[str, Secret]:
-    """The token that a server of this user has left, and the address that it is for.
+    """Return the address that has a local token of this user, and the token.
 
-    Without one they are "" and `host`.
+    If there is no token, return `host` and an empty secret.
     """
     for address in _NAMES.get(host, (host,)):
         try:

@@ -1,8 +1,8 @@
 """Messages between a client and a server.
 
-One binary WebSocket message is a list of these, so calls that are made together travel together.
-The client calls, and the server answers each call once, in any order. There are no streams: a read
-is pages that the client asks for, so after a lost connection it goes on with the next page.
+One binary WebSocket message is a list of these, so calls that are made together share a frame.
+The client calls, and the server answers each call once, in any order. There are no streams. A read
+consists of pages that the client requests, so after a lost connection it resumes at the next page.
 
 New fields are added at the end, with a default: client and server may be one minor version apart.
 """
@@ -16,17 +16,17 @@ import msgspec
 from pyesdb.model.access import Right
 
 PROTOCOL = 1
-"""Raised when a peer of the former version could misunderstand a message."""
+"""Incremented when a peer with the previous version could misunderstand a message."""
 
 REFUSAL_HEADER = "pyesdb-refusal"
-"""Marks an HTTP response to the handshake as the server's own, and not that of a proxy."""
+"""Marks an HTTP response to the handshake as the server's own, not a proxy's."""
 
 FRAME_BYTES_MAX = 8 << 20
 """The largest WebSocket message."""
 
 ANSWER_BYTES_MAX = 4 << 20
-"""The largest value of an `Answer`. Events beyond it are asked for by the next query, longer lists
-come in parts."""
+"""The largest value of an `Answer`. The next query fetches the events that do not fit, and longer
+lists are sent in parts."""
 
 MESSAGES_MAX = 4096
 """How many messages of a client one WebSocket message may have."""
@@ -38,7 +38,7 @@ class Caller(msgspec.Struct, frozen=True, array_like=True):
     """The client on whose behalf a node of a cluster connects to another one."""
 
     name: str
-    """Whose token it has."""
+    """The name of the client's token."""
     stores: tuple[str, ...]
     rights: tuple[Right, ...]
     host: str
@@ -52,11 +52,11 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     version: str
     """The version of the client's package."""
     caller: Caller | None = None
-    """Whose calls follow, if it is another node that passes them on."""
+    """The original client, if this connection is from a node that forwards its calls."""
 
 
 LATEST = 1 << 62
-"""More than the number of any entry."""
+"""A number greater than that of any entry."""
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -70,9 +70,9 @@ class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Call(msgspec.Struct, frozen=True, array_like=True, tag="call"):
-    """A call. `body` is what `codec` makes of a command, query, request or job.
+    """A call. `body` is an encoded (`codec`) command, query, request or job.
 
-    "find" (`Find`, or no body) looks for the store (`Found`). "watch" (`Watch`) asks for `Changed`.
+    "find" (`Find`, or no body) looks up the store (`Found`). "watch" (`Watch`) asks for `Changed`.
     """
 
     n: int
@@ -84,19 +84,19 @@ class Call(msgspec.Struct, frozen=True, array_like=True, tag="call"):
     """How long the caller waits."""
     body: bytes = b""
     applied: int = 0
-    """The number of the last entry of the store that this client has seen. A query is answered from
-    at least there, on whichever node. `LATEST`: from all that was committed before it."""
+    """The number of the last entry of the store that this client has seen. Any node applies that
+    entry before it answers a query. With `LATEST`, it applies every earlier commit."""
     trace: str = ""
     """The caller's span, as a W3C traceparent."""
     id: bytes = b""
     """Identifies a request, so that one that is sent again is not carried out twice."""
     again: bool = False
-    """Whether a former connection has sent the request."""
+    """Whether an earlier connection has sent the request."""
     mark: Mark | None = None
 
 
 class Cancel(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):
-    """The caller does not wait any more. A command that is still queued is not stored."""
+    """The caller has stopped waiting. A command that is still queued is not stored."""
 
     n: int
 
@@ -116,17 +116,17 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
     calls_max: int
     """How many calls may be unanswered at once."""
     bytes_max: int
-    """How many bytes they may have together."""
+    """The maximum total size of the unanswered calls."""
     shared: bool = False
     """Whether other nodes have these stores, too."""
     caller: str = ""
     """The name of the client whose rights count, if a node has connected on its behalf."""
     unheard: int = 0
-    """How many nodes of its cluster this one does not hear. Clients prefer one that hears more."""
+    """How many nodes of its cluster this node cannot reach. Clients prefer a lower number."""
 
 
 class Find(msgspec.Struct, frozen=True, array_like=True):
-    """Asks for the home of a store, too."""
+    """The body of a "find" that also asks for the home of the store."""
 
     hosts: tuple[tuple[str, int], ...]
     """The hosts and ports at which the client can reach nodes."""
@@ -138,7 +138,7 @@ class Found(msgspec.Struct, frozen=True, array_like=True):
     incarnation: int
     timeout_s: float
     home: int | None = None
-    """The number of the host that is to get the calls for this store; None: any."""
+    """The index of the host that should get the calls for this store, or None for any host."""
 
 
 class Watch(msgspec.Struct, frozen=True, array_like=True):
@@ -162,12 +162,12 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, tag="answer"):
 class Failed(msgspec.Struct, frozen=True, array_like=True, tag="failed"):
     """A call ended with an error, which the client raises as the same class.
 
-    An `Unavailable` with the field `retry_after` refuses a call that was not begun: the client
-    sends it again after so many seconds.
+    An `Unavailable` with the field `retry_after` refuses a call that was not started. The client
+    resends it after that many seconds.
     """
 
     n: int
-    """0: the connection ends for this reason. With `retry_after`, calls in flight are answered
+    """If 0, the error ends the connection. With `retry_after`, calls in flight are answered
     first."""
     code: str
     message: str
@@ -176,7 +176,7 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, tag="failed"):
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, tag="progress"):
-    """How far long work is."""
+    """The progress of a job or of a long request."""
 
     n: int
     done: int
@@ -184,17 +184,17 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, tag="progress"):
 
 
 class Changed(msgspec.Struct, frozen=True, array_like=True, tag="changed"):
-    """Something is new in a watched store: read it again."""
+    """A watched store has changed, so the client should read it again."""
 
     store: str
     incarnation: int
     position: int
     subscriptions: tuple[int, ...] = ()
-    """Those whose events were returned or settled, or whose settings changed."""
+    """The subscriptions whose events were returned or settled, or whose settings changed."""
     ended: Failed | None = None
     """Why the store has ended."""
     reset: bool = False
-    """Whether subscriptions were reset or removed, so that what was claimed before is void."""
+    """Whether subscriptions were reset or removed, which invalidates earlier claims."""
 
 
 ToClient = Welcome | Answer | Failed | Progress | Changed
@@ -220,13 +220,13 @@ def from_client(data: bytes) -> list[ToServer]:
 
 
 def count(data: bytes) -> int:
-    """How many messages a WebSocket message has; 0 if they are less than 16, or none."""
+    """How many messages a WebSocket message has; 0 if it has fewer than 16, or is no list."""
     size = {0xDC: 2, 0xDD: 4}.get(data[0], 0) if data else 0
     return int.from_bytes(data[1 : 1 + size])
 
 
 def from_server(data: bytes | bytearray | memoryview) -> list[ToClient]:
-    """The messages of a server. Raises the same."""
+    """The messages of a server. Raises the same errors as `from_client`."""
     return _to_client.decode(data)
 
 
