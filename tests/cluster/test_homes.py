@@ -107,7 +107,7 @@ def test_an_option_keeps_all_calls_on_the_first_host(served: Served) -> None:
     order = "abcde"[last:] + "abcde"[:last]
     with pyesdb.open(address(served, order, "?spread=off")) as db:
         assert append(served, db.store("shop")) == [last]
-    with pytest.raises(pyesdb.InvalidTarget, match="spread is on or off, not 'no'"):
+    with pytest.raises(pyesdb.InvalidTarget, match="spread must be on or off, not 'no'"):
         pyesdb.open(address(served, order, "?spread=no"))
 
 

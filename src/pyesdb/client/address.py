@@ -79,15 +79,15 @@ def parse(target: str) -> Address:
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
     for name in options:
         if name not in _OPTIONS:
-            raise InvalidTarget(f"an address has no option {name!r}: known are {_OPTIONS}")
+            raise InvalidTarget(f"unknown option {name!r} in the address. Use one of {_OPTIONS}")
     hosts = tuple(_host(place) for place in places.split(","))
     tls, authority = _tls(options, hosts)
     consistency = options.get("consistency", "local")
     if consistency not in ("local", "linearizable"):
-        raise InvalidTarget(f"consistency is local or linearizable, not {consistency!r}")
+        raise InvalidTarget(f"consistency must be local or linearizable, not {consistency!r}")
     spread = options.get("spread", "on")
     if spread not in ("on", "off"):
-        raise InvalidTarget(f"spread is on or off, not {spread!r}")
+        raise InvalidTarget(f"spread must be on or off, not {spread!r}")
     default = unquote(parts.path.strip("/")) or None
     prefix = options.get("path", "").strip("/")
     token, token_file = _token(secret)
@@ -110,7 +110,7 @@ def _tls(options: dict[str, str], hosts: tuple[tuple[str, int], ...]) -> tuple[b
     is_local = all(host in _LOOPBACK for host, _ in hosts)
     tls = options.get("tls", "off" if is_local and authority is None else "on")
     if tls not in ("on", "off"):
-        raise InvalidTarget(f"tls is on or off, not {tls!r}")
+        raise InvalidTarget(f"tls must be on or off, not {tls!r}")
     if authority is None:
         return tls == "on", None
     if tls == "off":
@@ -130,9 +130,9 @@ def _host(place: str) -> tuple[str, int]:
     try:
         port = found.port or PORT
     except ValueError:
-        raise InvalidTarget(f"{place}: a port is a number from 1 to 65535") from None
+        raise InvalidTarget(f"invalid port in {place!r}. Use a number from 1 to 65535") from None
     if not found.hostname:
-        raise InvalidTarget("an address names a host: pyesdb://127.0.0.1:2115")
+        raise InvalidTarget("the address has no host. Write it like pyesdb://127.0.0.1:2115")
     return found.hostname, port
 
 

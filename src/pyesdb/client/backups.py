@@ -137,7 +137,7 @@ def _fetch(
             file.flush()
             flush(file.fileno())
     if (done, hashed.hexdigest()) != (info.bytes, info.sha256):
-        raise Corrupt("the backup was changed on its way from the server: try again")
+        raise Corrupt("the backup was damaged during the download and was not saved. Try again")
 
 
 def restore(ask: Ask, begin: Begin, wanted: RestoreBackup, on_progress: OnProgress | None) -> str:
@@ -189,7 +189,7 @@ def _check_not_own(target: Path) -> None:
     place = target.parent.resolve() / target.name
     for base in place.parents:
         if place.relative_to(base).parts[0] in _OWN and (base / "pyesdb.json").is_file():
-            raise RequestError(f"{target} is among a database's own files: give another path")
+            raise RequestError(f"{target} is among a database's own files. Choose another path")
 
 
 def carry_out(ask: Ask, begin: Begin, request: Any, on_progress: OnProgress | None) -> Any:

@@ -124,7 +124,7 @@ class BlockingConnection:
         except PyesdbError:
             raise
         except Exception as error:  # noqa: BLE001  (of the network, or of a message)
-            logger.debug("the second connection ends: %r", error)
+            logger.debug("closing the blocking connection: %r", error)
             self._end()
             raise LostError from None
         except BaseException:  # the caller has given up, so a queued command must not be stored
@@ -180,7 +180,7 @@ class BlockingConnection:
             if not isinstance(welcome, m.Welcome):
                 raise ConnectionError(f"{welcome!r:.80}")
         except Exception as error:  # noqa: BLE001  (the link sends the call instead)
-            logger.debug("there is no second connection: %r", error)
+            logger.debug("cannot open the blocking connection: %r", error)
             self._end()
             return False
         self._not_before = 0.0
@@ -222,7 +222,7 @@ class BlockingConnection:
         """Send or receive some bytes. After the deadline, it transfers only without blocking."""
         while True:
             if (found := self._socket) is None:
-                raise ConnectionError("it was closed")
+                raise ConnectionError("the connection was closed")
             left = self._deadline - time.monotonic()
             wait_s = _LOOK_S if left > _LOOK_S else max(left, 0.001)
             if wait_s != found.gettimeout():
@@ -240,7 +240,7 @@ class BlockingConnection:
             if kind == _BINARY:
                 return data
             if kind != _PING:  # a close frame, or a fragmented message
-                raise ConnectionError(f"a frame {kind:#x}")
+                raise ConnectionError(f"unexpected frame {kind:#x}")
             self._send_pong(bytes(data))
 
     def _frame(self) -> tuple[int, bytes | bytearray]:
@@ -274,7 +274,7 @@ class BlockingConnection:
 
     def _receive_into(self, place: memoryview) -> int:
         if not (count := self._transfer("recv_into", place)):
-            raise ConnectionError("the server has ended it")
+            raise ConnectionError("the server closed the connection")
         return count
 
 

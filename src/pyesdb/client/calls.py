@@ -152,7 +152,7 @@ async def on_worker(
 
     def told(done: int, total: int) -> None:
         if cancelled.is_set():
-            raise Unavailable("the call was cancelled: call it again")
+            raise Unavailable("the call was cancelled. Try again")
         if on_progress is not None:
             on_progress(done, total)
 

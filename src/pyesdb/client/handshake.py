@@ -214,4 +214,4 @@ def _refusal(address: Address, response: Response, token: Secret) -> PyesdbError
         )
     if status == HTTPStatus.FORBIDDEN:
         return AccessDenied(f"{address} refused the connection: {why}")
-    return Unavailable(f"{address} takes no connection now: {why}")
+    return Unavailable(f"{address} is not accepting connections: {why}")

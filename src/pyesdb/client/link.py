@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from pyesdb.client.address import Address
     from pyesdb.client.websocket import BytesLike
 
-_LOST = "the connection was lost before the answer came"
+_LOST = "the connection was lost before the answer arrived"
 GRACE_S = 1.0
 """How long after its deadline a command that was sent may still be answered."""
 _TOGETHER = 8
@@ -192,9 +192,9 @@ class Link:
     def ended(self) -> PyesdbError | None:
         """The error that all calls raise from now on; None while the database is open."""
         if self.forked:
-            return Forked("this database was opened before a fork: open it in the child")
+            return Forked("this database was opened before a fork. Open it in the child process")
         if self.closed is None and self.loop.is_closed():
-            self.closed = DatabaseClosed("the event loop of this database is closed: open it again")
+            self.closed = DatabaseClosed("this database's event loop is closed. Open it again")
         return self.closed
 
     @property
@@ -333,7 +333,7 @@ class Link:
         try:
             call.on_done(value, applied, error)
         except Exception:  # noqa: BLE001  (the other calls must be answered)
-            logger.exception("the answer to a call")
+            logger.exception("the callback for the answer to a call failed")
 
     # -- deadlines: one timer for all calls
 
@@ -388,7 +388,7 @@ class Link:
         sent, self._sent, self.sent_bytes = self._sent, {}, 0
         for call in reversed(sent.values()):
             if call.sent.kind == "job":
-                error = ConnectionLost("the connection was lost during the work: call again")
+                error = ConnectionLost("the connection was lost during the operation. Try again")
                 self._done(call, b"", 0, error)
                 continue
             call.n, call.doubtful = 0, call.changes
@@ -498,14 +498,14 @@ def _not_sent(call: PendingCall, reconnector: Reconnector) -> PyesdbError:
     if call.doubtful:
         return _unknown(call.sent, _LOST)
     if reconnector.socket is None:
-        why = f": {reconnector.trouble}" if reconnector.trouble else ""
+        why = f" ({reconnector.trouble})" if reconnector.trouble else ""
         return ConnectionLost(
-            f"there was no connection to {reconnector.address} before the deadline{why}; nothing "
-            "was stored: call again, or check the server"
+            f"there was no connection to {reconnector.address} before the deadline{why}, so "
+            "nothing was stored. Check the server, and try again"
         )
     return DeadlineExceeded(
-        "the deadline passed while the call waited for others; nothing was stored: try again, "
-        "or use a longer timeout="
+        "the deadline passed while the call waited for other calls, so nothing was stored. Try "
+        "again, or pass a longer timeout="
     )
 
 
@@ -513,12 +513,12 @@ def _unknown(sent: OutgoingCall, why: str) -> OutcomeUnknown:
     command_id = UUID(bytes=sent.id)
     if sent.kind == "request":
         return OutcomeUnknown(
-            f"it is unknown whether the request was carried out ({why}): check with list_stores() "
-            "or audit(), and call again if it was not",
+            f"it is unknown whether the request was carried out ({why}). Check with list_stores() "
+            "or audit(), and repeat the call if it was not",
             command_id=command_id,
         )
     return OutcomeUnknown(
-        f"it is unknown whether the command was stored ({why}): call again with "
+        f"it is unknown whether the command was stored ({why}). Repeat the call with "
         f"command_id={command_id}, or check store.outcome(command_id)",
         command_id=command_id,
         unanswered=True,

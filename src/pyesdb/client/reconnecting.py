@@ -141,7 +141,7 @@ class Reconnector:
         if isinstance(first, m.Failed):
             raise codec.decode_error(first.code, first.message, first.fields)
         if not isinstance(first, m.Welcome):
-            raise ConnectionLost(f"{name} is no server of pyesdb")
+            raise ConnectionLost(f"{name} is not a PyESDB server. Check the address")
         return next((one for one in reversed(later) if isinstance(one, m.Welcome)), first)
 
     def _begin(self) -> asyncio.Task[None]:
@@ -157,7 +157,7 @@ class Reconnector:
         if self._calls.closed is not None or not self._started.done():
             return
         if not task.cancelled() or self._caller is not None:
-            self._calls.end(DatabaseClosed("the event loop of this database ends: open it again"))
+            self._calls.end(DatabaseClosed("this database's event loop is ending. Open it again"))
             return
         self._next_host = self.address.hosts.index(self.place)
         self._was_cancelled = True
@@ -262,7 +262,7 @@ class Reconnector:
         now = self._calls.loop.time()
         if not self._away and now >= self._reported + _OFTEN_S:
             self._away, self._reported = True, now
-            why = str(self.trouble or "the server has ended it")
+            why = str(self.trouble or "the server closed it")
             text = "the connection to %s was lost (%s): calls, followers and consumers wait for it"
             _log(logging.WARNING, text, self.address, why)
 

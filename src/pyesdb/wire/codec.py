@@ -112,7 +112,7 @@ def _decode(decoder: msgspec.msgpack.Decoder[T], data: bytes, what: str) -> T:
     try:
         return decoder.decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise RequestError(f"this is no {what}: {error}") from None
+        raise RequestError(f"malformed {what}: {error}") from None
 
 
 def encode_command(command: Command) -> bytes:

@@ -30,9 +30,9 @@ def part(offset: int, data: bytes) -> Part:
 
 
 def check_part(found: Part) -> bytes:
-    """The bytes of a part; raises Corrupt if they were changed on the way."""
+    """The bytes of a part; raises Corrupt if they were damaged in transit."""
     if sha256(found.data).digest() != found.sha256:
-        raise Corrupt(f"the file was changed on the way, at byte {found.offset:,}: try again")
+        raise Corrupt(f"the file was damaged in transit, at byte {found.offset:,}. Try again")
     return found.data
 
 
