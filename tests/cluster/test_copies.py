@@ -175,7 +175,7 @@ def test_a_copy_is_not_replaced_by_one_that_lacks_entries(
     truncate(nodes, monkeypatch)
     monkeypatch.setattr(nodes, "fetch", lambda _, __, path: shutil.copy(tmp_path / "old", path))
     node = node_of(nodes.databases[1])
-    with pytest.raises(Unavailable, match="start the other nodes"):
+    with pytest.raises(Unavailable, match="Start the other nodes"):
         renew(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
     assert len(list(nodes.databases[1].store("shop").read("s"))) == 25
 

@@ -46,11 +46,11 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
             first = replication.first_entry(0)
         except Unavailable as error:
             if not whole:
-                logger.error("%s is damaged, and cannot be made again yet: %s", path, error)
+                logger.error("%s is damaged, and cannot be rebuilt yet: %s", path, error)
             return False
         if whole and commit.last_entry(path, None) + 1 >= first:
             return False
-        logger.error("%s is %s: it is made again", path, "too old" if whole else "damaged")
+        logger.error("%s is %s, and is being rebuilt", path, "too old" if whole else "damaged")
         if first == 1:
             reconcile.discard(node, SYSTEM)
     has_stores = any(node.layout.stores.iterdir())

@@ -51,7 +51,7 @@ def check_here(node: Context, record: c.Record) -> None:
     kept = node.replication is None or node.replication.keeps(record.incarnation)
     if not kept and not is_here(node, record):
         raise StoreElsewhere(
-            f"store {record.store_id!r} is on other nodes: ask one of them",
+            f"store {record.store_id!r} is on other nodes. Send the call to one of them",
             incarnation=record.incarnation,
         )
 
@@ -91,7 +91,9 @@ def check_copy(node: Context, store_id: str) -> None:
         return
     known = record.begins is not None and not record.draft
     if not known or node.replication.first_entry(record.incarnation) > 1:
-        raise StoreStarting(f"this node has no copy of store {store_id!r} yet: ask another one")
+        raise StoreStarting(
+            f"this node has no copy of store {store_id!r} yet. Send the call to another node"
+        )
 
 
 def _is_only_misplaced(node: Context, record: c.Record) -> bool:
@@ -173,7 +175,7 @@ def _release(node: Context, replication: Replication, record: c.Record, deadline
 
 def renew(node: Context, record: c.Record, deadline: float) -> None:
     """Replace this node's copy, which is damaged or too old, by that of another node."""
-    logger.warning("store %s is copied from another node", record.store_id)
+    logger.warning("store %s is being copied from another node", record.store_id)
     _fetch(node, record, deadline, again=True)
 
 
@@ -209,8 +211,8 @@ def _check_goes_on(node: Context, record: c.Record, first: int, draft: drafts.Dr
     last = commit.last_entry(draft.file, node.keys.of(record.store_id))
     if last + 1 < first:
         raise Unavailable(
-            f"the copies of store {record.store_id!r} on the nodes that run end with entry {last}, "
-            f"and its log begins with entry {first}: start the other nodes"
+            f"the copies of store {record.store_id!r} on the running nodes end with entry "
+            f"{last}, but its log begins with entry {first}. Start the other nodes"
         )
 
 
@@ -306,7 +308,7 @@ def set_aside(node: Context, store_id: str, incarnation: int) -> None:
     record = node.catalog.get(store_id)
     if record is None or record.incarnation != incarnation or not is_here(node, record):
         return
-    error = StoreStarting(f"store {store_id!r} is copied from another node: try again")
+    error = StoreStarting(f"store {store_id!r} is being copied from another node: try again")
     node.close_removed(record, error)
     deadline = time.monotonic() + STEP_S
     locked(node, store_id, deadline, lambda: reconcile.set_aside(node.layout, store_id))

@@ -84,7 +84,9 @@ class Reconciler:
             except DatabaseClosed:
                 raise
             except Exception as error:  # noqa: BLE001  (the other stores must be followed)
-                logger.warning("the copy of store %s: %r", store_id, error)
+                logger.warning(
+                    "the replica of store %s could not be reconciled: %r", store_id, error
+                )
                 continue
             self._known[store_id] = record
         for store_id, runtime in list(self._kept.items()):
