@@ -1,7 +1,7 @@
-"""The catalog of a node that other nodes have, too, if its file is missing, damaged or too old.
+"""Rebuilds a cluster node's catalog if its file is missing, damaged or too old.
 
-It is made again from its log if that still has all events, else from another node's copy. The logs
-of a directory that a cluster has taken over begin later, and a large log is shortened.
+The catalog is rebuilt from its log if the log still has all events, and otherwise copied from
+another node. A log lacks the first events after a take-over of a directory, or after truncation.
 
 In a new cluster, entry 1 sets the catalog's first position. No command does that, so each node
 writes this entry itself and the log begins with entry 2. Nodes of earlier releases copy the catalog
@@ -31,10 +31,10 @@ _AGAIN_S = 0.5
 
 
 def renew_catalog(node: Context, timeout_s: float) -> bool:
-    """Make the catalog's file again if this node cannot go on with it.
+    """Rebuild the catalog's file if this node cannot continue with it.
 
     Returns whether the stores of this node may be newer than the new file. Raises Unavailable if
-    the others do not answer in time.
+    the other nodes do not answer in time.
     """
     replication = node.replication
     if replication is None:
@@ -61,7 +61,7 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
 def _fetch_unless_whole(node: Context, replication: Replication, deadline: float) -> bool:
     """Copy the catalog from another node, unless its log has everything.
 
-    Returns whether the log answers. If it is lost, new ones are made only while all nodes run.
+    Returns whether the log is available. A lost log is replaced only while all nodes run.
     """
     while True:
         try:

@@ -1,8 +1,8 @@
-"""Copies of replicated stores: made, sealed and moved on every node as the catalog says.
+"""Creates, seals, replaces and deletes this node's replica of a store.
 
-A change of a store's life reaches the other nodes in two ways: the catalog's events, which are
-entries of its shared log, and the entries of the store's own log. So a seal is an entry that every
-copy has at the same place, and a copy is moved only when that entry has been applied to it.
+A change in a store's lifecycle reaches the other nodes through two logs: the catalog's log, and
+the store's own. A seal is an entry in the store's log, so every replica has it at the same place.
+A replica is moved to the trash only after it has applied that entry.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _MOVED_S = 0.01
 
 
 def check_here(node: Context, record: c.Record) -> None:
-    """Raise StoreElsewhere if only other nodes keep a store, and this one has no copy."""
+    """Raise StoreElsewhere if only other nodes keep a store, and this one has no replica."""
     kept = node.replication is None or node.replication.keeps(record.incarnation)
     if not kept and not is_here(node, record):
         raise StoreElsewhere(
@@ -57,10 +57,11 @@ def check_here(node: Context, record: c.Record) -> None:
 
 
 def make_copy(node: Context, record: c.Record, deadline: float) -> None:
-    """Make this node's copy of a store that another node has made, unless it is there.
+    """Create this node's replica of a store that another node has created, unless it exists.
 
-    From the store's first entry on, if its log still has it; else from the copy of another node.
-    A copy, too, if the store was recovered under another id: its record lacks the first settings.
+    The replica is built from the log if that still has the first entry, and otherwise copied from
+    another node. A store recovered under another id is always copied, because its record lacks the
+    initial settings.
     """
     if node.replication is None:
         return
@@ -97,9 +98,9 @@ def check_copy(node: Context, store_id: str) -> None:
 
 
 def _is_only_misplaced(node: Context, record: c.Record) -> bool:
-    """Whether this node has the copy of a recovered store, which it has not moved into place yet.
+    """Whether this node has a replica of a recovered store that it has not moved into place yet.
 
-    The places are tried in the order in which another thread may move it meanwhile.
+    The paths are checked in the order in which another thread may move the replica meanwhile.
     """
     if record.trashed_as and is_here(node, replace(record, store_id=record.trashed_as)):
         return True
@@ -107,7 +108,7 @@ def _is_only_misplaced(node: Context, record: c.Record) -> bool:
 
 
 def is_here(node: Context, record: c.Record) -> bool:
-    """Whether this node has a copy. One that cannot be read counts, too."""
+    """Whether this node has a replica. An unreadable replica also counts."""
     running = node.running(record.store_id)
     if running is not None and running.incarnation == record.incarnation:
         return True
@@ -116,13 +117,13 @@ def is_here(node: Context, record: c.Record) -> bool:
 
 
 def make_room(node: Context, record: c.Record) -> None:
-    """Under the lock: move away the files of a former store with the same id."""
+    """Move away the files of a former store with the same id. The caller holds the store's lock."""
     if _exists(node, record) and not is_here(node, record):
         reconcile.make_room(node, record.store_id)
 
 
 def _is_missing(node: Context, record: c.Record) -> bool:
-    """Whether a store exists and has no copy here. Under the lock.
+    """Whether a store exists and has no replica here. The caller holds the store's lock.
 
     A store that it has replaced is moved to the trash.
     """
@@ -142,10 +143,10 @@ def _exists(node: Context, record: c.Record) -> bool:
 
 
 def release(node: Context, record: c.Record, deadline: float) -> bool:
-    """Delete this node's copy of a store that it is not to have, once the others have all of it.
+    """Delete a replica that this node should not keep, once the other nodes have all its entries.
 
-    Returns whether it was deleted. Meanwhile no other node relies on this copy: the placement may
-    change, and two nodes would delete theirs because of each other.
+    Returns whether it was deleted. Meanwhile the replica is marked as leaving. Otherwise, after a
+    change of placement, two nodes could each delete their replica because the other one has one.
     """
     if node.replication is None or node.replication.keeps(record.incarnation):
         return False
@@ -174,7 +175,7 @@ def _release(node: Context, replication: Replication, record: c.Record, deadline
 
 
 def renew(node: Context, record: c.Record, deadline: float) -> None:
-    """Replace this node's copy, which is damaged or too old, by that of another node."""
+    """Replace this node's damaged or outdated replica with a copy from another node."""
     logger.warning("store %s is being copied from another node", record.store_id)
     _fetch(node, record, deadline, again=True)
 
@@ -199,14 +200,14 @@ def _fetch(node: Context, record: c.Record, deadline: float, *, again: bool) -> 
                 reconcile.place_copy(node, store_id, draft.folder)
 
         locked(node, store_id, deadline, place)
-        if again:  # a call may have opened the old copy meanwhile, and would go on with it
+        if again:  # a call may have opened the old replica meanwhile, and would keep using it
             node.close_removed(record, error)
 
 
 def _check_goes_on(node: Context, record: c.Record, first: int, draft: drafts.Draft) -> None:
     """Raise Unavailable if entries are missing between a copy and the log, which begins at `first`.
 
-    The copy that it would replace may be the only one that has them.
+    The replica that the copy would replace may be the only one that has these entries.
     """
     last = commit.last_entry(draft.file, node.keys.of(record.store_id))
     if last + 1 < first:
@@ -227,17 +228,17 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
     except PyesdbError as error:
         is_moved = runtime.ended is not None or not runtime.path.exists()
         if is_moved and isinstance(error, (OutcomeUnknown, Unavailable)):
-            return  # the same, while this call was in flight or opened the file
+            return  # another thread moved it while this call was in flight or opening the file
         if not (isinstance(error, Corrupt) or runtime.halted):
             raise
-        # the other nodes seal it, too, and this copy would never get that far
+        # the other nodes seal it, too, and this replica would never apply the seal
         logger.warning("store %s is moved to the trash without a seal: %s", record.store_id, error)
 
 
 def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
     """Unseal a recovered store through its log, unless that was done.
 
-    Also if it is not sealed here: the entry that seals it may still come.
+    This is also necessary if the replica is not sealed yet, because the seal may still arrive.
     """
     if node.replication is None or runtime.unsealed >= record.recovered:
         return
@@ -262,7 +263,7 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
 
 
 def list_copies(node: Context, wanted: ListCopies) -> list[CopyState]:
-    """The copies that this node has, of one store or of all. None is made for this."""
+    """List this node's replicas, of one store or of all. Missing replicas are not created."""
     found: list[CopyState] = []
     if wanted.store_id in (None, SYSTEM):
         found.append(_state(node, node.system, wanted))
@@ -276,7 +277,7 @@ def list_copies(node: Context, wanted: ListCopies) -> list[CopyState]:
 
 
 def _removed_copies(node: Context) -> list[CopyState]:
-    """The copies in the trash that can be recovered."""
+    """The replicas in the trash that can be recovered."""
     found: list[CopyState] = []
     for record in node.catalog.trash():
         path, keys = (
@@ -296,10 +297,10 @@ def _removed_copies(node: Context) -> list[CopyState]:
 
 
 def set_aside(node: Context, store_id: str, incarnation: int) -> None:
-    """Move this node's copy to the trash, because most nodes have another history of the store.
+    """Move this node's replica to the trash, because most nodes have another history of the store.
 
-    It is copied from another node when that has a log again. That of the catalog is copied when the
-    node starts again.
+    The store is copied from another node once it has a log again. The catalog is copied when this
+    node restarts.
     """
     if store_id == SYSTEM:
         if node.layout.folder(SYSTEM).exists():  # else the node is about to end because of that
@@ -336,7 +337,7 @@ def _unreadable(store_id: str, incarnation: int, error: PyesdbError) -> CopyStat
 
 
 def _cause(runtime: StoreRuntime) -> str:
-    """The kind of a copy's current failure."""
+    """The kind of a replica's current failure."""
     if runtime.damaged:
         return Corrupt.code
     if runtime.log_state in (State.SHORT, State.DIVERGED):

@@ -27,13 +27,13 @@ _ABANDONED_S = 30.0
 
 
 class Reconciler:
-    """A thread that brings this node's copies in line with the catalog when that changes."""
+    """A thread that creates, renews and deletes replicas whenever the catalog changes."""
 
     def __init__(self, node: Context) -> None:
         self._node = node
         self._known: dict[str, c.Record] = {}
         self._rules = PlacementRules()
-        """Those by which the known records were followed."""
+        """The rules under which the known records were reconciled."""
         self._kept: dict[str, StoreRuntime] = {}
         """The stores that follow their logs. The node has only weak references to them."""
         self._waiter = SyncWaiter()
@@ -41,11 +41,11 @@ class Reconciler:
         self._thread = threading.Thread(target=self._run, name="pyesdb-reconciler", daemon=True)
 
     def start(self) -> None:
-        """Begin to follow the catalog."""
+        """Start the thread."""
         self._thread.start()
 
     def stop(self) -> None:
-        """End the thread, after the store that it works on."""
+        """Stop the thread after it has finished the current store."""
         self._stopped = True
         self._waiter.wake()
         self._thread.join(copies.STEP_S)
@@ -58,18 +58,18 @@ class Reconciler:
                 self.reconcile_all()
             except DatabaseClosed:
                 return
-            except Exception as error:  # noqa: BLE001  (this thread must go on)
-                logger.warning("the catalog cannot be followed: %r", error)
+            except Exception as error:  # noqa: BLE001  (this thread must continue)
+                logger.warning("the replicas could not be reconciled with the catalog: %r", error)
             self._waiter.wait(_AGAIN_S)
         head.discard(self._waiter)
 
     def check_again(self, store_id: str) -> None:
-        """A copy was made that this node is perhaps not to have. Any thread may call this."""
+        """Recheck a store whose new replica this node may not need. Any thread may call this."""
         self._known.pop(store_id, None)
         self._waiter.wake()
 
     def reconcile_all(self) -> None:
-        """Bring the copies of all stores in line whose records have changed."""
+        """Reconcile the replica of each store whose record has changed."""
         self._forget_moved()
         reconcile.sweep(self._node)
         for store_id, record in self._node.catalog.records().items():
@@ -83,7 +83,7 @@ class Reconciler:
                 continue
             except DatabaseClosed:
                 raise
-            except Exception as error:  # noqa: BLE001  (the other stores must be followed)
+            except Exception as error:  # noqa: BLE001  (the other stores must be reconciled)
                 logger.warning(
                     "the replica of store %s could not be reconciled: %r", store_id, error
                 )
@@ -104,9 +104,9 @@ class Reconciler:
         self._release()
 
     def _forget_moved(self) -> None:
-        """Follow the stores again that new rules may put on other nodes.
+        """Mark the stores that new placement rules may move, so that they are reconciled again.
 
-        Their records are the same if a template has changed the number of their copies.
+        Their records do not change when a template changes their number of replicas.
         """
         old, new = self._rules, self._node.catalog.placement()
         self._rules = new
@@ -118,7 +118,7 @@ class Reconciler:
                     self._known.pop(store_id, None)
 
     def _release(self) -> None:
-        """Delete the copies that this node is not to have, as far as the others have them."""
+        """Delete the replicas that this node should not keep, if the other nodes have them."""
         for store_id in list(self._kept):
             record = self._known.get(store_id)
             if record is None or self._stopped or self._keeps(record):

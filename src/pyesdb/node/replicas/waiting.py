@@ -16,12 +16,12 @@ if TYPE_CHECKING:
 _CATCH_UP_S = 15.0
 _COPIES_S = 600.0
 _ROUND_S = 60.0
-"""How long to wait for other nodes before checking again where a store is to be, if anywhere."""
+"""How long to wait for other nodes before the store's existence and placement are rechecked."""
 _POLL_S = 0.05
 
 
 def wait_for_copies(node: Context, store_id: str, incarnation: int) -> None:
-    """Wait until a majority of a store's nodes has it, if it was made from a draft on any node.
+    """If a store was created from a draft, wait until a majority of its nodes has a replica.
 
     Its log lacks that content, so until then the loss of one node would lose it. The wait ends if
     the store is removed. Raises Unavailable.
@@ -46,10 +46,8 @@ def wait_for_copies(node: Context, store_id: str, incarnation: int) -> None:
 
 
 def catch_up(node: Context, record: c.Record) -> None:
-    """Let this node have everything that was stored on any node: whether a store is used shows in
-    its content.
-    """
+    """Apply all of a store's entries on this node, because its content shows whether it is used."""
     if not copies.is_here(node, record):
         copies.make_copy(node, record, time.monotonic() + _COPIES_S)
-    with suppress(StoreNotFound, StoreRemoved):  # as above
+    with suppress(StoreNotFound, StoreRemoved):  # it was replaced meanwhile
         node.runtime(record.store_id).catch_up(_CATCH_UP_S)
