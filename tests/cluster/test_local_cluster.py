@@ -63,7 +63,7 @@ def test_nodes_can_be_killed_and_started_again(tmp_path: Path) -> None:
             farewell = json.loads(process.stderr.readline())["message"]
             assert "node b was ended by SIGKILL" in farewell
             db.store("shop").append("s", NewEvent("Second"))
-        again = shlex.split(farewell.partition("starts it again: ")[2])
+        again = shlex.split(farewell.partition("to start it again: ")[2])
         with subprocess.Popen(again, stdout=subprocess.PIPE) as node:
             assert node.stdout is not None
             assert b"serving" in node.stdout.readline()

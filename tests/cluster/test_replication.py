@@ -30,7 +30,7 @@ def test_a_log_says_how_many_replicas_it_lacks() -> None:
     config = {"name": "pyesdb-3", "num_replicas": 3, "metadata": {"store": "shop"}}
     state = {"messages": 0, "first_seq": 0, "last_seq": 0, "bytes": 0}
     stream = {"config": config, "state": state, "cluster": {"leader": "a-1"}}
-    for replicas, said in (1, ""), (3, ""), (5, "its log has fewer replicas than it is to have"):
+    for replicas, said in (1, ""), (3, ""), (5, "its log has fewer replicas than it should have"):
         with closing(Replication(rest, Placement("abcde", "a", replicas), rest)) as logs:
             (log,) = logs.sizes([stream])
         assert compared(("shop", 3), {}, [], log, "").problem.partition(":")[0] == said

@@ -272,10 +272,10 @@ def test_no_new_catalog_is_made_while_a_node_has_stores(
         pass
     for cluster in clusters[:2]:
         answer_others(connection, cluster, tmp_path / cluster.node)
-    with pytest.raises(Unavailable, match="no answer of c: see"):
+    with pytest.raises(Unavailable, match="no answer from c: see"):
         find_or_make_catalog(replication, connection, clusters[0], 0.1)
     answer_others(connection, clusters[2], tmp_path / "c")
-    with pytest.raises(Unavailable, match=r"stores on b, and no logs of them: .* recover"):
+    with pytest.raises(Unavailable, match=r"stores on b, but their logs are missing: .* recover"):
         find_or_make_catalog(replication, connection, clusters[0], 0.1)
     assert find_catalog(replication) is None
     shutil.rmtree(tmp_path / "b")
@@ -301,7 +301,7 @@ def test_the_option_can_stay_when_the_node_has_lost_its_stores_and_all_logs_are_
     with pyesdb.open(tmp_path / "c"):
         pass
     monkeypatch.setattr(join, "FORMING_S", 0.1)
-    with pytest.raises(Unavailable, match=r"there are stores on c, and no logs of them"):
+    with pytest.raises(Unavailable, match=r"there are stores on c, but their logs are missing"):
         join._find_logs(replication, connection, a, tmp_path / "a")
 
 

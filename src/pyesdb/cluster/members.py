@@ -93,11 +93,11 @@ def cluster_of(
     if len(secret) < SECRET_MIN:
         raise RequestError(
             f"the cluster secret has {len(secret)} characters, and needs at least {SECRET_MIN}: "
-            "whoever knows it can change every store. `openssl rand -hex 32` makes a good one"
+            "anyone who knows it can change every store. `openssl rand -hex 32` makes a good one"
         )
     if not (secret.isascii() and secret.isprintable()):
         raise RequestError(
-            "the cluster secret must be one line of letters, digits and signs of ASCII: clients "
+            "the cluster secret must be one line of letters, digits and ASCII punctuation: clients "
             "send it as an access token. `openssl rand -hex 32` makes a good one"
         )
     found = Cluster(name, node, checked, Secret(secret))
@@ -223,12 +223,12 @@ def is_loopback(host: str) -> bool:
 def _member(text: str) -> Member:
     found = _MEMBER.match(text)
     if not found:
-        raise RequestError(f"{text!r:.80} is no node of a cluster: {_FORM}")
+        raise RequestError(f"{text!r:.80} is not a valid node: {_FORM}")
     if found["ipv6"] is not None:
         try:
             host = str(ip_address(found["ipv6"]))
         except ValueError:
-            raise RequestError(f"{found['ipv6']!r:.80} is no IPv6 address: {_FORM}") from None
+            raise RequestError(f"{found['ipv6']!r:.80} is not an IPv6 address: {_FORM}") from None
     else:
         host = found["host"]
     return Member(
@@ -242,7 +242,9 @@ def _port(text: str, digits: str | None, default: int) -> int:
         return default
     if digits.isascii() and digits.isdigit() and 0 < int(digits[:6]) < 1 << 16:
         return int(digits)
-    raise RequestError(f"{digits!r:.20} in {text!r:.80} is no port: use a number from 1 to 65535")
+    raise RequestError(
+        f"{digits!r:.20} in {text!r:.80} is not a port: use a number from 1 to 65535"
+    )
 
 
 def _check_name(kind: str, name: str) -> None:
@@ -259,7 +261,7 @@ def _check_host(member: Member) -> None:
         unspecified = False
         if not _HOST.match(member.host):
             raise RequestError(
-                f"{member.host!r:.80} is no host that the other nodes can connect to: {_FORM}"
+                f"{member.host!r:.80} is not a host that the other nodes can connect to: {_FORM}"
             ) from None
     if unspecified:
         raise RequestError(

@@ -92,8 +92,8 @@ class Peers:
                 continue
             return
         raise Unavailable(
-            f"no other node can give its copy of store {store_id!r} at the moment: try again when "
-            "the others run"
+            f"no other node can provide its copy of store {store_id!r} at the moment: try again "
+            "when the others run"
         )
 
     def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
@@ -122,7 +122,7 @@ class Peers:
             if time.monotonic() >= end:
                 raise Unavailable(
                     f"store {store_id!r} exists, and the other nodes have no copy of it yet: they "
-                    "make it when they run"
+                    "copy it when they are running"
                 )
             time.sleep(_POLL_S)
 

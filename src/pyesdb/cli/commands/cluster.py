@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 @click.group()
 def cluster() -> None:
-    """Look at a cluster, or try one on this machine.
+    """Inspect a cluster, or try one on this machine.
 
     On several machines, each node is a `pyesdb serve --cluster`.
     """
@@ -83,4 +83,4 @@ def dev(nodes: int | None) -> int:
 def _farewell(node: "NodeProcess") -> str:
     code = node.process.returncode
     how = f"was ended by {signal.Signals(-code).name}" if code < 0 else f"has ended with {code}"
-    return f"node {node.name} {how}; this starts it again: {shlex.join(node.command)}"
+    return f"node {node.name} {how}; to start it again: {shlex.join(node.command)}"

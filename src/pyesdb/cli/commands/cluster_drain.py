@@ -20,8 +20,8 @@ _POLL_S = 1.0
 def drain(nodes: tuple[str, ...], undo: bool) -> None:
     """Move all stores off a node that is to leave.
 
-    They stay in use. The command waits until the node is empty; after Ctrl-C the nodes go on.
-    Then stop the node, and start the others one after the other without it in --nodes.
+    The stores stay in use. The command waits until the node is empty; after Ctrl-C the nodes
+    continue. Then stop the node, and restart the others one at a time without it in --nodes.
     """
     from pyesdb.model.errors import RequestError
     from pyesdb.operations import cluster
@@ -39,7 +39,7 @@ def drain(nodes: tuple[str, ...], undo: bool) -> None:
                 for node in nodes:
                     count = found.get(node)
                     if count is None:
-                        raise RequestError(f"another command lets node {node} have stores again")
+                        raise RequestError(f"another command has undone the drain of node {node}")
                     left[node] = count
                 total = sum(left.values())
                 most = max(most, total)

@@ -21,7 +21,7 @@ def recover(yes: bool) -> int:
     """Make new logs after a majority of the nodes has lost them.
 
     A cluster never does this by itself. All nodes must run; one whose machine is lost is started
-    with an empty directory. Each store goes on with its newest copy, and the other nodes copy what
+    with an empty directory. Each store resumes at its newest copy, and the other nodes copy what
     they lack. Without --yes, a script only sees what would be done, and the exit code is 1 if that
     is anything.
     """
@@ -67,9 +67,11 @@ def _explain(found: "LogRecovery") -> None:
     )
     click.echo()
     if found.all_anew:
-        click.echo("The log servers have no majority, so those of all nodes begin again.")
+        click.echo("The log servers have no majority, so all of them restart empty.")
     if found.empty_nodes:
-        click.echo(f"Without stores, so they copy all: {', '.join(found.empty_nodes)}.")
+        click.echo(
+            f"These nodes have no stores and will copy all of them: {', '.join(found.empty_nodes)}."
+        )
     click.echo(
         "New logs begin after the newest copies. Events that none of these copies has are lost."
     )

@@ -48,7 +48,7 @@ _store_option = click.option(
 @_store_option
 @database_options
 def status(pattern: str | None) -> int:
-    """Show whether all nodes run, and how far each has the stores.
+    """Show whether all nodes run, and how current their stores are.
 
     Ask any node, with --url. Stores with a problem come first. The last line and the exit code say
     whether all is well: 0, else 1. All is well when any one node may be stopped now.
@@ -262,6 +262,6 @@ def _show(found: VerifiedCopy, remedy: str) -> None:
     if found.equal is False:
         click.echo("  its history differs from that of the other copies")
     if found.problems and found.store != SYSTEM:
-        click.echo(f"  node {found.node} replaces it now by the copy of another node")
+        click.echo(f"  node {found.node} now replaces it with the copy of another node")
     elif found.problems or found.equal is False:
         click.echo(f"  what to do: {remedy or replacing(found.store, found.node)}")

@@ -198,7 +198,7 @@ def make_logs(base: Path, replication: Replication) -> None:
                 replication.create(store.store_id, store.incarnation, after)
         except PyesdbError:
             logger.error(
-                "not all logs could be made: the next start goes on. Or start this node without "
+                "not all logs could be made: the next start resumes. Or start this node without "
                 "--take-over, and programs can open %s as before",
                 base,
             )
@@ -211,7 +211,7 @@ def make_logs(base: Path, replication: Replication) -> None:
         raise _has_stores(base)
     plan.unlink()
     files.sync(base)
-    logger.info("the stores of %s are those of the cluster now", base)
+    logger.info("the stores of %s belong to the cluster now", base)
 
 
 def give_back(base: Path) -> None:

@@ -75,7 +75,7 @@ def _others(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> l
         if not silent:
             return [found[member.name] for member in cluster.others]
         if time.monotonic() >= end:
-            raise Unavailable(f"no answer of {' and '.join(sorted(silent))}: see the log there")
+            raise Unavailable(f"no answer from {' and '.join(sorted(silent))}: see the log there")
 
 
 def find_catalog(replication: Replication) -> dict[str, str] | None:
@@ -101,9 +101,7 @@ def left_logs(replication: Replication) -> list[LogSize]:
 def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
     """Delete such logs. New stores would get their names, and begin at another entry."""
     for log in logs:
-        logger.warning(
-            "deleting the log of %s: a take-over that was given up left it", log.store_id
-        )
+        logger.warning("deleting the log of %s: an abandoned take-over left it", log.store_id)
         replication.delete(log.incarnation)
 
 
@@ -151,7 +149,7 @@ def find_or_make_catalog(
             logger.debug("the log of the catalog: %s", error)
         if time.monotonic() >= end:
             raise Unavailable(
-                f"there are stores on {' and '.join(having)}, and no logs of them: `pyesdb cluster "
-                "recover` makes new ones"
+                f"there are stores on {' and '.join(having)}, but their logs are missing: `pyesdb "
+                "cluster recover` makes new ones"
             )
         time.sleep(_AGAIN_S)

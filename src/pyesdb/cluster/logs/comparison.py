@@ -60,8 +60,8 @@ def _problem_of(log: LogSize) -> str:
         )
     if log.lacking:
         return (
-            f"its log has fewer replicas than it is to have: {Remedy.START_OTHERS}. If all run and "
-            f"it lasts, {Remedy.SAME_REPLICAS}"
+            f"its log has fewer replicas than it should have: {Remedy.START_OTHERS}. If all run "
+            f"and it lasts, {Remedy.SAME_REPLICAS}"
         )
     if log.is_moving:
         return "its log is moving to other nodes"

@@ -122,7 +122,7 @@ class NatsConnection:
             found.cancel()
             raise Unavailable("the log's server does not answer: try again") from None
         except CancelledError:
-            raise Unavailable("the node stops: use another one") from None
+            raise Unavailable("the node is shutting down: use another one") from None
 
     def soon(self, function: Callable[..., None], *args: Any) -> None:
         """Call a function on the connection's thread. Does nothing after `close`."""
@@ -160,7 +160,7 @@ class NatsConnection:
         except nats.errors.NoRespondersError:
             raise LeaderUnavailable("the log has no leader at the moment") from None
         except (nats.errors.Error, TimeoutError, OSError) as error:
-            raise Unavailable(f"no answer of the log's server ({type(error).__name__})") from None
+            raise Unavailable(f"no answer from the log's server ({type(error).__name__})") from None
 
     async def publish(self, subject: str, body: bytes, timeout_s: float) -> None:
         """Send a message that has no answer; raises Unavailable."""
@@ -168,7 +168,9 @@ class NatsConnection:
             async with asyncio.timeout(timeout_s):
                 await self._client.publish(subject, body)
         except (nats.errors.Error, TimeoutError, OSError) as error:
-            raise Unavailable(f"the log's server takes nothing ({type(error).__name__})") from None
+            raise Unavailable(
+                f"the log's server accepts no messages ({type(error).__name__})"
+            ) from None
 
     async def ask(
         self, what: str, body: dict[str, Any] | None = None, timeout_s: float = API_S

@@ -104,7 +104,9 @@ class ServerData:
                 name = (streams / "server_name").read_text("utf-8")
         if not name or name != kept.server_name:
             if kept.server_name:
-                logger.warning("the streams of %s are lost: it joins anew", kept.server_name)
+                logger.warning(
+                    "the streams of %s are lost: it rejoins under a new name", kept.server_name
+                )
             kept.server_name = name = new_server_name(self._cluster.node)
             (streams / "jetstream").mkdir(mode=0o700, parents=True, exist_ok=True)
             write_private(streams / "server_name", name)

@@ -49,7 +49,7 @@ def end_process(folder: Path, pid: int) -> None:
             if not runs_in(folder, pid):
                 return
             time.sleep(_POLL_S)
-        logger.warning("nats-server, process %d, goes on after %s", pid, number.name)
+        logger.warning("nats-server, process %d, still runs after %s", pid, number.name)
     raise Fault(f"nats-server, process {pid}, cannot be ended: end it, then start this node again")
 
 

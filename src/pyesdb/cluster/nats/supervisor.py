@@ -148,7 +148,9 @@ class LogServer:
             self.data.generation = generation
             if self._watcher is None:
                 return True  # `start` does the rest
-            logger.warning("the logs of this node are deleted, and begin anew (%d)", generation)
+            logger.warning(
+                "the logs of this node are deleted, and generation %d begins", generation
+            )
             self._end()
             self.data.began = size_of(self.data.log)
             self._start_again()
@@ -314,8 +316,8 @@ class LogServer:
             self._disabled = 0
         elif self._disabled == _CERTAIN:
             logger.error(
-                "the disk with %s is full, so this node takes no entries. The others go on. Make "
-                "room: then it goes on by itself",
+                "the disk with %s is full, so this node takes no entries. The others continue. "
+                "Make room, and this node resumes by itself",
                 self.folder,
             )
 

@@ -94,7 +94,7 @@ class CatalogWatch:
         node.has_removed_tokens = self._has_removed_tokens()
         followed, self._follows = self._follows, node.follows_catalog
         if followed and not self._follows:
-            why = node.system.problem or "it does not reach the log, and access tokens have changed"
+            why = node.system.problem or "it cannot reach the log, and access tokens have changed"
             logger.error(
                 "this node cannot follow the catalog, so it refuses clients: %s. If that lasts, "
                 "run `pyesdb cluster status` with the cluster secret",
@@ -115,7 +115,7 @@ class CatalogWatch:
             return newer
         if system.needs_copy or not node.layout.file(SYSTEM).exists():
             return Unavailable(
-                "the catalog of this node is too old: start it again, and it is copied"
+                "the catalog of this node is too old: restart the node, which copies it"
             )
         if system.log_state is State.DIVERGED:
             directory = shlex.quote(str(node.base))

@@ -76,9 +76,9 @@ class Checks:
         if refusing and not self._follow():
             self._differ(
                 refusing,
-                f"{_names(refusing)} and this node have different secrets, or names of the cluster",
+                f"{_names(refusing)} and this node have different secrets or cluster names",
                 "give all nodes the same --cluster and the same content of --cluster-secret-file. "
-                "If they have, one has the directory of an earlier cluster: give it an empty one",
+                "If they match, a node has an earlier cluster's directory: give it an empty one",
             )
         for name in self.server.group.connected():
             if node_of(name) == cluster.node and name != self.server.server_name:

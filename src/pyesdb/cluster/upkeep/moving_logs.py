@@ -88,7 +88,7 @@ class MovingLogs:
                 if group.get("leader") == self._server.server_name and group.get("replicas"):
                     self._ask(f"STREAM.LEADER.STEPDOWN.{stream['config']['name']}", {})
         except Unavailable as error:
-            logger.debug("the logs get no other leader now: %s", error)
+            logger.debug("leadership cannot be handed over now: %s", error)
 
     def _streams(self) -> tuple[list[dict[str, Any]], bool]:
         """The logs that answer, and whether all do. A silent log does not hold up the others."""
