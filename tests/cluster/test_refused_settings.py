@@ -56,7 +56,7 @@ def test_an_encrypted_backup_is_not_restored(
 def test_durability_os_is_refused(nodes: Nodes) -> None:
     db = nodes.databases[0]
     for call, name in (db.create_store, "a"), (db.update_store, "default"), (db.save_template, "t"):
-        with pytest.raises(InvalidConfig, match=r'no durability "os".*Leave the setting out'):
+        with pytest.raises(InvalidConfig, match=r'no durability "os".*Omit the setting'):
             call(name, durability="os")
     assert (list(db.list_stores()), db.templates()) == (["default"], {})
     assert db.create_store("a", durability="fsync").info().config.origin("durability") == "store"

@@ -153,7 +153,7 @@ def test_the_copy_for_nats_server_takes_only_checked_files(
     ("options", "said"),
     [
         ("--tls-ca ca.pem", "needs --cluster NAME"),
-        ("--cluster shop --node a --nodes a=127.0.0.1 --tls-ca ca.pem", "give --tls-cert, too"),
+        ("--cluster shop --node a --nodes a=127.0.0.1 --tls-ca ca.pem", "add --tls-cert"),
         ("--host 127.0.0.1 --cluster shop --node a --nodes a=192.0.2.1", "192.0.2.1 can be"),
         ("--cluster shop --node a --nodes a=127.0.0.1 --tls-cert none.pem", "none.pem: "),
     ],

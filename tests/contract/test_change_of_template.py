@@ -56,7 +56,7 @@ def test_none_leaves_it_without_a_template(plans: Any) -> None:
 
 def test_one_that_does_not_exist_changes_nothing(plans: Any) -> None:
     plans.create_store("t", template="free")
-    with pytest.raises(pyesdb.InvalidConfig, match="known are free, gold"):
+    with pytest.raises(pyesdb.InvalidConfig, match="the templates are free, gold"):
         plans.update_store("t", template="glod", max_events=9)
     assert plans.get_store_config("t").max_events == 1
     audited = len(list(plans.audit()))

@@ -123,7 +123,7 @@ def test_it_stays_when_it_was_used(
         with pytest.raises(pyesdb.StoreAlreadyExists, match="has been used"):
             db.restore_backup(backup)
     for bring in (restore, recover):
-        with pytest.raises(pyesdb.StoreAlreadyExists, match="give another id"):
+        with pytest.raises(pyesdb.StoreAlreadyExists, match="use another id"):
             bring(db, backup)
     assert (before.info().status, db.store().stats()) == ("running", before.stats())
     assert all(found.store_id == "source" for found in db.trash())

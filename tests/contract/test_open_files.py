@@ -30,7 +30,7 @@ def test_a_store_s_file_as_a_backup_or_an_import_is_refused(data_dir: Path, tmp_
         link = tmp_path / "link.backup"
         link.hardlink_to(file)
         for path in (file, link):
-            with pytest.raises(pyesdb.RequestError, match="is no backup, but the file of a store"):
+            with pytest.raises(pyesdb.RequestError, match="not a backup, but the file of an open"):
                 db.restore_backup(path, as_="again")
         with pytest.raises(pyesdb.RequestError, match="database's own files"):
             import_events(store, file)

@@ -24,19 +24,19 @@ from pyesdb.cli.output import text as people
 from pyesdb.model.access import masked
 
 NEXT: dict[str, str] = {
-    "NoTarget": "give --data DIRECTORY or --url ADDRESS, or set PYESDB_DATA_DIR",
-    "DatabaseNotFound": "check --data; `pyesdb append` and `pyesdb store create` make one",
-    "NotADatabase": "give --data another directory",
+    "NoTarget": "use --data DIRECTORY or --url ADDRESS, or set PYESDB_DATA_DIR",
+    "DatabaseNotFound": "check --data; `pyesdb append` and `pyesdb store create` create a database",
+    "NotADatabase": "use another directory for --data",
     "StoreNotFound": "`pyesdb store list` shows the stores",
     "StreamNotFound": "`pyesdb streams` shows the streams",
-    "SubscriptionNotFound": "`pyesdb sub list` shows them",
-    "SubscriptionAlreadyExists": "--exist-ok takes it as it is, `pyesdb sub update` changes it",
+    "SubscriptionNotFound": "`pyesdb sub list` shows the subscriptions",
+    "SubscriptionAlreadyExists": "keep it with --exist-ok, or change it with `pyesdb sub update`",
     "StoreAlreadyExists": "`create` has --exist-ok, `restore` and `recover` have --as ID",
-    "WrongExpectedVersion": "the last version: `pyesdb read STREAM --backwards --limit 1`",
-    "SourceConflict": "give this import another --source NAME",
-    "TruncatedExport": "export it again, or take it as it is with --allow-partial",
+    "WrongExpectedVersion": "`pyesdb read STREAM --backwards --limit 1` shows the last version",
+    "SourceConflict": "use another --source NAME for this import",
+    "TruncatedExport": "export it again, or import the partial file with --allow-partial",
     "InvalidExport": "correct the file (or name its --encoding), then repeat the import",
-    "StoreFrozen": "`pyesdb store thaw` lets it take writes again",
+    "StoreFrozen": "`pyesdb store thaw` makes the store writable again",
     "OutcomeUnknown": "read the stream before you repeat the call",
 }
 """What to type next, by the name of the error. Used where the command line can say more than the
@@ -92,7 +92,7 @@ def report_system(error: OSError, *, as_json: bool) -> int:
         described = {"code": "system", "message": masked(str(error)), "exit_code": exits.FAILED}
         click.echo(json.dumps(described), err=True)
     else:
-        _print_error("the system refused", str(error), "")
+        _print_error("system error", str(error), "")
     return exits.FAILED
 
 

@@ -66,7 +66,10 @@ def _findings(
             yield from _database(db, base, on_progress)
     except pyesdb.DatabaseLocked as error:
         yield Finding(
-            "database", "hint", str(error), "run it again then: its stores were not checked"
+            "database",
+            "hint",
+            str(error),
+            "the stores were not checked: run doctor again when the database is free",
         )
     except pyesdb.PyesdbError as error:
         yield _problem("database", f"it cannot be opened: {error}")
@@ -82,7 +85,7 @@ def _foreign(base: Path) -> Iterator[Finding]:
     names = [name for name in _names(base) if name not in _OURS and not name.startswith(".pyesdb")]
     if names:
         yield Finding(
-            "database", "hint", f"these files are not pyesdb's: {first_few(names)}",
+            "database", "hint", f"these files do not belong to pyesdb: {first_few(names)}",
             "keep other files elsewhere: a database's directory may be moved or erased as a whole",
         )  # fmt: skip
 
@@ -186,7 +189,7 @@ def _store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Finding]:
                 yield Finding(
                     "stores", "hint",
                     f"{store_id} has {value:,} {counter} of {setting}={limit:,}",
-                    "raise it (update_store), or scavenge; above it, appends raise LimitExceeded",
+                    "scavenge or raise the limit (update_store) before appends raise LimitExceeded",
                 )  # fmt: skip
     elif info.status is pyesdb.StoreStatus.FAILED:
         yield _not_opened(store_id, info.reason)
@@ -198,7 +201,9 @@ def _not_opened(store_id: str, reason: str) -> Finding:
     """A store that cannot be opened. A missing key may be intended, so it is only a hint."""
     if _KEYLESS in reason:
         what = f"{store_id} is encrypted and was not checked: {_KEYLESS} for it"
-        return Finding("stores", "hint", what, "give the keys: config=, --config or PYESDB_CONFIG")
+        return Finding(
+            "stores", "hint", what, "provide the keys with config=, --config or PYESDB_CONFIG"
+        )
     return _problem("stores", f"{store_id}: {reason}")
 
 

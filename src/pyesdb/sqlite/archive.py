@@ -117,12 +117,12 @@ def _proof(version: int, manifest: bytes) -> bytes:
 def read_manifest(path: Path) -> Manifest:
     """The verified manifest of a backup; raises RequestError, Corrupt, NewerFormat."""
     if path.is_dir():
-        raise RequestError(f"{path} is a directory: give the backup's file")
+        raise RequestError(f"{path} is a directory. Specify the backup file")
     if not path.exists():
         raise RequestError(f"there is no file {path}: check the path of the backup")
     if is_open(path):  # reading it would drop SQLite's locks on it
         raise RequestError(
-            f"{path} is no backup, but the file of a store that is open: back the store up "
+            f"{path} is not a backup, but the file of an open store: back the store up "
             "(backup_store), or copy it (copy_store)"
         )
     with typed_errors(path), path.open("rb") as file:
@@ -145,7 +145,8 @@ def _read(file: BinaryIO, path: Path) -> Manifest:
         raise _damaged(path, "its manifest")
     if version > VERSION:
         raise NewerFormat(
-            f"{path} is a backup of version {version}, this pyesdb knows {VERSION}: upgrade pyesdb"
+            f"{path} is a backup of version {version}, but this pyesdb supports version "
+            f"{VERSION}: upgrade pyesdb"
         )
     try:
         manifest = msgspec.json.decode(encoded, type=Manifest)
@@ -153,10 +154,13 @@ def _read(file: BinaryIO, path: Path) -> Manifest:
         raise _damaged(path, f"its manifest ({error})") from None
     if manifest.format > files.FORMAT:
         raise NewerFormat(
-            f"{path} has format {manifest.format}, this pyesdb knows {files.FORMAT}: upgrade pyesdb"
+            f"{path} has format {manifest.format}, but this pyesdb supports format "
+            f"{files.FORMAT}: upgrade pyesdb"
         )
     if manifest.bytes != start:
-        raise _damaged(path, f"its length: {start:,} bytes before the manifest, not as it states")
+        raise _damaged(
+            path, f"its length: {start:,} bytes before the manifest, which states another length"
+        )
     return manifest
 
 
@@ -164,10 +168,10 @@ def _foreign(file: BinaryIO, path: Path) -> Corrupt | RequestError:
     file.seek(0)
     if file.read(len(_SQLITE)) == _SQLITE:
         return Corrupt(
-            f"{path} has no manifest at its end: the backup is incomplete or damaged, or the file "
-            "is a database and no backup: use another backup"
+            f"{path} has no manifest at its end: the backup is incomplete or damaged, or the "
+            "file is a database and not a backup: use another backup"
         )
-    return RequestError(f"{path} is no backup of a pyesdb store, or its end is missing")
+    return RequestError(f"{path} is not a backup of a pyesdb store, or its end is missing")
 
 
 def _damaged(path: Path, what: str) -> Corrupt:
@@ -191,4 +195,4 @@ def extract(path: Path, manifest: Manifest, target: Path) -> Steps:
                 done += len(chunk)
                 yield done, manifest.bytes
     if hashed.hexdigest() != manifest.sha256:
-        raise _damaged(path, "its content, whose SHA-256 is not that of the manifest")
+        raise _damaged(path, "its content, whose SHA-256 does not match the manifest")

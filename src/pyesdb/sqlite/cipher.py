@@ -88,8 +88,8 @@ def read_check(path: Path) -> KeyCheck | None:
         raise Corrupt(f"{place} is damaged ({error}): restore it from a backup") from error
     if found.format > CHECK_FORMAT or found.cipher != CIPHER:
         raise NewerFormat(
-            f"{place} has format {found.format} ({found.cipher}), this pyesdb knows "
-            f"{CHECK_FORMAT} ({CIPHER}): upgrade pyesdb"
+            f"{place} has format {found.format} ({found.cipher}), but this pyesdb supports "
+            f"format {CHECK_FORMAT} ({CIPHER}): upgrade pyesdb"
         )
     return found
 
@@ -138,8 +138,8 @@ def key_for(check: KeyCheck, keys: Keys | None, path: Path) -> Key:
             'config={"encryption": {...}}; without its key it cannot be read'
         )
     raise AccessDenied(
-        f"{what}, and the key that was given is the wrong key (the file is not damaged): give "
-        "the key that it was encrypted with"
+        f"{what}, and the key that was given is the wrong key (the file is not damaged): use the "
+        "key that it was encrypted with"
     )
 
 

@@ -103,7 +103,7 @@ def _out_of_reach(path: Path | str) -> str:
 _FULL = {
     ENOSPC: ("the disk is full", "free some space"),
     EDQUOT: ("the disk quota is exceeded", "remove files of this user, or raise the quota"),
-    EFBIG: ("a file may not become larger", "raise the limit (ulimit -f)"),
+    EFBIG: ("the file size limit is reached", "raise the limit (ulimit -f)"),
 }
 """What happened and what helps, by system error number."""
 
@@ -135,7 +135,10 @@ def _hindrance(error: BaseException, path: Path | str) -> str:
             remedy = "close files, or raise their limit (ulimit -n)"
         case apsw.CantOpenError():
             what = f"{path} cannot be opened ({error})"
-            remedy = "check that it is there, its mode, and the limit of open files (ulimit -n)"
+            remedy = (
+                "check that the file exists, and check its mode and the limit of open files "
+                "(ulimit -n)"
+            )
         case MemoryError() | apsw.NoMemError():
             what, remedy = f"there is no memory left to work with {path}", "free some"
         case _:

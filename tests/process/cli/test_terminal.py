@@ -40,7 +40,7 @@ def test_a_person_is_asked_before_a_store_is_erased(shell: Shell) -> None:
     words = ("store", "remove", "acme", "--purge", "--data", str(shell.data))
     code, text = at_a_terminal(*words, keys="n\n")
     assert code == 130
-    assert "Erase store acme for ever?" in text
+    assert "Erase store acme permanently?" in text
     assert "nothing was changed" in text
     assert shell("store", "status", "acme").out == "running\n"
     code, text = at_a_terminal(*words, keys="y\n")
@@ -152,7 +152,7 @@ def test_what_the_system_refuses_is_one_line(shell: Shell, monkeypatch: pytest.M
 
     monkeypatch.setattr(pyesdb, "open", fail)
     told = shell("store", "list", code=1).err
-    assert told == "the system refused: [Errno 13] Permission denied: '/srv/shop'\n"
+    assert told == "system error: [Errno 13] Permission denied: '/srv/shop'\n"
     assert shell("store", "list", "--json", code=1).error["code"] == "system"
 
 

@@ -110,7 +110,7 @@ ELSEWHERE = {
     "completion bash": "no database",
     "config example": "no database",
     "config show": "the server",
-    "demo": "a database of its own",
+    "demo": "its own database",
     "doctor": "the server's machine",
     "key new": "no database",
     "schema read": "no database",
@@ -217,7 +217,7 @@ def test_targets_have_an_order(
     [
         (("--url", "pyesdb://h", "--data", "d"), "not both"),
         (("--url", "http://127.0.0.1"), "pyesdb://HOST:PORT"),
-        (("--url", ""), "it is empty"),
+        (("--url", ""), "the value is empty"),
         (("--url", "pyesdb://h", "--config", "c.toml"), "--config is for directories"),
     ],
 )

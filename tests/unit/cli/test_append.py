@@ -118,7 +118,7 @@ def test_no_lines_append_nothing(shell: Shell) -> None:
         (("s", "T", "{}", "--id", "17"), "", "UUID"),
         (("s", "T", "{}", "--expected", "-1"), "", "any, none, exists or a version"),
         (("s", "T", "{}", "--expected", "true"), "", "any, none, exists or a version"),
-        (("s", "T", "-", "--id", str(uuid4())), "{}", "--id names one event"),
+        (("s", "T", "-", "--id", str(uuid4())), "{}", "--id applies to one event"),
         (("s", "-", "{}"), "{}", "lines of stdin"),
         (("s", "-"), "{}", "has no type"),
         (("s", "-"), "[]", "must be a JSON object"),

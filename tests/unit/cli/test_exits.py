@@ -101,12 +101,12 @@ def test_advice_is_for_errors_that_exist() -> None:
 
 PYTHON = re.compile(r"\w\(|\w=|\bpass |recover_store")
 WRONG = {
-    "sub status zz": "Next: `pyesdb sub list` shows them",
-    "sub create all --window 3": "Next: --exist-ok takes it as it is",
+    "sub status zz": "Next: `pyesdb sub list` shows the subscriptions",
+    "sub create all --window 3": "Next: keep it with --exist-ok",
     "read zz": "Next: `pyesdb streams` shows the streams",
     "read s --store zz": "Next: `pyesdb store list` shows the stores",
     "store create again": "Next: `create` has --exist-ok",
-    "append s E --expected 7": "Next: the last version",
+    "append s E --expected 7": "Next: `pyesdb read STREAM --backwards --limit 1` shows the last",
     "read s --store gone": "Next: `pyesdb store recover` brings it back",
 }
 

@@ -46,7 +46,7 @@ def test_an_unset_variable_is_not_the_default(shell: Shell, option: str) -> None
     shell("append", "s", "T", "1")
     answer = run_here("--data", str(shell.data), "append", "s", "T", "2", option, "")
     assert answer.code == 2
-    assert "it is empty" in answer.err
+    assert "the value is empty" in answer.err
     assert len(shell("read", "s").lines) == 1
 
 
@@ -190,6 +190,6 @@ def test_closed_and_full_streams(shell: Shell) -> None:
     assert shelled(f"$P {there} append s - <&-") == (0, "nothing to append\n")
     assert shelled(f"$P {there} read s >&-") == (0, "")
     code, told = shelled(f"$P {there} read s >/dev/full")
-    assert (code, told) == (1, "the system refused: [Errno 28] No space left on device\n")
+    assert (code, told) == (1, "system error: [Errno 28] No space left on device\n")
     code, printed = shelled(f"$P {there} read s --json", PYTHONIOENCODING="ascii")
     assert json.loads(printed)["data"] == "\u00e4"

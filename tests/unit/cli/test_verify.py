@@ -53,7 +53,7 @@ def test_damage_is_told_and_the_exit_code_is_one(filled: Shell) -> None:
     said = filled("store", "verify", "acme", code=1).out
     assert said.startswith("acme: 1 problems (2 events")
     assert f"{path}: position 1, index event_tag: the event is not found by its tag 'eu'" in said
-    assert said.splitlines()[-1].startswith("  what to do: the events are whole")
+    assert said.splitlines()[-1].startswith("  what to do: the events are intact")
     rows = filled("store", "verify", "--all", "--json", code=1).documents
     assert [row["ok"] for row in rows] == [True, False, True]
     (problem,) = rows[1]["problems"]

@@ -408,9 +408,9 @@ def test_the_marker_of_another_database_costs_no_catalog(data: Path) -> None:
     marker, own = data / "pyesdb.json", (data / "pyesdb.json").read_bytes()
     before, content = seen(data), catalog(data).read_bytes()
     shutil.copy(data.parent / "another" / "pyesdb.json", marker)
-    with pytest.raises(pyesdb.Fault, match=r"pyesdb\.json is that of another"):
+    with pytest.raises(pyesdb.Fault, match=r"pyesdb\.json belongs to another"):
         pyesdb.open(data)
-    with pytest.raises(pyesdb.RequestError, match=r"so is the catalog.*put its own one back"):
+    with pytest.raises(pyesdb.RequestError, match=r"so is the catalog.*Put the original file back"):
         rebuild_catalog(data)
     assert catalog(data).read_bytes() == content
     marker.write_bytes(own)

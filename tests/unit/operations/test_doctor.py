@@ -110,7 +110,7 @@ def test_a_database_that_somebody_has_alone(data: Path) -> None:
         code = "from pyesdb.operations import doctor; import sys; print(doctor(sys.argv[1]))"
         said = python(code, str(data)).stdout
     assert f"process {os.getpid()}" in said
-    assert "its stores were not checked" in said
+    assert "the stores were not checked" in said
     assert "level='problem'" not in said
 
 
@@ -194,7 +194,7 @@ BROKEN: dict[Callable[[Path], None], str] = {
     lose_store: "problem stores: acme: .*missing",
     spoil_store: "problem stores: acme: ",
     newer_store: "problem stores: acme: .*format 99",
-    foreign_file: "hint database: these files are not pyesdb's: notes.txt",
+    foreign_file: "hint database: these files do not belong to pyesdb: notes.txt",
     unknown_directory: "hint database: the catalog does not know stores/stranger",
     draft: "hint database: 1 drafts of stores: .x.7.new",
     old_trash: "hint database: expired in the trash: gone.3",

@@ -26,7 +26,7 @@ STORED_FIELDS = {"position", "stream", "version", "created"}
 """Fields of `pyesdb read --json` that are ignored here: the store assigns them anew."""
 
 
-EXPECTED = "What must hold of the stream: any (default), none, exists, or its version."
+EXPECTED = "The expected state of the stream: any (default), none, exists, or a version."
 
 
 class Expected(ParamType):
@@ -124,7 +124,9 @@ def _events(
         return _stdin_events(lambda line, what: _event_of_json(line, what, shared))
     if data == STDIN:
         if event_id is not None:
-            raise click.UsageError("--id names one event, stdin has many: put an id in each line")
+            raise click.UsageError(
+                "--id applies to one event, but stdin has several. Put an id in each line"
+            )
         return _stdin_events(
             lambda line, what: pyesdb.NewEvent(event_type, json_text(line, what), **shared)
         )
@@ -139,8 +141,8 @@ def _events(
 @click.option("--expected", type=Expected(), default="any", metavar="STATE", help=EXPECTED)
 @click.option("--tag", "tags", multiple=True, help="A tag, like order:17 (repeatable).")
 @click.option("--metadata", default="{}", metavar="JSON", help="Metadata, a JSON object.")
-@click.option("--time", type=TIME, help="When it happened; else when it is recorded.")
-@click.option("--id", "event_id", type=click.UUID, help="The event's id; without it a new one.")
+@click.option("--time", type=TIME, help="When the event happened. Default: when it is recorded.")
+@click.option("--id", "event_id", type=click.UUID, help="The event's id. Default: a new id.")
 @common_options
 def append(
     stream: str,

@@ -17,11 +17,11 @@ from pyesdb.cli.options.settings import demo_data_option, json_option, refuse_ur
     help="Another file of flights: .csv, .csv.gz or .zip, with the columns of flights.csv.",
 )
 @click.option(
-    "--cluster", is_flag=True, help="Load them into three nodes, and kill one of them half-way."
+    "--cluster", is_flag=True, help="Load the flights into three nodes, and kill one node half-way."
 )
 @click.option("--keep", is_flag=True, help="Keep the temporary directory.")
 @demo_data_option
-@refuse_url("it makes a database of its own: leave --url out")
+@refuse_url("the demo creates its own database. Omit --url")
 @json_option
 def demo(year: bool, path: Path | None, cluster: bool, keep: bool) -> int:
     """Load real flights and check every figure.

@@ -18,7 +18,9 @@ _GIVEN = "pyesdb.cluster_options"
 
 def _take(context: click.Context, parameter: click.Parameter, value: str | bool | None) -> None:
     if value == "":  # an unset variable in a script
-        raise click.BadParameter("it is empty: give a value, or leave it out", context, parameter)
+        raise click.BadParameter(
+            "the value is empty. Specify a value, or omit the option", context, parameter
+        )
     if value:
         context.meta.setdefault(_GIVEN, {})[parameter.name] = value
 
@@ -29,9 +31,11 @@ def _option(name: str, **attributes: Any) -> Callable[[F], F]:
 
 _OPTIONS = (
     _option(
-        "--cluster", metavar="NAME", help="Join the cluster of this name; the next three say how."
+        "--cluster",
+        metavar="NAME",
+        help="Join the cluster of this name. Needs --node, --nodes and the cluster's secret.",
     ),
-    _option("--node", metavar="NAME", help="Which one of the nodes this is."),
+    _option("--node", metavar="NAME", help="The name of this node in --nodes."),
     _option(
         "--nodes",
         metavar="LIST",
@@ -40,20 +44,21 @@ _OPTIONS = (
     _option(
         "--zone",
         metavar="NAME",
-        help="Where this node is, such as eu-west-1a. The copies of a store go to different zones.",
+        help="The zone of this node, such as eu-west-1a. The replicas of a store are placed in "
+        "different zones.",
     ),
     _option(
         "--replicas",
         metavar="N",
-        help="How many nodes have a copy of a store without the setting replicas, the same on "
-        "each: 1, 3 or 5. [default: 3]",
+        help="Default number of replicas of a store: 1, 3 or 5. Use the same value on each node. "
+        "[default: 3]",
     ),
     _option(
         "--cluster-secret-file",
         metavar="FILE",
         envvar="PYESDB_CLUSTER_SECRET_FILE",
-        help="The secret that all nodes share, also an administrator's token; else "
-        "PYESDB_CLUSTER_SECRET_FILE.",
+        help="The file with the secret that all nodes share, which is also an administrator's "
+        "token. Default: PYESDB_CLUSTER_SECRET_FILE.",
         shell_complete=files,
     ),
     _option(
@@ -66,8 +71,8 @@ _OPTIONS = (
     _option(
         "--take-over",
         is_flag=True,
-        help="Let a new cluster begin with the stores of this node's directory. Afterwards it "
-        "changes nothing.",
+        help="Let a new cluster begin with the stores of this node's directory. The option has "
+        "no effect on later starts.",
     ),
 )
 
@@ -109,7 +114,7 @@ def cluster_given(tls_cert: str | None, tls_key: str | None) -> "Cluster | None"
         raise click.UsageError(f"--cluster-secret-file {file} cannot be read: {error}") from None
     replicas = given.get("replicas")
     if replicas is not None and not (replicas.isascii() and replicas.isdigit()):
-        raise click.UsageError(f"--replicas is a number, not {replicas!r:.20}")
+        raise click.UsageError(f"--replicas must be a number, not {replicas!r:.20}")
     found = cluster_of(
         given["cluster"],
         given["node"],
@@ -122,7 +127,7 @@ def cluster_given(tls_cert: str | None, tls_key: str | None) -> "Cluster | None"
         found = found._replace(zone=check_zone(given["zone"]))
     if tls_cert is None:
         if "tls_ca" in given:
-            raise click.UsageError("--tls-ca is for nodes with a certificate: give --tls-cert, too")
+            raise click.UsageError("--tls-ca is for nodes with a certificate: add --tls-cert")
         return found
     authority = Path(given["tls_ca"]) if "tls_ca" in given else None
     tls = Tls(Path(tls_cert), Path(tls_key or tls_cert), authority)

@@ -42,7 +42,9 @@ def current() -> Settings:
 
 def _keep(context: click.Context, parameter: click.Parameter, value: Any) -> None:
     if value == "":  # an unset variable in a script: never use the default instead
-        raise click.BadParameter("it is empty: give a value, or leave it out", context, parameter)
+        raise click.BadParameter(
+            "the value is empty. Specify a value, or omit the option", context, parameter
+        )
     if value and parameter.name:
         setattr(context.ensure_object(Settings), parameter.name, value)
 
@@ -74,7 +76,7 @@ def _keep_folder(context: click.Context, parameter: click.Parameter, value: Any)
 def _keep_url(context: click.Context, parameter: click.Parameter, value: Any) -> None:
     """Keep the address of the server."""
     if value and not is_address(value):
-        raise click.BadParameter("an address is pyesdb://HOST:PORT", context, parameter)
+        raise click.BadParameter("an address has the form pyesdb://HOST:PORT", context, parameter)
     _keep(context, parameter, value)
     _check_one_target(context)
 
@@ -82,7 +84,7 @@ def _keep_url(context: click.Context, parameter: click.Parameter, value: Any) ->
 def _check_one_target(context: click.Context) -> None:
     settings = context.ensure_object(Settings)
     if settings.data and settings.url:
-        raise click.UsageError("give --data (a directory) or --url (a server), not both", context)
+        raise click.UsageError("use --data (a directory) or --url (a server), not both", context)
 
 
 def _option(*names: str, **attributes: Any) -> Callable[[F], F]:
@@ -92,7 +94,7 @@ def _option(*names: str, **attributes: Any) -> Callable[[F], F]:
 
 
 ON_ITS_MACHINE = "it needs the files of the database: run it on the server's machine, with --data"
-NO_DATABASE = "it uses no database: leave --url out"
+NO_DATABASE = "it uses no database. Omit --url"
 
 
 def refuse_url(why: str) -> Callable[[F], F]:
@@ -109,18 +111,18 @@ data_option = _option(
     "--data",
     "--dir",
     metavar="DIRECTORY",
-    help="The database; else PYESDB_DATA_DIR.",
+    help="The directory of the database. Default: PYESDB_DATA_DIR.",
     shell_complete=directories,
 )
 url_option = _option(
     "--url",
     metavar="ADDRESS",
-    help="Instead: a server, pyesdb://HOST; else PYESDB_URL.",
+    help="A server instead of a directory: pyesdb://HOST. Default: PYESDB_URL.",
 )
 plain_data_option = _option(
     "--data",
     metavar="DIRECTORY",
-    help="The database; else PYESDB_DATA_DIR.",
+    help="The directory of the database. Default: PYESDB_DATA_DIR.",
     shell_complete=directories,
 )
 demo_data_option = _option(
@@ -139,19 +141,23 @@ cluster_data_option = _option(
 bench_data_option = _option(
     "--data",
     metavar="DIRECTORY",
-    help="On the disk to measure; else PYESDB_DATA_DIR, else the current directory.",
+    help="A directory on the disk to measure. Default: PYESDB_DATA_DIR, then the current "
+    "directory.",
     shell_complete=directories,
 )
 store_option = _option(
-    "--store", metavar="ID", help="The event store; else the default.", shell_complete=store_ids
+    "--store",
+    metavar="ID",
+    help="The event store, if not the default store.",
+    shell_complete=store_ids,
 )
 config_option = _option(
     "--config",
     metavar="FILE",
-    help="Settings (TOML); else PYESDB_CONFIG.",
+    help="A TOML file with settings. Default: PYESDB_CONFIG.",
     shell_complete=files,
 )
-json_option = _option("--json", is_flag=True, help="Print JSON, errors too.")
+json_option = _option("--json", is_flag=True, help="Print results and errors as JSON.")
 
 
 store_argument = click.argument("store_id", shell_complete=store_ids)
@@ -233,7 +239,7 @@ def setting_options(command: F) -> F:
         expose_value=False,
         callback=_keep_pairs,
         metavar="KEY=VALUE",
-        help="Any setting by its name; null or none resets it to the layer below.",
+        help="Any setting by its name; null or none resets it to its inherited value.",
     )(command)
     for setting in reversed(TABLE):
         command = _setting_option(setting)(command)
@@ -294,7 +300,7 @@ def _keep_pairs(context: click.Context, parameter: click.Parameter, pairs: tuple
 def _set_once(context: click.Context, name: str, value: Any) -> None:
     given: dict[str, Any] = context.meta.setdefault(_GIVEN, {})
     if name in given:
-        raise click.UsageError(f"{name} is given twice: give it once", context)
+        raise click.UsageError(f"{name} is given twice. Specify it once", context)
     given[name] = value
 
 

@@ -40,13 +40,13 @@ def rekey_store(node: Node, store_id: str, timeout_s: float) -> bool:
     """
     node.writable()
     if store_id == SYSTEM:
-        raise RequestError(f"the catalog, {SYSTEM}, keeps the key that it was made with")
+        raise RequestError(f"the catalog, {SYSTEM}, keeps the key that it was created with")
     runtime = node.runtime(check_store_id(store_id))
     offered = node.keys.offered(store_id)
     if not offered:
         raise InvalidConfig(
-            f"no key is offered for store {store_id!r}: configure the new key first, followed by "
-            "the old one, and keep both until this call has returned"
+            f"no key is configured for store {store_id!r}: configure the new key first, followed "
+            "by the old one, and keep both until this call has returned"
         )
     check = cipher.read_check(runtime.path)
     if check is not None and check.fits(offered[0]):

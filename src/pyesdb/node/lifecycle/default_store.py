@@ -43,9 +43,11 @@ def taken(store_id: str, default: str) -> StoreAlreadyExists:
     if store_id == default:
         return StoreAlreadyExists(
             f"store {store_id!r} is the default store and has been used or set up, so it is not "
-            "replaced: give another id, which PYESDB_STORE_ID can make the default one"
+            "replaced: use another id. PYESDB_STORE_ID can make that id the default"
         )
-    return StoreAlreadyExists(f"store {store_id!r} exists: give another id, or remove it first")
+    return StoreAlreadyExists(
+        f"store {store_id!r} exists: use another id, or remove the store first"
+    )
 
 
 def used(node: Node, record: c.Record) -> bool:

@@ -118,7 +118,7 @@ def remove_template(node: Node, name: str) -> None:
     def change(found: c.Template | None) -> tuple[str, dict[str, Any]]:
         if found is None or found.removed:
             known = ", ".join(sorted(t.name for t in node.catalog.templates())) or "none"
-            raise InvalidConfig(f"there is no template {name!r}: known are {known}")
+            raise InvalidConfig(f"there is no template {name!r}: the templates are {known}")
         return c.TEMPLATE_REMOVED, {}
 
     _change_template(node, name, change)
@@ -137,7 +137,7 @@ def check_cluster_settings(
     if node.replication is not None and settings.get("durability") == "os":
         raise InvalidConfig(
             'a cluster has no durability "os": it answers when a majority of the nodes has the '
-            "events on disk. Nothing was changed. Leave the setting out"
+            "events on disk. Nothing was changed. Omit the setting"
         )
 
 
@@ -152,7 +152,7 @@ def check_replicas(replication: Replication | None, count: int | None, origin: s
     if replication is None:
         raise InvalidConfig(
             f"{where}replicas is a setting of clusters, and this database is not in one: each "
-            "store has one copy. Nothing was changed. Leave the setting out"
+            "store has one copy. Nothing was changed. Omit the setting"
         )
     if count > replication.replicas_max:
         raise InvalidConfig(
@@ -168,8 +168,8 @@ def check_template(node: Node, name: str | None) -> None:
     names = sorted(template.name for template in node.catalog.templates())
     if name not in names:
         raise InvalidConfig(
-            f"there is no template {name!r:.80}: save_template() makes one"
-            + (f", known are {', '.join(names)}" if names else "")
+            f"there is no template {name!r:.80}: save_template() creates one"
+            + (f", the templates are {', '.join(names)}" if names else "")
         )
 
 

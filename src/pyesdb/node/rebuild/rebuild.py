@@ -105,9 +105,9 @@ def _refuse_strange(layout: Layout, marker: Marker, found: Survey, old: Old) -> 
     if found.foreign:
         also = ", and so is the catalog" if old.database in found.foreign else ""
         raise RequestError(
-            f"no store in {layout.stores} is of database {marker.database}, they are of "
-            f"{', '.join(sorted(found.foreign))}{also}: {layout.base / MARKER} is that of another "
-            "database, put its own one back"
+            f"no store in {layout.stores} belongs to database {marker.database}; they belong to "
+            f"{', '.join(sorted(found.foreign))}{also}: {layout.base / MARKER} belongs to "
+            "another database. Put the original file back"
         )
     raise RequestError(
         f"no store in {layout.stores} can be read ({found.left[0][1]}): restore backups into a new "

@@ -45,8 +45,8 @@ def make_system(node: Context, path: Path, begins: int = 0) -> None:
 def lost(path: Path) -> StoreFailed:
     """The error for a catalog that is missing or belongs to another database."""
     return StoreFailed(
-        f"the catalog, {path}, is missing or was replaced, or {MARKER} is that of another "
-        f"database: put its own file back, or {REBUILD}"
+        f"the catalog, {path}, is missing or was replaced, or {MARKER} belongs to another "
+        f"database: put the original file back, or {REBUILD}"
     )
 
 

@@ -18,20 +18,23 @@ RESTORE = (
     "backup lacks may still be readable in the copy"
 )
 COPY = (
-    "the events are whole, but an index of them is not: export the store and import it into a new "
-    "one, or restore the newest backup that verifies"
+    "the events are intact, but an index of them is not: export the store and import it into a "
+    "new one, or restore the newest backup that verifies"
 )
 REINDEX = (
-    "the events are whole: rebuild their index, with update_store(store_id, indexed_payload=[]) "
+    "the events are intact: rebuild their index, with update_store(store_id, indexed_payload=[]) "
     "and then again with the paths"
 )
 COUNTERS = (
-    "the events are whole; figures and quotas are wrong: export the store and import it into a "
-    "new one, or restore the newest backup that verifies"
+    "the events are intact, but counters and quotas are wrong: export the store and import it "
+    "into a new one, or restore the newest backup that verifies"
 )
-FORGET = "the events are whole: delete it with delete_snapshot(); a new one is made from the events"
+FORGET = (
+    "the events are intact: delete the snapshot with delete_snapshot(); a new one is built from "
+    "the events"
+)
 SUBSCRIPTION = (
-    "the events are whole: call reset_subscription() with the position its consumers have reached"
+    "the events are intact: call reset_subscription() with the position its consumers have reached"
 )
 IDENTITY = (
     "this is the file of another store: put the right file back, or restore a backup of this store"

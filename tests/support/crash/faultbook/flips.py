@@ -30,7 +30,7 @@ PAGE = 4096
 SEED = 4
 REMEDY = (
     "restore (it|a backup)|rebuild the catalog|use another backup|upgrade|open the database with"
-    "|run `|give the"
+    "|run `|use the key"
 )
 BACKUP = r"Corrupt: names stores/orders/store.db"
 VERIFY = r"verify\(\) names the page"

@@ -69,7 +69,7 @@ def create(store_id: str, exist_ok: bool, template: str | None) -> None:
 @store_argument
 @click.option("--missing-ok", is_flag=True, help="No error if there is no such store.")
 @click.option(
-    "--purge", is_flag=True, help="Erase the data now, and what the trash has under this id."
+    "--purge", is_flag=True, help="Erase the data now, including stores with this id in the trash."
 )
 @click.option("--yes", is_flag=True, help="Do not ask before erasing.")
 @database_options
@@ -78,15 +78,15 @@ def remove(store_id: str, missing_ok: bool, purge: bool, yes: bool) -> None:
     from pyesdb.operations.cluster import is_cluster
 
     if purge:
-        show.confirm(f"Erase store {store_id} for ever?", yes=yes)
+        show.confirm(f"Erase store {store_id} permanently?", yes=yes)
     with database() as db:
         db.remove_store(store_id, missing_ok=missing_ok, purge=purge)
         erased = purge and not is_cluster(db)
     summary = f"{store_id} is {'erased' if erased else 'in the trash'}"
     if purge and not erased:
         summary = (
-            f"{store_id} is removed permanently. Each node deletes its data when it learns of "
-            f"that. The log of the catalog keeps its description and tags: {_SEE_MANUAL}"
+            f"{store_id} is removed permanently. Each node deletes its data when it receives the "
+            f"removal. The log of the catalog keeps its description and tags: {_SEE_MANUAL}"
         )
     show.say(summary, Removed(store=store_id, removed=True, purged=purge, erased=erased))
 
@@ -96,7 +96,7 @@ def remove(store_id: str, missing_ok: bool, purge: bool, yes: bool) -> None:
 @click.option("--tag", "tags", multiple=True, help="Only stores with this tag (repeatable: all).")
 @click.option("--status", type=STATUS, help="Only with this status.")
 @click.option("--idle-for", type=DURATION, help="Only stores without a write for this long.")
-@click.option("--system", is_flag=True, help="With the built-in store $system.")
+@click.option("--system", is_flag=True, help="Include the built-in store $system.")
 @database_options
 def list_stores(
     prefix: str | None,
@@ -159,8 +159,9 @@ def config(store_id: str) -> None:
 @click.option(
     "--rewrite/--no-rewrite",
     default=None,
-    help="Rewrite the file, or do not; writers wait until it is done. Default: rewrite it if at "
-    "most 64 MiB are left. A larger file keeps traces of removed events until --rewrite.",
+    help="Whether to rewrite the file. Writers wait until the rewrite is done. Default: rewrite "
+    "it if at most 64 MiB are left. A larger file keeps traces of removed events until "
+    "--rewrite.",
 )
 @database_options
 def scavenge(store_id: str, rewrite: bool | None) -> None:
@@ -171,12 +172,12 @@ def scavenge(store_id: str, rewrite: bool | None) -> None:
     with database() as db, progress(f"scavenging {store_id}") as bar:
         done = db.store(store_id).scavenge(on_progress=bar.at, rewrite=rewrite)
     removed = text.counted(done.events, "event")
-    summary = f"{store_id}: {removed} removed, {done.bytes:,} bytes given back"
+    summary = f"{store_id}: {removed} removed, {done.bytes:,} bytes freed"
     if done.held_by:
         names = ", ".join(text.visible(name) for name in done.held_by)
         summary += (
-            f"; subscriptions still need hidden events: {names} (let them handle these, or see "
-            "`pyesdb sub status`, `sub discard`, `sub remove`)"
+            f"; subscriptions still need hidden events: {names} (let their consumers handle "
+            "these events, or see `pyesdb sub status`, `sub discard`, `sub remove`)"
         )
     elif done.kept_by_cluster:
         summary += f"; the logs of the cluster still have the removed data: {_SEE_MANUAL}"
