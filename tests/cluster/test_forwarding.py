@@ -105,11 +105,12 @@ def test_followers_and_consumers_go_on_with_another_copy(served: Served) -> None
         for thread in threads:
             thread.start()
         written.append("s", NewEvent("E", 0))
-        until(lambda: followed == [0] == consumed)
+        until(lambda: followed and consumed)
+        assert followed == [0] == consumed
         served.halt(0)
         for number in (1, 2):
             written.append("s", NewEvent("E", number))
-            until(lambda: len(followed) == len(consumed) == number + 1)  # noqa: B023
+            until(lambda: min(len(followed), len(consumed)) > number)  # noqa: B023
         for thread in threads:
             thread.join(LONGEST_S)
         assert followed == consumed == [0, 1, 2]

@@ -67,11 +67,13 @@ def test_nodes_can_be_killed_and_started_again(tmp_path: Path) -> None:
         with subprocess.Popen(again, stdout=subprocess.PIPE) as node:
             assert node.stdout is not None
             assert b"serving" in node.stdout.readline()
-            until(lambda: types(nodes["b"]["url"]) == ["First", "Second"])
+            until(lambda: len(types(nodes["b"]["url"])) >= 2)
+            assert types(nodes["b"]["url"]) == ["First", "Second"]
             node.terminate()
             assert node.wait(60) == 0
         # after the restart it is read at once, when it cannot catch up yet
-        until(lambda: types(nodes["c"]["url"]) == ["First", "Second"])
+        until(lambda: len(types(nodes["c"]["url"])) >= 2)
+        assert types(nodes["c"]["url"]) == ["First", "Second"]
         process.terminate()
         assert process.wait(90) == 0
     assert [process_of(folder / name / "log") for name in nodes] == [None] * 3

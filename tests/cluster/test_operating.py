@@ -116,7 +116,7 @@ def test_erased_bytes_leave_the_logs_as_the_page_about_personal_data_says(
         node.stop()
     for name in nodes:
         shutil.rmtree(tmp_path / name / "log")
-    cluster.start()
+    cluster.start(healthy=False)
     assert run("cluster", "recover", "--yes", "--url", url) == 0
     wait_until_healthy(url)
     assert is_gone("Lovelace and Daughters")

@@ -233,7 +233,7 @@ def test_the_advice_of_the_status_renews_a_certificate(
     url = f"{cluster.url('a')}?tls=on&tls_ca={authority.ca}"
     monkeypatch.setenv("PYESDB_TOKEN_FILE", str(cluster.secret))
     try:
-        nodes = cluster.start()
+        nodes = cluster.start(healthy=False)
         with pyesdb.open(url, timeout=60) as db:
             db.create_store("shop").append("s", NewEvent("Before"), timeout=60)
         assert all("in the chain expires on" in node.said for node in nodes.values())
@@ -264,7 +264,7 @@ def test_a_cluster_whose_nodes_use_tls(tmp_path: Path, authority: Authority) -> 
     files = ("--tls-cert", str(cert), "--tls-key", str(key), "--tls-ca", str(authority.ca))
     cluster = Cluster(tmp_path, *files)
     try:
-        cluster.start()
+        cluster.start(healthy=False)
         with pyesdb.open(f"{cluster.url('a')}?tls=on&tls_ca={authority.ca}", timeout=60) as db:
             db.create_store("shop").append("s", NewEvent("First"), timeout=60)  # needs other nodes
         with pyesdb.open(f"{cluster.url('b')}?tls=on&tls_ca={authority.ca}") as db:

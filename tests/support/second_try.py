@@ -3,8 +3,9 @@
     .venv/bin/python -m pytest -p tests.support.second_try tests/cluster
 
 A busy machine can stall a process past any deadline. If the second try passes, the run passes and
-names the test as flaky. Any other failure, such as a wrong value or a lost or doubled event, fails
-the run, and then no test gets a second try.
+names the test as flaky. Any other failure, such as a check that finds a wrong value or a lost or
+doubled event, fails the run, and then no test gets a second try. So a test should wait for a count
+and then assert the values: a wait for the exact values ends as a timeout.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import re
 import subprocess
 import sys
 import traceback
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from typing import Any
 
 import pytest
@@ -37,26 +38,29 @@ NO_ANSWER = {
 }
 """Names of error classes, so that this plugin does not import the package under test."""
 
+INTERRUPTED = {"Unavailable", "OSError", "CancelledError", "Empty", "ConnectionClosed"}
+"""Errors that may lead to a timeout. After any other one, the timeout hides a real failure."""
+
 _DEADLINE = re.compile(r"assert time\.monotonic\(\) < (end|deadline)\b")
 """The line at which a test gives up waiting for a state."""
 
 
 def is_timeout(error: BaseException) -> bool:
-    """Whether the error, and every failed check that led to it, says only that time ran out."""
+    """Whether the error, and every error that led to it, says only that time ran out."""
     if isinstance(error, BaseExceptionGroup):
-        return all(map(is_timeout, error.exceptions))
-    checks = [cause for cause in _causes(error) if _is_check(cause)]
-    return all(map(_ran_out, [error, *checks]))
+        return all(map(is_timeout, error.exceptions)) and _has_harmless_causes(error)
+    return _ran_out(error) and _has_harmless_causes(error)
 
 
-def _causes(error: BaseException) -> Iterator[BaseException]:
-    while (cause := error.__context__) is not None:
-        yield cause
-        error = cause
+def _has_harmless_causes(error: BaseException) -> bool:
+    cause = error.__context__
+    if cause is None:
+        return True
+    return is_timeout(cause) or (_is_one_of(INTERRUPTED, cause) and _has_harmless_causes(cause))
 
 
-def _is_check(error: BaseException) -> bool:
-    return isinstance(error, AssertionError | pytest.fail.Exception)
+def _is_one_of(names: set[str], error: BaseException) -> bool:
+    return any(kind.__name__ in names for kind in type(error).__mro__)
 
 
 def _ran_out(error: BaseException) -> bool:
@@ -65,7 +69,7 @@ def _ran_out(error: BaseException) -> bool:
     if isinstance(error, AssertionError):
         frames = traceback.extract_tb(error.__traceback__)
         return bool(frames and _DEADLINE.match(frames[-1].line or ""))
-    return any(kind.__name__ in NO_ANSWER for kind in type(error).__mro__)
+    return _is_one_of(NO_ANSWER, error)
 
 
 class SecondTry:
@@ -108,9 +112,23 @@ class SecondTry:
             return False
         for test, error in self.timeouts.items():
             print(f"second try: {test}", flush=True)
-            alone = [sys.executable, "-m", "pytest", "-q", "-m", "", *chosen.as_arguments(), test]
-            if subprocess.run(alone, cwd=config.rootpath, check=False).returncode:
-                return False
+            alone = [
+                sys.executable,
+                "-m",
+                "pytest",
+                "-q",
+                "--color=no",
+                "-m",
+                "",
+                *chosen.as_arguments(),
+                test,
+            ]
+            done = subprocess.run(
+                alone, cwd=config.rootpath, stdout=subprocess.PIPE, text=True, check=False
+            )
+            print(done.stdout, end="")
+            if done.returncode or not re.search(r"\b1 passed", done.stdout, re.MULTILINE):
+                return False  # also if it was skipped
             print(f"FLAKY {test} passed alone, after {error}", flush=True)
         return True
 

@@ -46,10 +46,22 @@ def test_a_wait_for_a_state_that_ends_is_a_timeout() -> None:
     assert is_timeout(caught.value)
 
 
-def test_a_timeout_in_the_clean_up_does_not_hide_a_wrong_value() -> None:
-    late = TimeoutError()
-    late.__context__ = AssertionError("wrong")
-    assert not is_timeout(late)
+@pytest.mark.parametrize(
+    ("first", "expected"),
+    [
+        (AssertionError("wrong"), False),
+        (pyesdb.Corrupt("damaged"), False),
+        (KeyError("lost"), False),
+        (ExceptionGroup("", [AssertionError()]), False),
+        (ConnectionResetError(), True),
+    ],
+)
+def test_a_timeout_in_the_clean_up_does_not_hide_a_real_failure(
+    first: Exception, expected: bool
+) -> None:
+    late, between = TimeoutError(), OSError()
+    late.__context__, between.__context__ = between, first
+    assert is_timeout(late) is expected
 
 
 PROJECT = """
@@ -80,6 +92,12 @@ def test_always_late():
     is_first("always")
     raise TimeoutError
 
+def test_skipped_later():
+    process()
+    if is_first("skip"):
+        raise TimeoutError
+    pytest.skip("gone")
+
 def test_wrong_once():
     process()
     assert not is_first("wrong")
@@ -105,6 +123,7 @@ def test_late_and_then_wrong(checked_at_the_end):
     [
         (["-k", "stalls"], ["stalls"] * 2, "test_stalls_once"),
         (["-k", "late_once and 0", "-n", "1"], ["late0"] * 2, "test_late_once[0]"),
+        (["-k", "skipped"], ["skip"] * 2, None),
         (["-k", "always"], ["always"] * 2, None),
         (["-k", "(late_once and 0) or wrong_once"], ["late0", "wrong"], None),
         (["-k", "without_a_process"], ["alone"], None),

@@ -95,11 +95,13 @@ class Cluster:
         self._nodes.append(found)
         return found
 
-    def start(self) -> dict[str, Node]:
-        """Start all nodes."""
+    def start(self, *, healthy: bool = True) -> dict[str, Node]:
+        """Start all nodes, and wait until they serve and, by default, the cluster is healthy."""
         found = {name: self.begin(name) for name in self.members}
         for node in found.values():
             node.wait_until_ready()
+        if healthy:
+            wait_until_healthy(self.url(next(iter(self.members))))
         return found
 
     def url(self, member: Member | str) -> str:
