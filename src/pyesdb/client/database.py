@@ -243,11 +243,13 @@ class SyncRemoteDatabase(RemoteDatabase):
             self._thread.run(self.connection.close())
             self._thread.stop()
 
+    _is_finalizing = staticmethod(sys.is_finalizing)  # at exit, the global `sys` may be gone
+
     def warn_if_open(self) -> None:
         """Warn that the database was not closed, and close it."""
         if self.connection.link.ended is None:
             _warn(self)
-        if not sys.is_finalizing():  # then the link's thread never runs again
+        if not self._is_finalizing():  # then the link's thread never runs again
             self.close()
 
 
