@@ -57,13 +57,22 @@ _LIMITS = {
     "QUEUE_BYTES_MAX": ("bytes that wait for a store", "DeadlineExceeded"),
     "TIMEOUT_MAX_S": ("`timeout`", "InvalidConfig"),
     "DEDUP_WINDOW_MIN_S": ("`dedup_window`, at least", "InvalidConfig"),
+    "CONNECTIONS_MAX": ("connections of a server", "Unavailable"),
+    "CLIENT_CALLS_MAX": ("calls in flight on a connection", "calls wait"),
+    "CLIENT_BYTES_MAX": ("bytes in flight on a connection", "calls wait"),
+    "TOKEN_BYTES_MAX": ("bytes in flight for a token", "calls wait"),
+    "CLIENT_UNREAD_BYTES_MAX": ("unread answers of a connection", "calls wait"),
+    "TOKEN_UNREAD_BYTES_MAX": ("unread answers of a token", "queries wait"),
+    "CLIENT_HELLO_MAX_S": ("time until a client's first message", "disconnected"),
+    "CLIENT_READ_MAX_S": ("time in which a client reads nothing", "disconnected"),
+    "CLIENT_SUBSCRIPTIONS_MAX": ("subscriptions consumed on a connection", "RequestError"),
 }
 """What users meet: a setting's name, as LimitExceeded.setting has it, or words; and the error."""
 
 _INNER = {
     "ENTRY_BYTES_MAX",
     "CLAIM_EVENTS_MAX", "BATCH_COMMANDS_MAX", "BATCH_EVENTS_MAX", "BATCH_BYTES_MAX", "EXPIRES_US",
-    "DEDUP_WINDOW_S", "POSITION_MAX",
+    "DEDUP_WINDOW_S", "POSITION_MAX", "CONTROL_CALL_BYTES_MAX",
 }  # fmt: skip
 """What nobody runs into, or what another page says."""
 
@@ -222,7 +231,7 @@ something, ran `verify()`, and compared the catalog with the disk.
 Faults below SQLite are result codes of its file functions; small disks, read-only file systems,
 modes, descriptors and flipped bits are real. Where nothing was seen, no call failed.
 """
-_REPORTS = "tests/crash/reports"
+_REPORTS = "tests/support/crash/reports"
 
 
 def _report(name: str) -> dict[str, Any] | None:

@@ -8,8 +8,8 @@ import pytest
 
 import pyesdb
 from pyesdb import StoreAlreadyExists, StoreStarting
+from pyesdb.server.calls.forwarding import catch_up_for
 from pyesdb.server.calls.requests import Requests
-from pyesdb.server.calls.service import Service
 from tests.support.cluster.served import Served
 from tests.support.cluster.store_elsewhere import shop
 
@@ -19,15 +19,15 @@ def test_a_copy_is_made_when_the_nodes_of_its_source_can_make_it_again(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keeping, (own, _) = shop(served)
-    late, real = [served.servers[node].app.service for node in keeping], Service.catch_up_for
+    late = [served.servers[node].app.service.shared.database for node in keeping]
 
-    def once_too_late(service: Service, request: Any, *, is_last: bool) -> None:
-        if service in late:
-            late.remove(service)
+    def once_too_late(database: Any, request: Any, *, is_last: bool) -> None:
+        if database in late:
+            late.remove(database)
             raise StoreStarting("the last events may be missing: try again")
-        real(service, request, is_last=is_last)
+        catch_up_for(database, request, is_last=is_last)
 
-    monkeypatch.setattr(Service, "catch_up_for", once_too_late)
+    monkeypatch.setattr("pyesdb.server.calls.requests.catch_up_for", once_too_late)
     with pyesdb.open(served.url(own), timeout=60) as db:
         assert [event.type for event in db.copy_store("shop", "new").read("s")] == ["E"]
     assert not late

@@ -67,7 +67,7 @@ class Watched:
 @pytest.fixture
 def watched(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[Watched]:
     monkeypatch.setattr(health, "FRESH_S", 0.0)
-    monkeypatch.setattr(import_module("pyesdb.server.app"), "_WATCH_S", 0.05)
+    monkeypatch.setattr(import_module("pyesdb.server.calls.service"), "_CHECK_S", 0.05)
     signals: list[int] = []
     process = SimpleNamespace(getpid=int, kill=lambda _, number: signals.append(number))
     monkeypatch.setattr(catalog_watch, "os", process)
@@ -114,7 +114,7 @@ def test_clients_are_refused_while_the_catalog_cannot_be_written(
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(type(watched.queue._applier), "deliver", only(watched, full))
             remove_token(nodes.databases[0], "app")
-            until(lambda: not watched.server.app.sessions)
+            until(lambda: not watched.server.sessions)
             watched.check_refuses()
             watched.watch.check()
         until(lambda: watched.status("/metrics", watched.token) == 401)

@@ -6,7 +6,7 @@ import asyncio
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -19,19 +19,21 @@ from pyesdb.client.address import Address
 from pyesdb.client.database import open_server
 from pyesdb.embedded.database import node_of
 from pyesdb.model import administration as a
+from pyesdb.model import limits
 from pyesdb.model import queries as q
 from pyesdb.model.access import Secret
 from pyesdb.node.replicas import copies
 from pyesdb.server.access.rights import Identity
+from pyesdb.server.app import App
 from pyesdb.server.calls import forwarding
 from pyesdb.server.calls.forwarding import Forwarder, Forwarding, may_be_forwarded
-from pyesdb.server.native import session
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.cluster.copies import last_entry
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import PEER, SECRET, Served
 from tests.support.server import tools
+from tests.support.server.direct import Direct, append_command
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.waiting import until
 
@@ -166,9 +168,9 @@ def test_only_nodes_speak_for_others(served: Served) -> None:
     )
     from pyesdb.client import database
 
-    real = database.Connection
+    real = database.RemoteConnection
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(database, "Connection", lambda *args: real(*args, caller))
+        patch.setattr(database, "RemoteConnection", lambda *args: real(*args, caller))
         with pytest.raises(AccessDenied, match="only the nodes of a cluster"):
             open_server(address, 15, read_only=False)
 
@@ -217,7 +219,7 @@ def test_deadlines_hold_also_if_another_node_is_silent(served: Served) -> None:
 def test_other_nodes_store_events_while_the_disk_of_one_is_full(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(import_module("pyesdb.server.app"), "_WATCH_S", 0.1)
+    monkeypatch.setattr(import_module("pyesdb.server.calls.service"), "_CHECK_S", 0.1)
     with pyesdb.open(served.url(0)) as db:
         store = db.create_store("shop")
         store.append("s", NewEvent("E", 0))
@@ -242,7 +244,7 @@ def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Those of 500 queries would be 50 MB."""
-    monkeypatch.setattr(session, "OWED_MAX", 1 << 20)
+    monkeypatch.setattr(limits, "CLIENT_UNREAD_BYTES_MAX", 1 << 20)
     with pyesdb.open(served.url(0)) as db:
         store = db.create_store("shop")
         store.append("s", [NewEvent("E", {"text": "x" * 1000}) for _ in range(1000)])
@@ -257,10 +259,14 @@ def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
 
             def is_waiting() -> bool:
                 """That may end again, until the buffers of the sockets are full."""
-                sessions = [one for one in list(served.servers[0].app.sessions) if one._forwarder]
-                waiting = [one for one in sessions if one._forwarder._queries and one._is_slow]
-                assert all(one._owed < 10 << 20 for one in waiting)
-                return any(not one._forwarder._asked for one in waiting)
+                found = [
+                    (one.sender, one.caller._router.forwarder)
+                    for one in served.servers[0].sessions
+                    if one.caller._router
+                ]
+                waiting = [(out, other) for out, other in found if other._queries and out.is_slow]
+                assert all(out._owed < 10 << 20 for out, _ in waiting)
+                return any(not other._asked for _, other in waiting)
 
             until(is_waiting)
             answered: set[int] = set()
@@ -269,12 +275,30 @@ def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
                 answered |= {each.n for each in found if isinstance(each, m.Answer)}
 
 
+def test_decoded_calls_are_forwarded_and_answered_with_values(served: Served) -> None:
+    with pyesdb.open(served.url(0)) as db:
+        db.create_store("shop").append("s", NewEvent("E", 0))
+    served.halt(0)
+    application = App(served.nodes.databases[0], served.servers[0].app.service.shared.options)
+
+    async def use() -> None:
+        async with Direct.connected(application.service, SECRET) as client:
+            await client.use("shop")
+            await client.ask(append_command("s"))
+            page = await client.ask(q.ReadAll())
+            assert [event.position for event in page.events] == [1, 2]
+
+    with closing(application):
+        asyncio.run(use())
+    assert sum(served.calls("append")[1:]) == 1
+
+
 def test_nothing_more_is_asked_for_a_client_that_is_gone() -> None:
     def silent(_: int | None) -> list[Address]:
         return [Address((("127.0.0.1", 1),), Secret(PEER), None, tls=False, tls_ca=None)]
 
     async def leave() -> None:
-        forwarder = Forwarder(Forwarding(silent), Identity("ada"), lambda: False)
+        forwarder = Forwarder(Forwarding(silent), Identity("ada"))
         ended = asyncio.get_running_loop().create_future()
         found = forwarder.call(
             m.Call(1, "command", "shop", 5, 600_000, b""),

@@ -18,10 +18,10 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.client import homes, moving, reconnecting, websocket
 from pyesdb.embedded.database import node_of
-from pyesdb.server.calls import service
+from pyesdb.server.calls import forwarding
 from pyesdb.wire import messages as m
 from tests.support.cluster.placement import LONGEST_S
-from tests.support.cluster.served import SECRET, Served
+from tests.support.cluster.served import SECRET, Served, reconfigure
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.waiting import until
 
@@ -75,7 +75,7 @@ def test_all_clients_meet_at_the_home_of_each_store(served: Served) -> None:
 
 
 def _sessions(served: Served) -> list[Any]:
-    return [session for server in served.servers for session in list(server.app.sessions)]
+    return [session for server in served.servers for session in list(server.sessions)]
 
 
 def test_tasks_use_the_homes_too(served: Served) -> None:
@@ -151,12 +151,12 @@ def test_a_client_leaves_a_home_that_stops_and_comes_back(
         follower = threading.Thread(target=follow, daemon=True)
         follower.start()
         assert append(served, store) == [home]
-        app = served.servers[home].app
-        app.ready = False
-        for session in list(app.sessions):
-            session._loop.call_soon_threadsafe(session.leave)
+        service = served.servers[home].app.service
+        service.ready = False
+        for session in served.servers[home].sessions:
+            session.caller.client.loop.call_soon_threadsafe(session.leave)
         until(lambda: append(served, store) != [home])
-        app.ready = True
+        service.ready = True
         until(lambda: append(served, store) == [home])
         last = store.append("s", NewEvent("Last"))
         follower.join(LONGEST_S)
@@ -205,7 +205,7 @@ def test_a_backup_or_copy_on_a_late_node_has_what_the_home_has_acknowledged(
     first = keepers(served, "shop")[1]
     runtime = node_of(served.nodes.databases[first]).runtime("shop")
     catch_up = runtime.catch_up
-    monkeypatch.setattr(service, "CATCH_UP_S", LONGEST_S)
+    monkeypatch.setattr(forwarding, "CATCH_UP_S", LONGEST_S)
     with late(served, first), pyesdb.open(address(served, "abcde"[first:] + "abcde"[:first])) as db:
         monkeypatch.setattr(runtime, "catch_up", lambda _: catch_up(0.05))
         db.store("shop").append("s", NewEvent("E", 1))
@@ -244,8 +244,8 @@ def test_reads_do_not_go_back_with_a_new_handle_on_a_late_node(served: Served) -
             link.loop.call_soon_threadsafe(link.moving._go_to, place)
             until(lambda: link.reconnector.place == place and link.connected)
             version = pool.submit(lambda: db.store("shop").version("s"))
-            waiting = served.servers[second].app.sessions
-            until(lambda: version.done() or any(one._catching_up for one in list(waiting)))
+            waiting = served.servers[second].app.service.callers
+            until(lambda: version.done() or any(one._queries._catching_up for one in list(waiting)))
             going_on.set()
             assert version.result() == 1
 
@@ -259,7 +259,7 @@ def test_a_store_without_handles_follows_a_change_of_the_nodes(
         home, second, _ = keepers(served, "shop")
         assert append(served, store) == [home]
         for server in served.servers:
-            server.app.service.places = lambda _: [("127.0.0.1", served.servers[second].port)]
+            reconfigure(server.app, places=lambda _: [("127.0.0.1", served.servers[second].port)])
         assert append(served, db.store("shop")) == [home]
         del store
         gc.collect()

@@ -14,7 +14,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.server.calls import forwarding
-from pyesdb.server.native.session import Session
+from pyesdb.server.calls.forwarding import Router
 from tests.support.cluster.served import Served
 from tests.support.cluster.store_elsewhere import shop
 from tests.support.waiting import until
@@ -36,19 +36,20 @@ def test_a_call_goes_on_elsewhere_when_its_node_begins_to_stop(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, (first, second) = shop(served)
-    stopped, real = served.servers[first].app.service, Session._forward
+    stopped, real = served.servers[first].app.service, Router.forward
 
-    def forward(session: Session, *args: Any) -> list[bytes]:
-        if session._service is stopped:
-            stopped.stopping = True
-            session.leave()
-        return real(session, *args)
+    def forward(router: Router, *args: Any) -> None:
+        if router._client.shared is stopped.shared:
+            stopped.shared.stopping = True
+            for caller in stopped.callers:
+                caller.observer.leave()
+        real(router, *args)
 
-    monkeypatch.setattr(Session, "_forward", forward)
+    monkeypatch.setattr(Router, "forward", forward)
     both = f"{served.url(first).rstrip('/')},127.0.0.1:{served.servers[second].port}"
     with pyesdb.open(both, timeout=60) as db:
         assert db.store("shop").append("s", NewEvent("E", 1)).version == 1
-    assert stopped.stopping
+    assert stopped.shared.stopping
 
 
 def test_a_call_waits_for_the_nodes_with_a_copy_although_another_one_answers(

@@ -85,4 +85,31 @@ DEDUP_WINDOW_S = 900.0
 DEDUP_WINDOW_MIN_S = 600.0
 """A command may arrive 120 s after its creation, and a repetition must still find its record."""
 
+CONNECTIONS_MAX = 10_000
+"""Fewer if the server may open less than 40,000 files. The clients of one token get half."""
+
+CLIENT_CALLS_MAX = 1024
+CLIENT_BYTES_MAX = 16 << 20
+"""Bounds the server's memory. It stops receiving from a client that has twice as much in flight."""
+
+TOKEN_BYTES_MAX = 128 << 20
+"""Beyond it, only clients without a call in flight may send one."""
+
+CLIENT_UNREAD_BYTES_MAX = 16 << 20
+"""One query can return megabytes, so the server stops answering and receiving until the client
+reads."""
+
+TOKEN_UNREAD_BYTES_MAX = 64 << 20
+"""Beyond it, only clients that have read everything get another large answer."""
+
+CLIENT_HELLO_MAX_S = 10.0
+CLIENT_READ_MAX_S = 60.0
+"""A client that is stuck must not keep its connection and its memory."""
+
+CLIENT_SUBSCRIPTIONS_MAX = 4096
+"""Counted over all stores. The server keeps a waiter for each one."""
+
+CONTROL_CALL_BYTES_MAX = 64 << 10
+"""A watch, a job or the lookup of a store. The server decodes these on its event loop."""
+
 POSITION_MAX = 2**62

@@ -15,7 +15,7 @@ from pyesdb.store.reading import answers
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
-    from pyesdb.server.calls.service import Service
+    from pyesdb.server.calls.shared import Shared
 
 FRESH_S = 1.0
 """How long the result of a check is used."""
@@ -28,8 +28,8 @@ class Health:
     One failed store does not count, and neither does a full disk: others can be used, and read.
     """
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
+    def __init__(self, shared: Shared) -> None:
+        self._shared = shared
         self._check: asyncio.Future[str] | None = None
         self._began = 0.0
         self._reported = ""
@@ -56,12 +56,12 @@ class Health:
             except BaseException as error:  # noqa: BLE001  (raised by `problem`)
                 check.set_exception(error)
 
-        self._service.pool.submit(work)
+        self._shared.pool.submit(work)
         return check
 
     def _examine(self) -> str:
         """On a thread for queries, so it waits as they do."""
-        node = self._service.database.node
+        node = self._shared.database.node
         try:
             if not node.layout.file(SYSTEM).exists():
                 return "the directory of the database is missing"

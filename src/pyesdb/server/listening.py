@@ -15,7 +15,7 @@ from asyncio import BaseTransport
 from typing import Any
 
 from pyesdb.model.errors import RequestError
-from pyesdb.server.calls.shares import CONNECTIONS_MAX
+from pyesdb.model.limits import CONNECTIONS_MAX
 
 STRANGERS_MAX = 1000
 AT_ONCE = 4

@@ -8,17 +8,21 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, NamedTuple
 
 import uvicorn
 
+from pyesdb.server.app import App
+from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.server.listening import Listener
 from pyesdb.server.native.websocket import websockets_of
 from pyesdb.wire.messages import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
-    from pyesdb.server.app import App
+    from pyesdb.api.sync.database import Database
+    from pyesdb.cluster.join import Joined
+    from pyesdb.server.access.tokens import Access
     from pyesdb.server.tls import Certificate
 
 
@@ -29,7 +33,63 @@ WARN_EVERY_S = 86_400.0
 """How often warnings about the certificate are repeated."""
 
 
-class _Server(uvicorn.Server):
+class ServerOptions(NamedTuple):
+    """Everything that `pyesdb serve` decides about a server."""
+
+    access: Access
+    connections_max: int
+    max_transfer_bytes: int | None
+    keep_free_bytes: int | None
+    backups: Mapping[str, float] | None
+    certificate: Certificate | None
+    joined: Joined | None
+    """The cluster, if this server is one of its nodes."""
+
+
+class Server:
+    """The server of a database, on the port of `listener`."""
+
+    def __init__(self, database: Database, listener: Listener, options: ServerOptions) -> None:
+        certificate, joined = options.certificate, options.joined
+        service = ServiceOptions(
+            options.access,
+            connections_max=options.connections_max,
+            max_transfer_bytes=options.max_transfer_bytes,
+            keep_free_bytes=options.keep_free_bytes,
+            backups=options.backups,
+            certificate=certificate.state if certificate else lambda: None,
+            overview=joined and joined.overview,
+            recovery=joined and joined.recovery,
+            nodes=joined and joined.peers.addresses,
+            places=joined and joined.peers.places,
+        )
+        self._application = App(database, service)
+        self._listener, self._certificate = listener, certificate
+        listener.strangers_max = max(1, min(listener.strangers_max, options.connections_max // 4))
+        if joined is not None:
+            joined.overview.own_certificate = service.certificate
+            joined.heartbeats.report_to(self._application.service.report_unreachable)
+
+    def run(self, on_ready: Callable[[], None]) -> None:
+        """Serve until SIGTERM or SIGINT, then finish the calls in flight."""
+        config = configured(self._application, self._listener)
+        sys.setswitchinterval(SWITCH_S)
+        _receive_on_the_heap()
+        # uvicorn raises the signal again after it has finished, which must not end the process
+        before = signal.signal(signal.SIGTERM, signal.default_int_handler)
+        try:
+            with contextlib.suppress(KeyboardInterrupt):
+                server = _Uvicorn(config, self._application, on_ready, self._certificate)
+                server.run(sockets=[self._listener])
+        finally:
+            signal.signal(signal.SIGTERM, before)
+
+    def close(self) -> None:
+        """End the threads, and record the last refusals."""
+        self._application.close()
+
+
+class _Uvicorn(uvicorn.Server):
     """A server that says when it is ready."""
 
     def __init__(
@@ -57,7 +117,7 @@ class _Server(uvicorn.Server):
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         """End all connections, after the answers to calls in flight."""
-        await self._application.drain(lambda: self.force_exit)
+        await self._application.service.drain(lambda: self.force_exit)
         await super().shutdown(sockets)
 
     def _warn(self, certificate: Certificate) -> None:
@@ -94,22 +154,3 @@ def _receive_on_the_heap() -> None:
     It does that for large blocks until one was freed, which costs a small call a tenth of its time.
     """
     bytearray(1 << 20)
-
-
-def run(
-    application: App,
-    listener: Listener,
-    on_ready: Callable[[], None],
-    certificate: Certificate | None = None,
-) -> None:
-    """Serve until SIGTERM or SIGINT. Calls in flight are finished."""
-    config = configured(application, listener)
-    sys.setswitchinterval(SWITCH_S)
-    _receive_on_the_heap()
-    # uvicorn finishes, and then raises the signal again, which must not end the process here
-    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
-    try:
-        with contextlib.suppress(KeyboardInterrupt):
-            _Server(config, application, on_ready, certificate).run(sockets=[listener])
-    finally:
-        signal.signal(signal.SIGTERM, before)

@@ -223,7 +223,7 @@ class StoreRuntime:
     @property
     def stopped(self) -> PyesdbError | None:
         """Why a replicated store applies no more entries until the process starts again."""
-        return self.queue.stopped if isinstance(self.queue, Proposer) else None
+        return self.queue.stopped
 
     @property
     def current_failure(self) -> str:
@@ -252,12 +252,12 @@ class StoreRuntime:
         """Whether a replicated store must be copied from another node, because this copy is damaged
         or too old for what its log still has.
         """
-        return isinstance(self.queue, Proposer) and (self.damaged or self.queue.needs_copy)
+        return (self.damaged and self._shares_log) or self.queue.needs_copy
 
     @property
     def halted(self) -> bool:
         """Whether a replicated store does not follow its log here, so that others have more."""
-        return isinstance(self.queue, Proposer) and (self.damaged or self.queue.halted)
+        return (self.damaged and self._shares_log) or self.queue.halted
 
     def sync(self) -> None:
         """Make durable what was committed before this call, also without "fsync"."""

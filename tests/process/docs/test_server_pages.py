@@ -49,8 +49,8 @@ def test_every_metric_exists(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "data") as db:
         db.store().save_subscription("s", pyesdb.select.everything)
         application = app(db, lambda _: Identity("operator"))
-        meter = application.service.meter
-        application.service.find("default")
+        meter = application.service.shared.meter
+        application.service.shared.find("default")
         meter.count("append", "default", 0.1, "disk_full")
         meter.backups = {"default": 1.0}
         meter.unheard = 0  # as on a node of a cluster

@@ -25,7 +25,7 @@ from websockets.uri import parse_uri
 
 import pyesdb
 from pyesdb import operations
-from pyesdb.server.calls.shares import CONNECTIONS_MAX
+from pyesdb.model.limits import CONNECTIONS_MAX
 from pyesdb.server.listening import STRANGERS_MAX
 from pyesdb.wire import messages as m
 from tests.support.server.serve_command import served

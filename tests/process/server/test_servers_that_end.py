@@ -22,7 +22,6 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
-from pyesdb.server.native import session
 from tests.support.server.proxy import through_proxy
 from tests.support.server.reading import SOON_S
 from tests.support.server.serve_command import served
@@ -132,7 +131,7 @@ def test_a_stopping_server_answers_what_it_has_begun(tmp_path: Path) -> None:
 def test_a_call_that_a_stopping_server_refused_goes_to_the_next_one_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(session, "AGAIN_S", 3600.0)
+    monkeypatch.setattr("pyesdb.server.calls.call.RETRY_S", 3600.0)
     with (
         pyesdb.open(tmp_path / "data") as db,
         serving(db, open_to_all=True) as first,
@@ -142,12 +141,12 @@ def test_a_call_that_a_stopping_server_refused_goes_to_the_next_one_at_once(
     ):
         store = client.store()
         store.append("s", NewEvent("E"))
-        first.app.service.stopping = True
+        first.app.service.shared.stopping = True
         append = pool.submit(store.append, "s", NewEvent("E"), timeout=SOON_S)
         waiting = client._backend.connection.link._waiting  # type: ignore[attr-defined]
         until(lambda: any(call.paused for call in list(waiting)))
-        (leaving,) = first.app.sessions
-        leaving._loop.call_soon_threadsafe(leaving.leave)
+        (leaving,) = first.sessions
+        leaving.caller.client.loop.call_soon_threadsafe(leaving.leave)
         assert append.result().version == 1
 
 

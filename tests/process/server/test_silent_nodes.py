@@ -16,7 +16,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.client import blocking, moving, reconnecting, websocket
 from pyesdb.client.handshake import Dialer
-from pyesdb.server.native.session import Session
+from pyesdb.server.calls.queries import ClientQueries
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.reading import SOON_S, numbers
 from tests.support.server.tools import serving
@@ -81,14 +81,14 @@ def test_a_host_that_answers_pings_may_take_its_time(
     proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pongs = threading.Semaphore(0)
-    query = Session._query
+    query = ClientQueries._query
 
-    def slow(session: Session, call: Any) -> None:
+    def slow(queries: ClientQueries, call: Any) -> None:
         for _ in range(3):
             assert pongs.acquire(timeout=SOON_S)
-        query(session, call)
+        query(queries, call)
 
-    monkeypatch.setattr(Session, "_query", slow)
+    monkeypatch.setattr(ClientQueries, "_query", slow)
     monkeypatch.setattr(websocket.WebSocket, "acknowledge_pings", lambda *_: pongs.release())
     monkeypatch.setattr(websocket, "TICK_S", 0.01)
     monkeypatch.setattr(websocket, "SILENT_TICKS", 10_000)
@@ -123,7 +123,7 @@ def test_a_client_moves_to_a_node_that_hears_more(
         link, places = db._backend.connection.link, []
         link._on_connected = lambda _: places.append(link.reconnector.place[1])
         for server, unheard in zip(servers[::-1], (1, 2, 2), strict=True):
-            server.app.service.tell_unheard(unheard)
+            server.app.service.report_unreachable(unheard)
         until(lambda: places)
         assert db.store().append("s", NewEvent("E")).version == 0
         assert places == [servers[2].port]
@@ -144,7 +144,7 @@ def test_a_client_moves_only_when_its_backup_has_arrived(
         link = db._backend.connection.link
 
         def cut_off(*_: int) -> None:
-            first.app.service.tell_unheard(1)
+            first.app.service.report_unreachable(1)
             until(lambda: other.connections >= 2)
             assert link.reconnector.place[1] == first.port
 

@@ -12,7 +12,7 @@ from pyesdb.cluster.admin.status import Overview
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.embedded.database import node_of
 from pyesdb.model.access import Secret
-from pyesdb.server.calls.forwarding import Forwarding
+from pyesdb.server.calls.shared import ServiceOptions
 from tests.support.cluster.nodes import Nodes
 from tests.support.server import tools
 from tests.support.server.proxy import Proxy
@@ -28,6 +28,12 @@ def overview(nodes: Nodes, number: int = 0) -> Overview:
     return Overview(cluster, nodes.replications[number], peers, nodes.databases[number])
 
 
+def reconfigure(application: Any, **options: Any) -> None:
+    """Change what a running server knows of its cluster."""
+    shared = application.service.shared
+    shared.options = shared.options._replace(**options)
+
+
 def name_homes(nodes: Nodes, servers: list[Any]) -> None:
     """Let servers tell their clients where each store is, as `cluster.peers.Peers.places` does."""
     ports = {name: server.port for name, server in zip(nodes.names, servers, strict=True)}
@@ -36,7 +42,7 @@ def name_homes(nodes: Nodes, servers: list[Any]) -> None:
         return [("127.0.0.1", ports[name]) for name in placement.hosts(incarnation) if incarnation]
 
     for server, replication in zip(servers, nodes.replications, strict=True):
-        server.app.service.places = partial(places, replication.placement)
+        reconfigure(server.app, places=partial(places, replication.placement))
 
 
 class Served:
@@ -45,16 +51,20 @@ class Served:
     def __init__(self, nodes: Nodes, stack: ExitStack) -> None:
         self.nodes = nodes
         self.servers = [
-            stack.enter_context(tools.serving(database, peer=PEER, cluster=SECRET))
-            for database in nodes.databases
+            stack.enter_context(tools.serving(database, options=self._options(number)))
+            for number, database in enumerate(nodes.databases)
         ]
         self.ways = [Proxy(server.port) for server in self.servers]
         for way in self.ways:
             stack.callback(way.close)
-        for number, server in enumerate(self.servers):
-            server.app.service.forwarding = Forwarding(_Others(self, number))
-            server.app.service.overview = overview(nodes, number)
         name_homes(nodes, self.servers)
+
+    def _options(self, number: int) -> ServiceOptions:
+        return ServiceOptions(
+            {"peer": PEER, "cluster": SECRET},
+            overview=overview(self.nodes, number),
+            nodes=_Others(self, number),
+        )
 
     def url(self, node: int, token: str = SECRET) -> str:
         return self.servers[node].url(token.replace(" ", "%20"))
@@ -67,7 +77,7 @@ class Served:
 
     def calls(self, operation: str) -> list[int]:
         """How many of them each node has answered."""
-        found = [server.app.service.meter.calls.get(operation) for server in self.servers]
+        found = [server.app.service.shared.meter.calls.get(operation) for server in self.servers]
         return [0 if calls is None else calls.count for calls in found]
 
 

@@ -9,6 +9,7 @@ from typing import Any
 from pyesdb.cluster.admin import status
 from pyesdb.cluster.members import Member, cluster_of
 from tests.support.cluster.nodes import NAMES, Nodes
+from tests.support.cluster.served import reconfigure
 from tests.support.contract.remote import Serving
 
 MEMBERS = [Member(name, "127.0.0.1", 1 + n, 10 + n) for n, name in enumerate(NAMES)]
@@ -28,5 +29,5 @@ def served(nodes: Nodes) -> Iterator[str]:
     with ExitStack() as stack:
         server = Serving(nodes.databases[0])
         stack.callback(server._server.close)
-        server.application.service.overview = of(nodes)
+        reconfigure(server.application, overview=of(nodes))
         yield server.url

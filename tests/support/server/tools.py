@@ -11,6 +11,7 @@ from typing import Any
 import uvicorn
 
 from pyesdb.server.app import App, app
+from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.server.listening import listen
 from pyesdb.server.running import configured
 
@@ -18,16 +19,20 @@ from pyesdb.server.running import configured
 class Serving:
     """A server for an open database, on a thread."""
 
-    def __init__(self, database: Any, **access: Any) -> None:
+    def __init__(self, database: Any, options: ServiceOptions | None = None, **access: Any) -> None:
         self.listener = listener = listen("127.0.0.1", 0)
         self.port = listener.getsockname()[1]
-        self.app: App = app(database, **access)
+        self.app: App = app(database, **access) if options is None else App(database, options)
         config = configured(self.app, listener)
         config.timeout_graceful_shutdown = 1
         self._server = uvicorn.Server(config)
         run: Callable[[], None] = lambda: asyncio.run(self._server.serve([listener]))  # noqa: E731
         self._thread = threading.Thread(target=run, name="test-server", daemon=True)
         self._thread.start()
+
+    @property
+    def sessions(self) -> list[Any]:
+        return [caller.observer for caller in list(self.app.service.callers)]
 
     def url(self, token: str = "", store: str = "") -> str:
         return f"pyesdb://{token}{'@' if token else ''}127.0.0.1:{self.port}/{store}"

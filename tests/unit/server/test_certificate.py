@@ -120,7 +120,7 @@ def test_the_expiry_is_a_metric(authority: Authority, tmp_path: Path) -> None:
     certificate = Certificate(partial(check_for_clients, *authority.sign("server")))
     with pyesdb.open(tmp_path / "data") as db:
         application = app(db, lambda _: Identity("operator"))
-        application.service.meter.certificate = certificate.state
+        application.service.shared.meter.certificate = certificate.state
         for days in (5, 90):
             authority.sign("server", days=days)
             certificate.reload()

@@ -123,8 +123,8 @@ def test_a_server_sets_the_pace_and_counts_calls(database: Any, server: Serving)
     with pyesdb.open(server.url(token)) as db:
         db.store().append("s", [NewEvent("E", b"x" * 1000) for _ in range(100)])
         assert db.store().version("s") == 99
-        (session,) = server.app.sessions
-        share = session._share
+        (session,) = server.sessions
+        share = session.caller.client.share
         assert database._backend.node.runtime("default").queue.pace == share.pace
         assert share._cost > 0.01
     assert (share.small, share.taken) == (0, 0)

@@ -23,7 +23,7 @@ from pyesdb.client import blocking
 from pyesdb.client.address import parse
 from pyesdb.client.handshake import Dialer
 from pyesdb.client.proxies import uses_proxy
-from pyesdb.server.app import App
+from pyesdb.server.calls.service import Service
 from tests.support.server.serve_command import make_certificate
 from tests.support.server.tools import serving
 from tests.support.waiting import until
@@ -190,12 +190,12 @@ def test_any_refusal_of_the_server_is_recognized(
 ) -> None:
     """Also below an ASGI server that cannot answer a handshake with a response of its own."""
 
-    async def identify(_: App, scope: Any) -> None:
+    async def identify(_: Service, scope: Any) -> None:
         if not has_responses:
             scope["extensions"] = {}
         raise pyesdb.AccessDenied("not today")
 
-    monkeypatch.setattr(App, "identify", identify)
+    monkeypatch.setattr(Service, "identify", identify)
     with serving(database) as server, pytest.raises(pyesdb.AccessDenied, match="not today"):
         pyesdb.open(server.url())
 
@@ -265,10 +265,10 @@ def test_the_token_file_is_read_again(
     with serving(database) as server, pyesdb.open(server.url(), timeout=60) as db:
         monkeypatch.chdir("/")
         follower = db.store().follow()
-        (before,) = server.app.sessions
+        (before,) = server.sessions
         file.write_text(add_token(database, "second"))
         operations.remove_token(database, "first")
-        until(lambda: before not in server.app.sessions)
+        until(lambda: before not in server.sessions)
         database.store().append("s", NewEvent("After"))
         assert follower.get(60).type == "After"
         operations.remove_token(database, "second")

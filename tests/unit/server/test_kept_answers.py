@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from pyesdb.server.calls import requests
-from pyesdb.server.calls.requests import Request, Requests
+from pyesdb.server.calls.requests import Requests, RunningRequest
 
 
-def answered(kept: Requests, number: int) -> Request:
+def answered(kept: Requests, number: int) -> RunningRequest:
     request, _ = kept.get("client", b"%d" % number)
     request.answer(b"")
     return request

@@ -17,9 +17,9 @@ from websockets.sync.client import ClientConnection
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.model import limits
 from pyesdb.model import queries as q
-from pyesdb.server.calls import service, shares
-from pyesdb.server.native import session
+from pyesdb.server.calls import shared, shares
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.server.raw_client import HELLO, raw
@@ -111,14 +111,14 @@ def test_everything_that_a_call_has_counts_as_taken(server: Serving, token: str)
     over = threading.Event()
     with raw(server, token) as client:
         client.send(m.frame([HELLO]))
-        until(lambda: server.app.sessions)
-        (found,) = server.app.sessions
+        until(lambda: server.sessions)
+        (found,) = server.sessions
         try:
             for _ in range(shares.THREADS):
-                found._share.queries.put(over.wait)
+                found.caller.client.share.queries.put(over.wait)
             client.send(m.frame([m.encode(m.Call(1, "find", "x" * 1_000_000, None, 60_000))]))
-            until(lambda: found._begun)
-            assert found._bytes >= 1_000_000
+            until(lambda: found.caller.client.calls)
+            assert found.caller.client.bytes >= 1_000_000
         finally:
             over.set()
 
@@ -135,30 +135,30 @@ def test_a_client_that_does_not_read_is_held_and_then_ended(
     server: Serving, token: str, polite: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its answers would be 50 MB."""
-    monkeypatch.setattr(session, "OWED_MAX", 2 << 20)
+    monkeypatch.setattr(limits, "CLIENT_UNREAD_BYTES_MAX", 2 << 20)
     polite.append("s", [NewEvent("E", {"text": "x" * 1000}) for _ in range(1000)])
     with socket.create_connection(("127.0.0.1", server.port)) as narrow:
         narrow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         with raw(server, token, sock=narrow, max_queue=1, ping_interval=None) as client:
             client.send(m.frame([HELLO]))
             client.send(reads(1, 500))
-            until(lambda: any(each._held for each in server.app.sessions))
+            until(lambda: any(each.caller.client._held for each in server.sessions))
             assert polite.stats().events == 1000
-            assert max(each._owed for each in server.app.sessions) < 10 << 20
-            monkeypatch.setattr(session, "PATIENCE_S", 0.0)
-            until(lambda: len(server.app.sessions) == 1)
+            assert max(each.sender._owed for each in server.sessions) < 10 << 20
+            monkeypatch.setattr(limits, "CLIENT_READ_MAX_S", 0.0)
+            until(lambda: len(server.sessions) == 1)
             client.close_socket()
 
 
 def test_a_client_that_reads_late_gets_all_answers(
     server: Serving, token: str, polite: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(session, "OWED_MAX", 1 << 20)
+    monkeypatch.setattr(limits, "CLIENT_UNREAD_BYTES_MAX", 1 << 20)
     polite.append("s", [NewEvent("E", {"text": "x" * 1000}) for _ in range(1000)])
     with raw(server, token, max_queue=1) as client:
         client.send(m.frame([HELLO]))
         client.send(reads(1, 500))
-        until(lambda: any(each._held for each in server.app.sessions))
+        until(lambda: any(each.caller.client._held for each in server.sessions))
         answered: set[int] = set()
         while len(answered) < 500:
             found = m.from_server(client.recv(decode=False))
@@ -168,7 +168,7 @@ def test_a_client_that_reads_late_gets_all_answers(
 def test_a_client_that_says_nothing_is_ended(
     server: Serving, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(session, "HELLO_S", 0.0)
+    monkeypatch.setattr(limits, "CLIENT_HELLO_MAX_S", 0.0)
     with raw(server, token) as client:
         assert "said nothing" in last_words(client)
 
@@ -176,7 +176,7 @@ def test_a_client_that_says_nothing_is_ended(
 def test_connections_are_limited_and_one_token_gets_half(
     database: Any, server: Serving, token: str
 ) -> None:
-    server.app.service.shares.connections_max = 4
+    server.app.service.shared.shares.connections_max = 4
     other = operations.add_token(database, "other", stores=["*"], may=["read"])
     with ExitStack() as stack:
         for _ in range(2):
@@ -228,7 +228,7 @@ def test_a_token_keeps_to_its_calls_per_second(database: Any, server: Serving) -
 
 def test_queries_of_one_token_leave_threads_for_others(server: Serving) -> None:
     """Work of one token blocks its own threads only."""
-    pool, recent = server.app.service.pool, shares.Recent()
+    pool, recent = server.app.service.shared.pool, shares.Recent()
     slow, quick = shares.Share(pool, recent), shares.Share(pool, recent)
     gate, done = threading.Event(), threading.Event()
     finished: list[int] = []
@@ -254,13 +254,13 @@ def test_a_request_with_an_endless_body_is_answered_and_closed(server: Serving) 
 def test_a_server_forgets_removed_stores(
     database: Any, server: Serving, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "FORGET_AT", 2)
-    server.app.service._forget_at = 2
+    monkeypatch.setattr(shared, "FORGET_AT", 2)
+    server.app.service.shared._forget_at = 2
     with pyesdb.open(server.url(token)) as db:
         for number in range(20):
             db.create_store(f"s{number}").stats()
             db.remove_store(f"s{number}", purge=True)
-    assert len(server.app.service._stores) <= 5
+    assert len(server.app.service.shared._stores) <= 5
 
 
 def test_large_calls_are_not_decoded_on_the_event_loop(

@@ -85,8 +85,8 @@ def test_the_number_of_series_is_bounded(
     for name in ("a", "b", "c", "used"):
         db.create_store(name).save_subscription("s", pyesdb.select.everything)
     application = app(db, lambda _: EVERYBODY)
-    meter = application.service.meter
-    application.service.find("used")
+    meter = application.service.shared.meter
+    application.service.shared.find("used")
     for store_id in ("used", *(f"guess-{n}" for n in range(9))):
         meter.count("query", store_id, 0.1, "")
     assert list(meter.stores) == ["used"]
@@ -111,7 +111,7 @@ def test_a_server_is_ready_while_it_can_answer(
         assert (status, "directory of the database is missing" in text) == (503, True)
         (tmp_path / "moved").rename(catalog)
         assert await get(application, "/health/ready") == (200, "ok\n")
-        application.ready = False
+        application.service.ready = False
         assert await get(application, "/health/ready") == (503, "stopping\n")
         assert await get(application, "/health/live") == (200, "ok\n")
 

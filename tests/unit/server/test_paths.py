@@ -155,11 +155,11 @@ def test_the_audit_of_a_store_that_could_not_be_created(database: Any, tenant: A
 
 
 def test_messages_keep_the_rest(database: Any, server: Serving, token: str) -> None:
-    paths = server.app.service.paths
+    paths = server.app.service.shared.paths
     base = database._backend.node.layout.base
     with pyesdb.open(server.url(token)) as db:
         db.store("tenant-7").stats()
-        ((_, seven),) = [(s, s.identity) for s in server.app.sessions]
+        ((_, seven),) = [(s, s.caller.client.identity) for s in server.sessions]
     for before, after in {
         f"the disk is full at {base}/stores/tenant-7/store.db-wal: nothing was stored": (
             "the disk is full at the file of store 'tenant-7': nothing was stored"

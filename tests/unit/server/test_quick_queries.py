@@ -16,8 +16,8 @@ from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
 from pyesdb.model import queries as q
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.calls import quick_queries
-from pyesdb.server.native.session import Session
+from pyesdb.server.calls import queries
+from pyesdb.server.calls.queries import ClientQueries
 from pyesdb.store.reading.connections import NotAtOnceError
 from pyesdb.store.reading.progress import head
 from tests.support.server.tools import serving
@@ -29,14 +29,14 @@ RIGHTS: dict[str, Any] = {"both": {"read", "write"}, "writer": {"write"}}
 def on_threads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """The queries that threads have got. No query counts as slow, however busy the machine is."""
     found: list[object] = []
-    real = Session._query
+    real = ClientQueries._query
 
-    def query(session: Session, call: Any) -> None:
+    def query(own: ClientQueries, call: Any) -> None:
         found.append(call)
-        real(session, call)
+        real(own, call)
 
-    monkeypatch.setattr(Session, "_query", query)
-    monkeypatch.setattr(quick_queries, "SLOW_S", inf)
+    monkeypatch.setattr(ClientQueries, "_query", query)
+    monkeypatch.setattr(queries, "SLOW_S", inf)
     return found
 
 
@@ -82,7 +82,7 @@ def test_a_long_stream_goes_on_in_threads(store: pyesdb.Store, on_threads: list[
 def test_large_events_errors_and_the_past_are_left_to_threads(
     store: pyesdb.Store, on_threads: list[object]
 ) -> None:
-    large = "x" * 2 * quick_queries.VALUE_BYTES
+    large = "x" * 2 * queries.VALUE_BYTES
     store.append("large", NewEvent("E", large))
     assert [event.json() for event in store.read("large")] == [large]
     with pytest.raises(pyesdb.StreamNotFound):
@@ -95,18 +95,18 @@ def test_after_a_slow_query_threads_answer(
     store: pyesdb.Store, on_threads: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = [0.0]
-    real = quick_queries.answer
+    real = queries.answer
 
     def slow(*args: Any) -> Any:
         now[0] += 1
         return real(*args)
 
-    monkeypatch.setattr(quick_queries, "perf_counter", lambda: now[0])
-    monkeypatch.setattr(quick_queries, "answer", slow)
-    monkeypatch.setattr(quick_queries, "SLOW_S", 0.5)
+    monkeypatch.setattr(queries, "perf_counter", lambda: now[0])
+    monkeypatch.setattr(queries, "answer", slow)
+    monkeypatch.setattr(queries, "SLOW_S", 0.5)
     assert [store.version("s") for _ in range(3)] == [2, 2, 2]
     assert len(on_threads) == 2
-    now[0] = quick_queries.PAUSE_FACTOR
+    now[0] = queries.PAUSE_FACTOR
     assert store.version("s") == 2
     assert len(on_threads) == 2
 
@@ -118,15 +118,15 @@ def test_many_queries_do_not_make_one_turn_of_the_loop_long(
     now = [0.0]
 
     def ask_at_once(*_: Any) -> int:
-        now[0] += 0.4 * quick_queries.TURN_S
+        now[0] += 0.4 * queries.TURN_S
         return 0
 
-    runtime, quick = Mock(ask_at_once=ask_at_once), quick_queries.QuickQueries()
-    monkeypatch.setattr(quick_queries, "perf_counter", lambda: now[0])
+    runtime, quick = Mock(ask_at_once=ask_at_once), queries.QuickQueries()
+    monkeypatch.setattr(queries, "perf_counter", lambda: now[0])
 
     async def turn() -> int:
         await asyncio.sleep(0)
-        return sum(quick.answer(runtime, q.Head()) is not None for _ in range(100))
+        return sum(quick.answer(runtime, q.Head(), Mock()) for _ in range(100))
 
     async def turns() -> list[int]:
         return [await turn(), await turn()]

@@ -15,11 +15,11 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.model import limits
 from pyesdb.node.upkeep.open_stores import OpenStores
 from pyesdb.server.calls import transfers
 from pyesdb.server.calls.shares import _Line
 from pyesdb.server.calls.watches import Watcher
-from pyesdb.server.native import session
 from tests.support.server.tools import Serving, serving
 
 
@@ -49,27 +49,28 @@ def test_a_query_is_answered_whose_client_reads_at_that_moment(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A thread finds the client slow, which reads everything before the query is put aside."""
-    monkeypatch.setattr(session, "OWED_MAX", 1)
+    monkeypatch.setattr(limits, "CLIENT_UNREAD_BYTES_MAX", 1)
     database.store().append("s", NewEvent("E"))
     with serving(database, open_to_all=True) as server, pyesdb.open(server.url()) as db:
         store = db.store()
-        (found,) = server.app.sessions
+        (found,) = server.sessions
+        client, sender = found.caller.client, found.sender
 
         class Held(list[Any]):
             def append(self, work: Any) -> None:
-                found._loop.call_soon_threadsafe(found._was_read, 1)
-                while found._owed:
+                client.loop.call_soon_threadsafe(sender._was_read, 1)
+                while sender._owed:
                     time.sleep(0.01)
                 time.sleep(0.1)  # the event loop goes on, unless it waits for this thread
                 super().append(work)
 
         def slow() -> None:
-            found._held = Held()
-            found._count_owed(1)
+            client._held = Held()
+            sender._count_owed(1)
 
-        while found._owed:  # the greeting
+        while sender._owed:  # the greeting
             time.sleep(0.01)
-        found._loop.call_soon_threadsafe(slow)
+        client.loop.call_soon_threadsafe(slow)
         assert store.version("s") == 0
 
 

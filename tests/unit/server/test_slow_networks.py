@@ -17,7 +17,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.client import blocking, websocket
-from pyesdb.server.native import session
+from pyesdb.model import limits
 from pyesdb.server.native import websocket as server_websocket
 from pyesdb.wire import messages as m
 from pyesdb.wire.frames import binary
@@ -46,9 +46,9 @@ def proxy(served: Serving) -> Iterator[Proxy]:
 
 def connection_of(served: Serving) -> Any:
     """The server's end of its only connection."""
-    until(lambda: any(each._direct for each in served.app.sessions))
-    (only,) = served.app.sessions
-    return only._direct
+    until(lambda: any(each.sender.direct for each in served.sessions))
+    (only,) = served.sessions
+    return only.sender.direct
 
 
 def on_loop(connection: Any, function: Any) -> Any:
@@ -107,16 +107,16 @@ def test_a_client_that_reads_slowly_is_not_taken_for_one_that_does_not(served: S
         client.send(m.frame([HELLO]))
         client.recv()
         connection = connection_of(served)
-        (only,) = served.app.sessions
+        (only,) = served.sessions
 
         def is_ended_with(unsent: int) -> bool:
             connection.unsent_bytes = lambda: unsent
-            only._sending = connection.loop.time() - session.PATIENCE_S - 1
+            only.sender._sending = connection.loop.time() - limits.CLIENT_READ_MAX_S - 1
             only.check_progress()
-            return only.over.done()
+            return only.caller.over.done()
 
         def check() -> list[bool]:
-            only._unsent = 1000
+            only.sender._unsent = 1000
             return [is_ended_with(size) for size in (900, 800, 810)]
 
         assert on_loop(connection, check) == [False, False, True]

@@ -15,8 +15,8 @@ import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.client.connection import Known
 from pyesdb.client.websocket import WebSocket
+from pyesdb.server.calls import caller as server_side
 from pyesdb.server.calls.requests import Requests
-from pyesdb.server.native.session import Session
 from pyesdb.wire import messages
 from tests.support.server.tools import Serving, serving
 from tests.support.server.waiting_call import Caller
@@ -97,8 +97,8 @@ def test_a_command_that_was_given_up_before_its_turn_is_not_stored(database: Any
     with serving(database, open_to_all=True) as server, pyesdb.open(server.url()) as db:
         store, over = db.store(), threading.Event()
         store.stats()
-        (session,) = server.app.sessions
-        line = session._share.queries
+        (session,) = server.sessions
+        line = session.caller.client.share.queries
         try:
             for _ in range(8):
                 line.put(over.wait)
@@ -106,7 +106,7 @@ def test_a_command_that_was_given_up_before_its_turn_is_not_stored(database: Any
                 store.append("s", NewEvent("E", "x" * 100_000), timeout=0.1)
         finally:
             over.set()
-        until(lambda: not session._begun)
+        until(lambda: not session.caller.client.calls)
         assert not database.store().exists("s")
 
 
@@ -203,7 +203,7 @@ def test_a_request_does_not_meet_its_own_success_after_a_restart(
 
         def lose(_: bytes) -> None:
             link.receive = receive
-            service.requests = Requests()
+            service._workings.requests._running = Requests()
             link.reconnector.hang_up()
 
         link.receive = lose
@@ -225,14 +225,14 @@ def test_the_timeout_of_a_client_goes_before_that_of_the_store(
     most: int,
 ) -> None:
     database.create_store("shop", timeout=60)
-    real, left = Session._call, []
+    real, left = server_side.Caller.start, []
 
-    def call(session: Session, sent: Any) -> None:
+    def call(caller: Any, sent: Any, reply: Any) -> Any:
         if sent.kind in ("command", "query"):
             left.append(sent.left_ms / 1000)
-        real(session, sent)
+        return real(caller, sent, reply)
 
-    monkeypatch.setattr(Session, "_call", call)
+    monkeypatch.setattr(server_side.Caller, "start", call)
     token = operations.add_token(database, "app", stores=["*"], may=["read", "write"])
     with pyesdb.open(server.url(token), **given) as db:
         db.store("shop").append("s", NewEvent("E"))

@@ -3,7 +3,7 @@
 import os
 import signal
 from collections.abc import Generator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from importlib.util import find_spec
 from ipaddress import ip_address
@@ -27,11 +27,9 @@ from pyesdb.telemetry.log import logger
 if TYPE_CHECKING:
     from pyesdb.cluster.join import Joined
     from pyesdb.cluster.members import Cluster
+    from pyesdb.operations.backup_schedule import BackupSchedule
     from pyesdb.server.access.tokens import Access
-    from pyesdb.server.calls.service import Service
-    from pyesdb.server.calls.space import Space
     from pyesdb.server.monitoring.logs import Form
-    from pyesdb.server.monitoring.metrics import Meter
     from pyesdb.server.tls import Certificate
 
 
@@ -82,10 +80,9 @@ def serve(
     if find_spec("uvicorn") is None:
         raise click.UsageError('pyesdb serve needs more packages: pip install "pyesdb[server]"')
     from pyesdb import operations
-    from pyesdb.server.app import app
     from pyesdb.server.listening import listen, raise_descriptors
     from pyesdb.server.monitoring.logs import logging_to_stderr
-    from pyesdb.server.running import run
+    from pyesdb.server.running import Server, ServerOptions
     from pyesdb.server.systemd import notify
     from pyesdb.wire.local import local_token
 
@@ -117,14 +114,17 @@ def serve(
             "open_to_all": insecure and unguarded,
             "names": _names(names, cluster) if names or here or unguarded else None,
         }
-        application = app(db, **(access | _access_of(cluster, insecure=insecure)))
-        if certificate is not None:
-            application.service.meter.certificate = certificate.state
-        _introduce(application.service, joined)
-        application.service.shares.connections_max = clients_max
-        _limit_space(application.service.transfers.space, settings)
-        listener.strangers_max = max(1, min(listener.strangers_max, clients_max // 4))
-        stack.callback(application.close)
+        schedule = _backup_schedule(db, settings)
+        options = ServerOptions(
+            access=access | _access_of(cluster, insecure=insecure),
+            connections_max=clients_max,
+            max_transfer_bytes=settings.process("max_transfer_bytes"),
+            keep_free_bytes=settings.process("keep_free_bytes"),
+            backups=None if schedule is None else schedule.newest,
+            certificate=certificate,
+            joined=joined,
+        )
+        server = stack.enter_context(closing(Server(db, listener, options)))
 
         def ready() -> None:
             url = f"pyesdb://[{address}]:{port}" if ":" in address else f"pyesdb://{address}:{port}"
@@ -136,28 +136,11 @@ def serve(
                 show.say(f"serving {db}{tls} at {url}", Serving(url=url))
             notify("READY=1")
 
-        stack.enter_context(_backups(db, settings, application.service.meter))
-        run(application, listener, ready, certificate)
+        if schedule is not None:
+            stack.enter_context(schedule.running())
+        server.run(ready)
         logger.info("stopped")
     return exits.OK
-
-
-def _introduce(service: "Service", joined: "Joined | None") -> None:
-    """Tell the server of a node what the others are for."""
-    if joined is not None:
-        from pyesdb.server.calls.forwarding import Forwarding
-
-        service.overview, service.recovery = joined.overview, joined.recovery
-        joined.overview.own_certificate = service.meter.certificate
-        service.forwarding = Forwarding(joined.peers.addresses)
-        service.places = joined.peers.places
-        joined.heartbeats.report_to(service.tell_unheard)
-
-
-def _limit_space(space: "Space", settings: Loaded) -> None:
-    """Set how much disk space the backups of clients may use."""
-    space.most_of_one = settings.process("max_transfer_bytes")
-    space.kept = settings.process("keep_free_bytes")
 
 
 def _certificate(
@@ -253,17 +236,15 @@ def _joined(cluster: "Cluster") -> Generator["Joined"]:
         signal.signal(signal.SIGTERM, before)
 
 
-def _backups(db: pyesdb.Database, settings: Loaded, meter: "Meter") -> AbstractContextManager[None]:
-    """Back up all stores on a schedule, if the settings name a directory for that."""
+def _backup_schedule(db: pyesdb.Database, settings: Loaded) -> "BackupSchedule | None":
+    """The schedule for backups of all stores, if the settings name a directory for that."""
     from pyesdb.operations.backup_schedule import BackupSchedule
 
     directory = settings.process("backup_to")
     if directory is None:
-        return nullcontext()
+        return None
     every, keep = settings.process("backup_every"), settings.process("backup_keep")
-    schedule = BackupSchedule(db, from_home(directory), every_s=every, keep=keep)
-    meter.backups = schedule.newest
-    return schedule.running()
+    return BackupSchedule(db, from_home(directory), every_s=every, keep=keep)
 
 
 def is_loopback(host: str) -> bool:

@@ -7,10 +7,10 @@ token that was removed is refused at once. Requests that come together share one
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, MutableMapping
+from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, TypedDict, Unpack
+from typing import TYPE_CHECKING, TypedDict, Unpack
 from urllib.parse import urlsplit
 
 from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, all_rights, digest_of
@@ -21,8 +21,7 @@ from pyesdb.telemetry.log import logger
 if TYPE_CHECKING:
     from pyesdb.node.catalog.tokens import TokenRecord
     from pyesdb.node.node import Node
-
-Scope = MutableMapping[str, Any]
+    from pyesdb.server.asgi import Scope
 
 
 class Access(TypedDict, total=False):

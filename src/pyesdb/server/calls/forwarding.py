@@ -17,8 +17,10 @@ Everything happens on the event loop. Invariants:
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -26,29 +28,30 @@ from msgspec.structs import replace
 
 from pyesdb.client.connection import RemoteConnection
 from pyesdb.client.link import OutgoingCall
+from pyesdb.client.store import RemoteStore
 from pyesdb.concurrency.loops import Loop
 from pyesdb.model import administration as a
 from pyesdb.model.errors import (
     ConnectionLost,
-    Corrupt,
-    DatabaseClosed,
-    DiskFull,
     LeaderUnavailable,
-    NewerFormat,
     OutcomeUnknown,
     PyesdbError,
-    StoreFailed,
     StoreStarting,
     Unavailable,
 )
+from pyesdb.model.events import Origin
+from pyesdb.model.names import SYSTEM
 from pyesdb.node.replication import StoreElsewhere
+from pyesdb.server.calls.call import ERRORS_OF_ONE_NODE, ClientCall, ClientState, stopping, too_late
 from pyesdb.telemetry.log import logger
 from pyesdb.wire import codec, files
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
     from pyesdb.client.address import Address
+    from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.server.access.rights import Identity
+    from pyesdb.store.runtime import StoreRuntime
 
 CONNECT_S = 2.0
 """How long a connection to another node may take, before the next one is asked."""
@@ -60,8 +63,8 @@ PATIENCE_S = 120.0
 SILENT_S = 1.0
 """How long a node that could not be reached is asked after the others."""
 
-WATCH_MS = 15_000
-"""How long to look for another copy to watch."""
+CATCH_UP_S = 10.0
+"""How long a backup or a copy waits for the log of its store: enough for an election."""
 
 QUERIES_MAX = 16
 """How many queries of a client are on their way at once. Each answer may have megabytes."""
@@ -74,25 +77,171 @@ Nodes = Callable[[int | None], Sequence["Address"]]
 OnAnswer = Callable[[bytes, int, PyesdbError | None], None]
 OnStep = Callable[[int, int], None]
 
-_OF_ONE_NODE = (
-    ConnectionLost, Corrupt, DatabaseClosed, DiskFull, LeaderUnavailable, NewerFormat,
-    OutcomeUnknown, StoreFailed, StoreStarting,
-)  # fmt: skip
-
-
-def concerns_one_node(error: BaseException | None) -> bool:
-    """Whether another node may answer the same call without this error.
-
-    The outcome is unknown, too, if a copy stops while a command is in flight.
-    """
-    return isinstance(error, _OF_ONE_NODE)
-
 
 def may_be_forwarded(request: a.Request[Any]) -> bool:
     """Whether any node can carry out a request. Some are about this node, or a file that it has."""
     if isinstance(request, files.TransferRequest):
         return isinstance(request, files.WriteBackup)
     return request.CHANGES and not isinstance(request, (a.RecoverLogs, a.SetCopyAside))
+
+
+def needs_newer_copy(database: EmbeddedDatabase, request: a.Request[Any]) -> bool:
+    """Whether a request copies or seals a store whose last events only other nodes have."""
+    match request:
+        case (
+            files.WriteBackup(store_id=store_id)
+            | a.CopyStore(source=store_id)
+            | a.RemoveStore(store_id=store_id)
+        ):
+            found = database.node.running(store_id)
+            return found is not None and found.halted
+        case _:
+            return False
+
+
+def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last: bool) -> None:
+    """Let a backup or a copy have the events that were acknowledged on other nodes.
+
+    Raises StoreStarting if that fails, so that another node is asked. But when a store has no
+    majority, or no other node could help (`is_last`), a backup is needed most: then it has
+    what this node has.
+    """
+    match request:
+        case files.WriteBackup(store_id=store_id) | a.CopyStore(source=store_id):
+            runtime = _replica(database, store_id)
+        case _:
+            return
+    if runtime is None or runtime.halted:  # see `needs_newer_copy`
+        return
+    try:
+        runtime.catch_up(CATCH_UP_S)
+    except PyesdbError as error:
+        if isinstance(request, a.CopyStore) or not (is_last or _is_stale(database, runtime)):
+            raise StoreStarting(
+                f"the last events of store {store_id!r} may be missing: try again ({error})",
+                begun=False,
+            ) from None
+        logger.warning("the backup of store %s may lack the last events: %s", store_id, error)
+
+
+def _replica(database: EmbeddedDatabase, store_id: str) -> StoreRuntime | None:
+    """This node's copy of a store of a cluster; None if it has none."""
+    node = database.node
+    if node.replication is None or store_id == SYSTEM:
+        return None
+    try:
+        return node.runtime(store_id)
+    except PyesdbError:  # the request meets it, too
+        return None
+
+
+def _is_stale(database: EmbeddedDatabase, runtime: StoreRuntime) -> bool:
+    return database.administer(a.DescribeStore(runtime.store_id)).stale_since is not None
+
+
+class Router:
+    """Decides which node answers each call of one client."""
+
+    def __init__(
+        self,
+        forwarding: Forwarding,
+        client: ClientState,
+        begin_here: Callable[[ClientCall], None],
+        watch: Callable[[ClientCall, RemoteStore], None],
+    ) -> None:
+        self.forwarder = Forwarder(forwarding, client.identity)
+        self._forwarding, self._client = forwarding, client
+        self._begin_here, self._watch = begin_here, watch
+
+    def forwards_at_once(self, call: ClientCall) -> bool:
+        """Forward a call if this node is known to have no working replica. Returns True if so."""
+        elsewhere = self._forwarding.elsewhere(call.sent.incarnation)
+        store = self._client.shared.known(call.sent.store, call.sent.incarnation)
+        if elsewhere is None and (store is None or not store.runtime.halted):
+            return False
+        self.forward(call, elsewhere)
+        return True
+
+    def forward(self, call: ClientCall, error: BaseException | None) -> None:
+        """Ask other nodes. `error` says why this node could not answer."""
+        if call.forward is None or self._client.closed:
+            return
+        call.forward = None
+        elsewhere = error if isinstance(error, StoreElsewhere) else None
+        if elsewhere is not None:
+            self._forwarding.is_elsewhere(elsewhere)
+            error = None  # nothing was done here
+        if _left_s(call) <= 0:
+            call.refuse(error or too_late())
+        elif self._client.shared.stopping and error is None:  # the client tries the next node
+            call.refuse(stopping())
+        else:
+            call.attempt(self._send, error, elsewhere)
+
+    def _send(
+        self, call: ClientCall, error: BaseException | None, elsewhere: StoreElsewhere | None
+    ) -> None:
+        if call.sent.kind == "watch":
+            sent = replace(call.sent, kind="find", body=b"")
+        else:
+            is_begun = error is not None and getattr(error, "begun", True)
+            sent = replace(call.encoded(), again=call.sent.again or is_begun)
+        tried = bool(elsewhere or (error and not isinstance(error, StoreStarting)))
+        self._client.deadlines.discard(call)
+        call.pending = forwarded = self.forwarder.call(
+            sent,
+            _left_s(call),
+            partial(call.attempt, partial(self._answered, tried=tried)),
+            call.report_progress,
+            patient=elsewhere is not None,
+            incarnation=elsewhere.incarnation if elsewhere else sent.incarnation,
+        )
+        forwarded.start(
+            error if isinstance(error, PyesdbError) else None, lambda: call.reply.is_slow
+        )
+
+    def _answered(
+        self,
+        call: ClientCall,
+        value: bytes,
+        applied: int,
+        error: PyesdbError | None,
+        *,
+        tried: bool,
+    ) -> None:
+        """Handle the answer of the other nodes. `tried` is True if this node has failed, too."""
+        forwarded, call.pending = call.pending, None
+        if not isinstance(forwarded, Forwarded):
+            return
+        left = _left_s(call)
+        is_open = isinstance(error, ERRORS_OF_ONE_NODE) and not isinstance(error, OutcomeUnknown)
+        if is_open and not tried and left > 0:
+            call.sent = replace(call.sent, left_ms=max(1, int(left * 1000)), again=True)
+            self._begin_here(call)
+        elif error is not None:
+            call.refuse(error)
+        elif call.sent.kind == "watch" and forwarded.connection is not None:
+            known = forwarded.connection.known(call.sent.store, _found.decode(value))
+            self._watch(call, RemoteStore(forwarded.connection, known, None))
+        else:
+            result = value if call.is_encoded else call.reply.encode(call, _decoded(call, value))
+            self._client.post(call.finish, result, applied)
+
+
+def _left_s(call: ClientCall) -> float:
+    """Return the seconds until the client's deadline."""
+    return call.sent.left_ms / 1000 - (time.perf_counter() - call.began)
+
+
+def _decoded(call: ClientCall, answer: bytes) -> Any:
+    """Decode another node's answer, for a call that did not arrive in the wire format."""
+    sent = call.sent
+    if sent.kind == "command":
+        return codec.decode_outcome(answer)
+    if sent.kind == "find":
+        return _found.decode(answer)
+    origin = Origin(sent.store or SYSTEM, sent.incarnation or 0)
+    return codec.decode_answer(call.value(bytes), answer, origin)
 
 
 class _Identified(msgspec.Struct):
@@ -102,6 +251,7 @@ class _Identified(msgspec.Struct):
 
 
 _identified = msgspec.msgpack.Decoder(_Identified)
+_found = msgspec.msgpack.Decoder(m.Found)
 
 
 class Forwarding:
@@ -139,15 +289,7 @@ class Forwarding:
 class Forwarder:
     """What a connection of a client needs for that: its connections to other nodes."""
 
-    def __init__(
-        self, forwarding: Forwarding, client: Identity, is_slow: Callable[[], bool]
-    ) -> None:
-        """`is_slow`: whether the client must read answers before it gets more."""
-        self.calls: dict[int, m.Call] = {}
-        """The calls that another node may answer if this one cannot, by number."""
-        self.own: dict[int, m.Call] = {}
-        """Calls that the client has not made now: to watch another copy than before."""
-        self._made = 0
+    def __init__(self, forwarding: Forwarding, client: Identity) -> None:
         self.all = forwarding
         self._caller = m.Caller(
             client.name, client.stores, tuple(client.rights), client.host, client.calls_per_second
@@ -156,7 +298,6 @@ class Forwarder:
         self._transfers: dict[bytes, Address] = {}
         """Which node has the file of a transfer."""
         self._closing: set[asyncio.Task[None]] = set()
-        self._is_slow = is_slow
         self._queries: deque[Forwarded] = deque()
         """Those that wait for their turn."""
         self._asked = 0
@@ -185,12 +326,6 @@ class Forwarder:
             nodes = self.all.nodes(incarnation)
         return Forwarded(self, nodes, call, timeout_s, on_answer, on_step, patient=patient)
 
-    def own_call(self, call: m.Call) -> m.Call:
-        """The same call once more, under a number that the client does not use."""
-        self._made += 1
-        self.own[-self._made] = made = replace(call, n=-self._made, left_ms=WATCH_MS)
-        return made
-
     def has_file_of(self, request: a.Request[Any]) -> bool:
         """Whether a request belongs to a transfer whose file another node has."""
         return isinstance(request, files.TransferRequest) and request.transfer in self._transfers
@@ -212,18 +347,18 @@ class Forwarder:
     def put(self, query: Forwarded) -> None:
         """Ask other nodes when it is the turn of this query."""
         self._queries.append(query)
-        self.go_on()
+        self.resume()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Ask for more if the client reads."""
-        while self._queries and self._asked < QUERIES_MAX and not self._is_slow():
+        while self._queries and self._asked < QUERIES_MAX and not self._queries[0].is_slow():
             self._asked += 1
             self._queries.popleft().ask_next()
 
     def query_ended(self) -> None:
         """The client gets an answer, which counts from the next turn of the loop on."""
         self._asked -= 1
-        asyncio.get_running_loop().call_soon(self.go_on)
+        asyncio.get_running_loop().call_soon(self.resume)
 
     # -- connections
 
@@ -316,14 +451,16 @@ class Forwarded:
         self._withdraw: Callable[[], None] | None = None
         self._cancelled = False
         self._error: PyesdbError | None = None
+        self.is_slow: Callable[[], bool] = bool
+        """Returns True while the client must read before it gets another answer."""
         self.node: Address | None = None
         """The node that was asked last."""
         self.connection: RemoteConnection | None = None
         """The same, as it is connected."""
 
-    def start(self, error: PyesdbError | None = None) -> None:
+    def start(self, error: PyesdbError | None = None, is_slow: Callable[[], bool] = bool) -> None:
         """Ask the first node. `error`: why this one could not answer."""
-        self._error = error
+        self._error, self.is_slow = error, is_slow
         if self._call.kind == "query":
             self._forwarder.put(self)
         else:
@@ -377,7 +514,7 @@ class Forwarded:
         self._withdraw = None
         if error is None and self.node is not None:
             self._forwarder.answered(self._call, self.node)
-        if error is None or not concerns_one_node(error):
+        if error is None or not isinstance(error, ERRORS_OF_ONE_NODE):
             self._end_with(value, applied, error)
             return
         if isinstance(error, OutcomeUnknown):  # only another answer ends the doubt

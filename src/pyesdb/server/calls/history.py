@@ -11,7 +11,6 @@ Invariants:
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -22,7 +21,7 @@ from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.embedded.store import EmbeddedStore
-    from pyesdb.server.calls.shares import Work
+    from pyesdb.server.calls.call import ClientCall
     from pyesdb.wire import messages as m
 
 CATCH_UP_S = 2.0
@@ -32,58 +31,50 @@ _Key = tuple[str, int | None]
 
 
 class HistoryCheck:
-    """The checks of one connection. Methods run on the event loop, unless they say otherwise.
+    """The checks of one client. `begin(call)` continues a call that has waited."""
 
-    `store_of(call)` may block, and `run(work)` calls a function on a thread. `release(call, error)`
-    begins a call that has waited, or fails it with the error.
-    """
-
-    def __init__(
-        self,
-        store_of: Callable[[m.Call], EmbeddedStore],
-        run: Callable[[Work], None],
-        release: Callable[[m.Call, HistoryChanged | None], None],
-    ) -> None:
-        self._store_of = store_of
-        self._run = run
-        self._release = release
-        self._loop = asyncio.get_running_loop()
+    def __init__(self, begin: Callable[[ClientCall], None]) -> None:
+        self._begin = begin
         self._confirmed: set[_Key] = set()
-        self._waiting: dict[_Key, list[m.Call]] = {}
+        self._waiting: dict[_Key, list[ClientCall]] = {}
 
-    def holds(self, call: m.Call) -> bool:
-        """Whether a call must wait for a check. If so, it is passed to `release` later."""
-        key = call.store, call.incarnation
+    def holds(self, call: ClientCall) -> bool:
+        """True if a call must wait for a check. It is then begun or failed later."""
+        sent = call.sent
+        key = sent.store, sent.incarnation
         if key in self._waiting:
             self._waiting[key].append(call)
-        elif call.mark is None or key in self._confirmed:
+        elif sent.mark is None or key in self._confirmed:
             return False
         else:
             self._waiting[key] = [call]
-            self._run(partial(self._check, call, call.mark))
+            call.client.share.waiting.put(partial(self._check, call, key, sent.mark))
         return True
 
-    def _check(self, call: m.Call, mark: m.Mark) -> None:
+    def _check(self, call: ClientCall, key: _Key, mark: m.Mark) -> None:
         """On a thread: check a mark, then release the calls on its store."""
-        is_confirmed, changed = False, None
+        identity, loop, changed = call.client.identity, call.client.loop, None
         try:
-            check_mark(self._store_of(call), mark)
-            is_confirmed = True
+            if identity.may("read", key[0]) or identity.may("write", key[0]):
+                check_mark(call.store(), mark)
+                self._confirmed.add(key)
         except HistoryChanged as error:
             changed = error
         except PyesdbError as error:  # each call reports it, or is forwarded to another node
-            logger.debug("the history of store %s cannot be checked now: %s", call.store, error)
+            logger.debug("the history of store %s cannot be checked now: %s", key[0], error)
         finally:
-            done = partial(self._checked, call, changed, is_confirmed=is_confirmed)
-            if not self._loop.is_closed():
-                self._loop.call_soon_threadsafe(done)
+            if not loop.is_closed():
+                loop.call_soon_threadsafe(self._checked, key, changed)
 
-    def _checked(self, first: m.Call, error: HistoryChanged | None, *, is_confirmed: bool) -> None:
-        key = first.store, first.incarnation
-        if is_confirmed:
-            self._confirmed.add(key)
+    def _checked(self, key: _Key, error: HistoryChanged | None) -> None:
         for call in self._waiting.pop(key):
-            self._release(call, error if call.mark else None)
+            call.attempt(self._release, error if call.sent.mark else None)
+
+    def _release(self, call: ClientCall, error: HistoryChanged | None) -> None:
+        call.check_wanted()
+        if error is not None:
+            raise error
+        self._begin(call)
 
 
 def check_mark(store: EmbeddedStore, mark: m.Mark) -> None:

@@ -13,46 +13,146 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
-from pyesdb.model.errors import StoreNotFound, StoreRemoved, StoreStarting, Unavailable
+from pyesdb.model.errors import StoreStarting, Unavailable
 from pyesdb.node.catalog import first_event
-from pyesdb.node.catalog.catalog import CREATE_FAILED, CREATED, ERASED, PREFIX, REMOVED
-from pyesdb.node.lifecycle.settings import apply_to_store
-from pyesdb.node.recovery import purging
-from pyesdb.node.recovery.reconcile import reconcile
-from pyesdb.node.replicas import copies
-from pyesdb.node.replicas.waiting import wait_for_copies
-from pyesdb.server.calls.forwarding import may_be_forwarded
+from pyesdb.node.catalog.actor import on_behalf_of
+from pyesdb.node.catalog.catalog import PREFIX
+from pyesdb.node.lifecycle.repeated import FINISH_S, RequestEvent, finish_request
+from pyesdb.server.access.rights import needs
+from pyesdb.server.calls import visible
+from pyesdb.server.calls.forwarding import Router, catch_up_for, may_be_forwarded, needs_newer_copy
+from pyesdb.server.calls.transfers import TransferClient
 from pyesdb.store.reading import answers
 from pyesdb.store.reading.read import AllRead
-from pyesdb.wire import files
+from pyesdb.wire import codec, files
 
 if TYPE_CHECKING:
     from pyesdb.embedded.database import EmbeddedDatabase
-    from pyesdb.node.node import Node
+    from pyesdb.server.calls.call import ClientCall
 
 KEPT_S = 900.0
 """How long an answer is kept. A client repeats its request for a much shorter time."""
 KEPT_MAX = 10_000
-_FINISH_S = 15.0
 
-OnValue = Callable[[bytes, BaseException | None], None]
+OnValue = Callable[[Any, BaseException | None], None]
 OnStep = Callable[[int, int], None]
+
+
+class RequestRunner:
+    """Runs the requests of all clients."""
+
+    def __init__(self, database: EmbeddedDatabase) -> None:
+        self._running = Requests()
+        self._recorded = RecordedRequests(database)
+
+    def start(self, call: ClientCall, router: Router | None) -> None:
+        """From any thread: run a request, or wait for the answer to its first attempt."""
+        client, request = call.client, call.value(codec.decode_request)
+        client.guard(needs(request, call.sent.store))
+        if _is_for_others(call, request, router) and router is not None:
+            client.post(router.forward, call, None)
+            return
+        if call.sent.id and request.CHANGES:
+            running, is_new = self._running.get(client.identity.name, call.sent.id)
+        else:
+            running, is_new = RunningRequest(), True
+        call.pending = running
+        running.wait(partial(call.attempt, _deliver), call.report_progress)
+        if not is_new:
+            return
+        if request.LONG or request.CHANGES:
+            line = client.share.long if request.LONG else client.share.waiting
+            line.put(partial(self._run, call, request, running))
+        else:
+            call.on_thread(self._run, request, running)
+
+    def _run(self, call: ClientCall, request: a.Request[Any], running: RunningRequest) -> None:
+        """On a thread. It runs even if the client is gone, which may reconnect for the answer."""
+        sent, shared, identity = call.sent, call.client.shared, call.client.identity
+
+        def on_step(done: int, total: int) -> None:
+            _check_wanted(call, cancelled=running.cancelled)
+            running.told(done, total)
+
+        try:
+            _check_wanted(call, cancelled=running.cancelled)
+            shared.reach(sent.applied, sent.left_ms / 1000)
+            if not identity.speaks_for_others:
+                catch_up_for(shared.database, request, is_last=call.waits_for_replica)
+            carry_out = partial(_administer, call, request, on_step)
+            if sent.id:
+                answer = self._recorded.answer_once(request, sent.id, carry_out, again=sent.again)
+            else:
+                answer = carry_out()
+            answer = shared.paths.answer(answer, identity)
+        except BaseException as error:  # noqa: BLE001  (every call is answered)
+            running.answer(None, error)
+        else:
+            running.answer(answer)
+
+
+def _is_for_others(call: ClientCall, request: a.Request[Any], router: Router | None) -> bool:
+    """True if another node has the file, or the newest events, that a request needs."""
+    is_late = needs_newer_copy(call.client.shared.database, request)
+    if is_late and call.client.identity.is_forwarded:
+        raise StoreStarting("this node does not have the last events: ask another one")
+    if router is None or call.forward is None:
+        return False
+    if router.forwarder.has_file_of(request):
+        return True
+    if not may_be_forwarded(request):
+        call.forward = None
+        return False
+    return is_late
+
+
+def _administer(call: ClientCall, request: a.Request[Any], on_step: OnStep) -> Any:
+    client, identity = call.client, call.client.identity
+    with on_behalf_of(identity.name, identity.host, f"pyesdb {client.version}", call.sent.id.hex()):
+        if isinstance(request, files.TransferRequest):
+            owner = TransferClient(identity, client, client.guard)
+            return client.shared.transfers.answer(owner, request, on_step)
+        return visible.administer(client.shared, identity, request, on_step)
+
+
+def _deliver(call: ClientCall, answer: Any, error: BaseException | None) -> None:
+    if error is None:
+        call.succeed(answer, call.client.shared.database.node.system)
+    else:
+        call.fail(error)
+
+
+def start_job(call: ClientCall) -> None:
+    """Run long work on one store. Unlike a request, it ends when its client disconnects."""
+    client, job = call.client, call.value(codec.decode_job)
+    client.guard(needs(job, call.sent.store))
+
+    def on_step(done: int, total: int) -> None:
+        _check_wanted(call, cancelled=call.cancelled or client.closed)
+        call.report_progress(done, total)
+
+    def run(_: ClientCall) -> None:
+        _check_wanted(call, cancelled=call.cancelled)
+        call.succeed(client.shared.paths.answer(call.store().run(job, on_step), client.identity))
+
+    client.share.long.put(partial(call.attempt, run))
+
+
+def _check_wanted(call: ClientCall, *, cancelled: bool) -> None:
+    """End long work that was cancelled, or that would delay the end of the server."""
+    if cancelled:
+        raise Unavailable("the call was cancelled: call it again")
+    if call.client.shared.closed:
+        raise Unavailable("the server has stopped: call again")
 
 
 class _RecordedElsewhere(Exception):
     """No PyesdbError, because the request has not failed, and nothing may be undone for it."""
-
-
-class _Event(NamedTuple):
-    """The last event of a request in the catalog. Its position is 0 if there is none."""
-
-    position: int = 0
-    type: str = ""
-    store_id: str = ""
 
 
 class RecordedRequests:
@@ -61,7 +161,7 @@ class RecordedRequests:
     def __init__(self, database: EmbeddedDatabase) -> None:
         self._database = database
         self._mutex = threading.Lock()
-        self._events: dict[str, _Event] = {}
+        self._events: dict[str, RequestEvent] = {}
         self._read_to = 0
 
     def answer_once(
@@ -71,12 +171,12 @@ class RecordedRequests:
 
         `again`: its client has sent it before.
         """
-        node, known = self._database.node, _Event()
+        node, known = self._database.node, RequestEvent()
         if again:
             if a.needs_newest_catalog(request) and may_be_forwarded(request):
-                node.system.catch_up(_FINISH_S)
+                node.system.catch_up(FINISH_S)
             known = self._last_event(id_)
-            if known.position and _finish(node, request, known):
+            if known.position and finish_request(node, request, known):
                 return _answer(self._database, request, known)
 
         def check() -> None:
@@ -87,11 +187,11 @@ class RecordedRequests:
         with suppress(_RecordedElsewhere), first_event.checked_by(check):
             return carry_out()
         found = self._last_event(id_)
-        if not _finish(node, request, found):
+        if not finish_request(node, request, found):
             raise Unavailable("this request has failed on another node: call again")
         return _answer(self._database, request, found)
 
-    def _last_event(self, id_: bytes) -> _Event:
+    def _last_event(self, id_: bytes) -> RequestEvent:
         system, last = self._database.node.system, self._events
         with self._mutex:
             after = max(self._read_to, system.ask(answers.head) - KEPT_MAX)
@@ -102,46 +202,15 @@ class RecordedRequests:
                     if found := event.metadata.get("request"):
                         last.pop(found, None)
                         store_id = event.stream.removeprefix(PREFIX)
-                        last[found] = _Event(event.position, event.type, store_id)
+                        last[found] = RequestEvent(event.position, event.type, store_id)
                 self._read_to = events[-1].position
                 events = read.next_page()
             while len(last) > KEPT_MAX:
                 del last[next(iter(last))]
-            return last.get(id_.hex(), _Event())
+            return last.get(id_.hex(), RequestEvent())
 
 
-def _finish(node: Node, request: a.Request[Any], event: _Event) -> bool:
-    """Do what must follow the last event of a request. Returns False if the request has failed."""
-    if node.replication is not None:
-        _reach_log(node, request, event)
-    if event.type not in (CREATED, REMOVED, ERASED):
-        return event.type != CREATE_FAILED
-    reconcile(node, event.store_id, time.monotonic() + _FINISH_S)
-    if isinstance(request, a.RemoveStore) and request.purge:
-        purging.purge(node, event.store_id, event.position)
-    if event.type == CREATED:
-        wait_for_copies(node, event.store_id, event.position)
-    record = node.catalog.get(event.store_id)
-    return record is None or (record.incarnation, record.last) != (event.position, CREATE_FAILED)
-
-
-def _reach_log(node: Node, request: a.Request[Any], event: _Event) -> None:
-    """Put a change of a store into its own log, because the catalogs of other nodes may be late.
-
-    Only a node with a copy can do that; others raise StoreElsewhere. `reconcile` adds a seal.
-    """
-    record = node.catalog.get(event.store_id)
-    if record is None or record.incarnation > event.position:  # the id is used again
-        return
-    if record.in_trash and record.removal == event.position:
-        copies.check_here(node, record)
-    elif record.ready and isinstance(request, (a.UpdateStore, a.SetFrozen)):
-        copies.check_here(node, record)
-        with suppress(StoreNotFound, StoreRemoved):  # it was removed meanwhile
-            apply_to_store(node, event.store_id)
-
-
-def _answer(database: EmbeddedDatabase, request: a.Request[Any], event: _Event) -> Any:
+def _answer(database: EmbeddedDatabase, request: a.Request[Any], event: RequestEvent) -> Any:
     match request:
         case a.RecoverStore():
             return request.as_ or request.store_id
@@ -153,16 +222,16 @@ def _answer(database: EmbeddedDatabase, request: a.Request[Any], event: _Event) 
             return None
 
 
-class Request:
+class RunningRequest:
     """One request, and the connections that wait for its answer."""
 
     def __init__(self) -> None:
         self._mutex = threading.Lock()
         self._waiting: list[tuple[OnValue, OnStep]] = []
-        self._answer: tuple[bytes, BaseException | None] | None = None
+        self._answer: tuple[Any, BaseException | None] | None = None
         self.answered = 0.0
         """When (monotonic seconds); 0: not yet."""
-        self.cancelled = threading.Event()
+        self.cancelled = False
 
     def wait(self, on_value: OnValue, on_step: OnStep) -> None:
         """Call `on_value(value, error)` with the answer, now or later."""
@@ -177,12 +246,16 @@ class Request:
         """Whether it was answered with the advice to try again."""
         return self._answer is not None and isinstance(self._answer[1], StoreStarting)
 
+    def cancel(self) -> None:
+        """End the work at its next step."""
+        self.cancelled = True
+
     def told(self, done: int, total: int) -> None:
         """Report progress."""
         for _, on_step in list(self._waiting):
             on_step(done, total)
 
-    def answer(self, value: bytes, error: BaseException | None = None) -> None:
+    def answer(self, value: Any, error: BaseException | None = None) -> None:
         """The request is carried out, or failed."""
         with self._mutex:
             self._answer, self.answered = (value, error), time.monotonic()
@@ -196,10 +269,10 @@ class Requests:
 
     def __init__(self) -> None:
         self._mutex = threading.Lock()
-        self._known: OrderedDict[tuple[str, bytes], Request] = OrderedDict()
+        self._known: OrderedDict[tuple[str, bytes], RunningRequest] = OrderedDict()
         """The oldest request first. A plain dict would scan its deleted entries to find that."""
 
-    def get(self, client: str, id_: bytes) -> tuple[Request, bool]:
+    def get(self, client: str, id_: bytes) -> tuple[RunningRequest, bool]:
         """The request with an id, and whether it is new, so that the caller carries it out.
 
         One that was postponed is new again: a node that forwards it repeats it under the same id.
@@ -210,7 +283,7 @@ class Requests:
                 return found, False
             self._known.pop((client, id_), None)  # it gets the last place
             self._forget()
-            made = self._known[client, id_] = Request()
+            made = self._known[client, id_] = RunningRequest()
             return made, True
 
     def _forget(self) -> None:

@@ -1,247 +1,118 @@
-"""What all connections of a server share: the database, its stores, and the threads for queries."""
+"""The entry for all protocols: authenticates clients, connects them, and ends their connections."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import asyncio
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
-from pyesdb.model import administration as a
-from pyesdb.model.commands import Command
-from pyesdb.model.errors import (
-    AccessDenied,
-    PyesdbError,
-    StoreNotFound,
-    StoreRemoved,
-    StoreStarting,
-)
-from pyesdb.model.names import SYSTEM
-from pyesdb.node import full_disk
-from pyesdb.node.replicas import copies
-from pyesdb.server.access.audit import Refusals
-from pyesdb.server.access.paths import Paths
-from pyesdb.server.calls.quick_queries import QuickQueries
-from pyesdb.server.calls.requests import RecordedRequests, Requests
-from pyesdb.server.calls.shares import THREADS, Shares
-from pyesdb.server.calls.transfers import Transfers
-from pyesdb.server.calls.workers import Workers
-from pyesdb.server.monitoring.metrics import Meter
+from pyesdb.concurrency.signals import AsyncWaiter
+from pyesdb.model.access import UNKNOWN
+from pyesdb.model.errors import AccessDenied, Ended, PyesdbError, Unauthenticated, Unavailable
+from pyesdb.server.access.tokens import Tokens
+from pyesdb.server.calls.caller import Caller, Observer, Workings
+from pyesdb.server.calls.shared import ServiceOptions, Shared
 from pyesdb.telemetry.log import logger
-from pyesdb.wire import files
 
 if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable, Sequence
-
-    from pyesdb.api.backend import OnProgress
-    from pyesdb.cluster.admin.lost_logs import Recovery
-    from pyesdb.cluster.admin.status import Overview
     from pyesdb.embedded.database import EmbeddedDatabase
-    from pyesdb.embedded.store import EmbeddedStore
-    from pyesdb.model.results import StoreFigures
-    from pyesdb.server.access.rights import Identity, Need
-    from pyesdb.server.calls.forwarding import Forwarding
-    from pyesdb.store.runtime import StoreRuntime
+    from pyesdb.server.access.rights import Identity
+    from pyesdb.server.asgi import Scope
 
-
-FORGET_AT = 64
-"""How many stores a server keeps in mind before it looks for those that were removed."""
-CATCH_UP_S = 10.0
-"""How long a backup or a copy waits for the log of its store: enough for an election."""
-_OF_CLUSTER = (a.DescribeCluster, a.DrainNode, a.UpgradeCluster, a.VerifyCopy)
-_OF_RECOVERY = a.DescribeLogs, a.ListLogServers, a.PlanRecovery, a.RecoverLogs, a.SetCopyAside
+DRAIN_S = 10.0
+"""How long calls in flight may take after the server begins to stop."""
+_DRAIN_CHECK_S = 0.02
+_RETRY_S, _CHECK_S = 1.0, 5.0
+"""The pause after a failed read of the tokens, and the interval between checks of the clients."""
 
 
 class Service:
-    """One database that is offered."""
+    """One database, offered to clients."""
 
-    def __init__(self, database: EmbeddedDatabase) -> None:
-        self.database = database
-        self.pool = Workers(THREADS)
-        self.shares = Shares(self.pool)
-        self.quick_queries = QuickQueries()
-        self.refusals = Refusals(database.node)
-        self.paths = Paths(database.node)
-        self._stores: dict[str, EmbeddedStore] = {}
-        self._forget_at = FORGET_AT
-        self.meter = Meter(self._stores)
-        self.requests = Requests()
-        self.recorded = RecordedRequests(database)
-        self.transfers = Transfers(database)
-        self.overview: Overview | None = None
-        self.recovery: Recovery | None = None
-        """The cluster, if this is the server of one of its nodes."""
-        self.forwarding: Forwarding | None = None
-        """The other nodes, if this is one of a cluster."""
-        self.places: Callable[[int], Sequence[tuple[str, int]]] = lambda _: ()
-        """Host and port of each node that keeps the store of an incarnation, its home first."""
-        self.unheard = 0
-        """How many nodes of its cluster this one does not hear."""
-        self.on_unheard: set[Callable[[], None]] = set()
-        """What is called when that changes."""
-        self.stopping = False
-        """Whether no call is begun any more."""
-        self.closed = False
-        """Whether long work must end, too."""
+    def __init__(self, database: EmbeddedDatabase, options: ServiceOptions) -> None:
+        self.shared = Shared(database, options)
+        self.tokens = Tokens(database.node, **options.access)
+        self.callers: set[Caller] = set()
+        self.ready = True
+        """False once the server accepts no new clients."""
+        self._authenticate = options.authenticate
+        self._workings = Workings.of(database, options)
+        self._watching: asyncio.Task[None] | None = None
 
-    def tell_unheard(self, count: int) -> None:
-        """Let the clients know how many nodes this one does not hear. Any thread may call this."""
-        self.meter.unheard = count
-        if count != self.unheard:
-            self.unheard = count
-            for tell in list(self.on_unheard):
-                tell()
-
-    def known(self, store_id: str, incarnation: int | None) -> EmbeddedStore | None:
-        """A store that a client has used and that still runs; None if it must be found first."""
-        found = self._stores.get(store_id)
-        if found is None or found.ended is not None or found.incarnation != incarnation:
-            return None
-        return found
-
-    def find(
-        self, store_id: str, timeout_s: float | None = None, *, copying: bool = True
-    ) -> EmbeddedStore:
-        """The running store of an id. It may block while the store is created.
-
-        `copying`: also while it is copied from another node; else that raises StoreStarting.
-        """
-        found = self._stores.get(store_id)
-        if found is None or found.ended is not None:
-            if not copying:
-                copies.check_copy(self.database.node, store_id)
-            found = self._stores[store_id] = self.database.find(store_id, None, timeout_s)
-            if len(self._stores) > self._forget_at:
-                self._forget()
-        return found
-
-    def find_newest(self, store_id: str, timeout_s: float, *, copying: bool) -> EmbeddedStore:
-        """Do the same for a new handle.
-
-        Another node may have removed the store, and recovered or replaced it, while it ran here.
-        """
-        node = self.database.node
-        if node.replication is not None and store_id in self._stores and store_id != SYSTEM:
-            if not copying:
-                copies.check_copy(node, store_id)
-            node.runtime(store_id, timeout_s)
-        return self.find(store_id, timeout_s, copying=copying)
-
-    def reach(self, entry: int, timeout_s: float) -> None:
-        """Let this node know what a client has seen of the catalog on another one."""
-        system = self.database.node.system
-        if entry > system.applier.newest:
-            system.catch_up(timeout_s)
-
-    def _forget(self) -> None:
-        """Forget the stores that were removed. This examines each store once for each new one."""
-        for store_id, store in list(self._stores.items()):
-            if store.ended is not None:
-                self._stores.pop(store_id, None)
-        self._forget_at = 2 * len(self._stores) + FORGET_AT
-
-    def store(
-        self, store_id: str, incarnation: int | None, *, copying: bool = True
-    ) -> EmbeddedStore:
-        """The store of a call; raises StoreRemoved if another one has its id now."""
+    async def identify(self, scope: Scope) -> Identity:
+        """Return the sender of an ASGI request. Raises and audits Unauthenticated, AccessDenied."""
+        host = str((scope.get("client") or ("",))[0])
         try:
-            found = self.find(store_id, copying=copying)
-        except StoreNotFound as error:
-            if incarnation is None:
-                raise
-            raise StoreRemoved(str(error)) from None
-        if incarnation is not None and found.incarnation != incarnation:
-            raise StoreRemoved(
-                f"store {store_id!r} was removed; another one with this id exists now: get a new "
-                "handle with store()"
-            )
-        return found
-
-    def is_special(self, command: Command) -> bool:
-        """Whether a command may need room on a full disk, which a thread makes."""
-        return isinstance(command, full_disk.FREEING)
-
-    def needs_newer_copy(self, request: a.Request[Any]) -> bool:
-        """Whether a request copies or seals a store whose last events only other nodes have."""
-        match request:
-            case (
-                files.WriteBackup(store_id=store_id)
-                | a.CopyStore(source=store_id)
-                | a.RemoveStore(store_id=store_id)
-            ):
-                found = self.database.node.running(store_id)
-                return found is not None and found.halted
-            case _:
-                return False
-
-    def catch_up_for(self, request: a.Request[Any], *, is_last: bool) -> None:
-        """Let a backup or a copy have the events that were acknowledged on other nodes.
-
-        Raises StoreStarting if that fails, so that another node is asked. But when a store has no
-        majority, or no other node could help (`is_last`), a backup is needed most: then it has
-        what this node has.
-        """
-        match request:
-            case files.WriteBackup(store_id=store_id) | a.CopyStore(source=store_id):
-                runtime = self._shared(store_id)
-            case _:
-                return
-        if runtime is None or runtime.halted:  # see `needs_newer_copy`
-            return
-        try:
-            runtime.catch_up(CATCH_UP_S)
+            if self._authenticate is None:
+                return await self.tokens.identify(scope)
+            identity = self._authenticate(scope)
+            if identity is None:
+                raise Unauthenticated("the client is not known")
         except PyesdbError as error:
-            if isinstance(request, a.CopyStore) or not (is_last or self._is_stale(runtime)):
-                raise StoreStarting(
-                    f"the last events of store {store_id!r} may be missing: try again ({error})",
-                    begun=False,
-                ) from None
-            logger.warning("the backup of store %s may lack the last events: %s", store_id, error)
+            if isinstance(error, AccessDenied):
+                self.shared.refusals.add(asyncio.get_running_loop(), UNKNOWN, host, str(error))
+            shown = self.shared.paths.error(error, None)
+            raise shown from (None if shown is error else error)
+        return identity._replace(host=identity.host or host)
 
-    def _shared(self, store_id: str) -> StoreRuntime | None:
-        """This node's copy of a store of a cluster; None if it has none."""
-        node = self.database.node
-        if node.replication is None or store_id == SYSTEM:
-            return None
+    def connect(self, identity: Identity, address: str, observer: Observer | None = None) -> Caller:
+        """Add a client to the share of its token. Raises Unavailable if it cannot be served."""
+        if not self.ready:
+            raise Unavailable("the server is stopping")
+        observer = observer or Observer()
+        caller = Caller(self.shared, self._workings, identity, address, observer, self.callers)
+        if self._watching is None or self._watching.done():
+            self._watching = asyncio.create_task(self._watch())
+        self._check_token(caller)
+        return caller
+
+    def _check_token(self, caller: Caller) -> None:
+        if self._authenticate is None and not self.tokens.accepts(caller.client.identity):
+            caller.end(Unauthenticated("the token was removed or replaced: connect with a new one"))
+
+    async def _watch(self) -> None:
+        """End the connections that are stuck, or whose token was removed by any process."""
+        changes = self.shared.database.node.system.changes
+        waiter = AsyncWaiter(asyncio.get_running_loop())
         try:
-            return node.runtime(store_id)
-        except PyesdbError:  # the request meets it, too
-            return None
+            while self.callers:
+                changes.head.add(waiter)
+                try:
+                    await self.tokens.refresh()
+                except Ended:
+                    return
+                except PyesdbError as error:
+                    logger.warning("the access tokens cannot be read: %s", error)
+                    await asyncio.sleep(_RETRY_S)
+                    continue
+                for caller in list(self.callers):
+                    self._check_token(caller)
+                    caller.check()
+                await waiter.wait(_CHECK_S)
+        finally:
+            changes.head.discard(waiter)
 
-    def _is_stale(self, runtime: StoreRuntime) -> bool:
-        return self.database.administer(a.DescribeStore(runtime.store_id)).stale_since is not None
+    def report_unreachable(self, count: int) -> None:
+        """From any thread: notify clients of the number of nodes that this one cannot reach."""
+        before, self.shared.meter.unheard = self.shared.meter.unheard or 0, count
+        if count != before:
+            for caller in list(self.callers):
+                caller.client.post(caller.observer.cluster_changed)
 
-    def administer(self, request: a.Request[Any], told: OnProgress | None) -> Any:
-        """The answer to a request about stores, or about this server."""
-        if isinstance(request, a.ListClients):
-            return self.meter.clients()
-        if isinstance(request, a.DescribeServer):
-            return replace(self.database.administer(request), certificate=self.meter.certificate())
-        if self.overview is not None and isinstance(request, _OF_CLUSTER):
-            return self.overview.answer(request, told)
-        if self.recovery is not None and isinstance(request, _OF_RECOVERY):
-            return self.recovery.answer(request)
-        return self.database.administer(request, told)
-
-    def figures(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
-        """The figures of the stores that `visible` accepts, also of those that other nodes have."""
-        own = self.database.figures(visible)
-        return own if self.overview is None else self.overview.figures(own, visible)
-
-    def guard(self, identity: Identity, needs: list[Need], loop: asyncio.AbstractEventLoop) -> None:
-        """Raise AccessDenied, and record it, unless a client has all of these rights."""
-        try:
-            identity.check(needs)
-        except AccessDenied:
-            for right, store_id in needs:
-                if not identity.may(right, store_id):
-                    reason = f"{right} {store_id[:64]}"
-                    self.refusals.add(loop, identity.name, identity.host, reason)
-            raise
+    async def drain(self, is_forced: Callable[[], bool]) -> None:
+        """Refuse new calls, ask clients to reconnect, and wait for the calls in flight."""
+        self.ready, self.shared.stopping = False, True
+        for caller in self.callers:
+            caller.observer.leave()
+        end = time.monotonic() + DRAIN_S
+        while any(caller.busy for caller in self.callers) and not is_forced():
+            if time.monotonic() > end:
+                logger.warning("the server ends before all calls were answered")
+                return
+            await asyncio.sleep(_DRAIN_CHECK_S)
 
     def close(self) -> None:
-        """End the threads, after their queries, and delete what was transferred."""
-        self.closed = True
-        self.pool.close()
-        self.refusals.close()
-        self.transfers.close()
+        """End the threads, and record the last refusals."""
+        self.shared.close()
+        self.tokens.close()

@@ -34,13 +34,6 @@ WAITING_OF_ONE = THREADS // 2
 """Calls that may wait: for a store that is being created, or for another process."""
 LONG_OF_ONE = 4
 """How much long work of one token runs at once."""
-CONNECTIONS_MAX = 10_000
-TAKEN_BY_ONE = 128 << 20
-"""Bytes of calls that all clients of a token have unanswered. Then only those without another call
-may send one."""
-OWED_BY_ONE = 64 << 20
-"""Bytes of answers that all clients of a token have not read. Then only those that have read
-everything get another large answer."""
 
 SMALL_BYTES = 16 << 10
 """The size of a small call at most."""
@@ -272,12 +265,12 @@ def _on_thread(work: Work) -> None:
 class Shares:
     """The shares of all tokens."""
 
-    def __init__(self, pool: Pool) -> None:
+    def __init__(self, pool: Pool, connections_max: int) -> None:
         self._pool = pool
         self._recent = Recent()
         self._by_name: dict[str, Share] = {}
         self._connections = 0
-        self.connections_max = CONNECTIONS_MAX
+        self.connections_max = connections_max
 
     def join(self, identity: Identity) -> Share:
         """Count a new connection; raises Unavailable if there are too many."""

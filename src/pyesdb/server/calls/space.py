@@ -17,7 +17,7 @@ RESERVE_BYTES, RESERVE_PART = 1 << 30, 20
 """The disk space that stays free unless the settings say otherwise; on a smaller disk a 20th."""
 
 
-class Claim:
+class SpaceClaim:
     """The disk space that one backup may use."""
 
     def __init__(self, owner: str, *, is_limited: bool) -> None:
@@ -35,14 +35,14 @@ class Claim:
 class Space:
     """The disk of a database, as far as backups on their way may use it."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, most_of_one: int | None, kept: int | None) -> None:
         self._folder = folder
-        self.most_of_one: int | None = None
+        self.most_of_one = most_of_one
         """Bytes of backups that one token may have on their way (`max_transfer_bytes`)."""
-        self.kept: int | None = None
+        self.kept = kept
         """Bytes that stay free on the disk (`keep_free_bytes`)."""
         self._mutex = threading.Lock()
-        self._claims: set[Claim] = set()
+        self._claims: set[SpaceClaim] = set()
 
     def _room(self) -> int:
         """Bytes that may still be written."""
@@ -51,7 +51,7 @@ class Space:
         kept = min(RESERVE_BYTES, disk.total // RESERVE_PART) if self.kept is None else self.kept
         return disk.free - kept
 
-    def claim(self, claim: Claim, size: int, needed: int) -> None:
+    def claim(self, claim: SpaceClaim, size: int, needed: int) -> None:
         """Let a backup of some size use disk space. Raises LimitExceeded, DiskFull."""
         with self._mutex:
             others = self._claims - {claim}
@@ -75,13 +75,13 @@ class Space:
         if size > self._room():
             raise _full("this backup any more")
 
-    def release(self, claim: Claim) -> None:
+    def release(self, claim: SpaceClaim) -> None:
         """The backup is deleted, or is a store now."""
         with self._mutex:
             self._claims.discard(claim)
 
 
-def _too_much(claim: Claim, most: int, wanted: int) -> LimitExceeded:
+def _too_much(claim: SpaceClaim, most: int, wanted: int) -> LimitExceeded:
     return LimitExceeded(
         f"the backups that clients of {claim.owner!r} fetch and send at once would have "
         f"{wanted:,} bytes, and {most:,} are allowed: wait until the others have ended, or ask an "

@@ -22,7 +22,7 @@ from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError, Unavail
 from pyesdb.node.copies.backup import write_backup
 from pyesdb.node.recovery import drafts
 from pyesdb.server.access.templates import check_template
-from pyesdb.server.calls.space import Claim, Space
+from pyesdb.server.calls.space import Space, SpaceClaim
 from pyesdb.sqlite.archive import read_manifest
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.wire import files
@@ -48,7 +48,7 @@ COPIES = 2
 Told = Callable[[int, int], None]
 
 
-class Connection(Protocol):
+class TransferConnection(Protocol):
     """That of the client which uses a transfer."""
 
     closed: bool
@@ -56,18 +56,18 @@ class Connection(Protocol):
     """Whether the client will not connect again."""
 
 
-class Client(NamedTuple):
+class TransferClient(NamedTuple):
     """Who makes a call. `guard` raises AccessDenied unless the client has these rights."""
 
     identity: Identity
-    connection: Connection
+    connection: TransferConnection
     guard: Callable[[list[Need]], None]
 
 
 class Transfer:
     """One file on its way."""
 
-    def __init__(self, node: Node, client: Client) -> None:
+    def __init__(self, node: Node, client: TransferClient) -> None:
         self.mutex = threading.Lock()
         self.used = time.monotonic()
         """When its client made a call last, or was lost."""
@@ -77,7 +77,7 @@ class Transfer:
         self.restoring = False
         """Whether a store is made of it, which goes on without the client."""
         limited = "admin" not in client.identity.rights
-        self.claim = Claim(client.identity.name, is_limited=limited)
+        self.claim = SpaceClaim(client.identity.name, is_limited=limited)
         self._stack = ExitStack()
         folder = self._stack.enter_context(drafts.new_draft(node)).folder
         self.path = Path(os.path.abspath(folder / "backup"))
@@ -135,9 +135,9 @@ class Transfer:
 class Transfers:
     """The transfers of all clients, by client and id."""
 
-    def __init__(self, database: EmbeddedDatabase) -> None:
+    def __init__(self, database: EmbeddedDatabase, space: Space) -> None:
         self._database = database
-        self.space = Space(database.node.layout.base)
+        self.space = space
         self._mutex = threading.Lock()
         self._known: dict[tuple[str, bytes], Transfer] = {}
         self._failed: dict[tuple[str, bytes], PyesdbError] = {}
@@ -145,7 +145,7 @@ class Transfers:
         self._timed = False
         """Whether the timer will call `_on_time`."""
 
-    def answer(self, client: Client, request: files.TransferRequest, told: Told) -> Any:
+    def answer(self, client: TransferClient, request: files.TransferRequest, told: Told) -> Any:
         """Carry out one step of a transfer. After an error its file is deleted."""
         key = client.identity.name, request.transfer
         try:
@@ -174,7 +174,9 @@ class Transfers:
             if len(self._failed) > MOST:
                 del self._failed[next(iter(self._failed))]
 
-    def _write_backup(self, client: Client, request: files.WriteBackup, told: Told) -> BackupInfo:
+    def _write_backup(
+        self, client: TransferClient, request: files.WriteBackup, told: Told
+    ) -> BackupInfo:
         self._begin(client, request)
         node = self._database.node
         with self._using(client, request) as transfer, _named(transfer.path, request.name):
@@ -194,7 +196,7 @@ class Transfers:
                 transfer.claim.size = transfer.claim.needed = transfer.claim.used = size
             return replace(transfer.written, path=request.name)
 
-    def _send(self, client: Client, request: files.SendPart) -> int:
+    def _send(self, client: TransferClient, request: files.SendPart) -> int:
         if "manage" not in client.identity.rights:
             raise AccessDenied(f"{client.identity.name} may not restore backups")
         if not request.part.offset:
@@ -202,7 +204,7 @@ class Transfers:
         with self._using(client, request) as transfer:
             return transfer.write(request.part, request.total, self.space)
 
-    def _restore(self, client: Client, request: files.RestoreSent, told: Told) -> str:
+    def _restore(self, client: TransferClient, request: files.RestoreSent, told: Told) -> str:
         node = self._database.node
         with self._using(client, request) as transfer, _named(transfer.path, request.name):
             transfer.restoring = True
@@ -227,7 +229,7 @@ class Transfers:
 
     # -- their life
 
-    def _begin(self, client: Client, request: files.TransferRequest) -> None:
+    def _begin(self, client: TransferClient, request: files.TransferRequest) -> None:
         """Make a transfer, unless its client has begun it before."""
         key = client.identity.name, request.transfer
         with self._mutex:
@@ -242,7 +244,7 @@ class Transfers:
                 self._timed = timer().at(time.monotonic() + CHECK_S, self._on_time)
 
     @contextmanager
-    def _using(self, client: Client, request: files.TransferRequest) -> Generator[Transfer]:
+    def _using(self, client: TransferClient, request: files.TransferRequest) -> Generator[Transfer]:
         key = client.identity.name, request.transfer
         found = self._known.get(key)
         if found is None:
@@ -273,7 +275,7 @@ class Transfers:
             if self._known.get(key) is found:
                 del self._known[key]
 
-    def left(self, connection: Connection) -> None:
+    def left(self, connection: TransferConnection) -> None:
         """A connection has ended. Called on the event loop."""
         now = time.monotonic()
         for transfer in list(self._known.values()):

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pyesdb.model.queries import Page
     from pyesdb.node.node import Node
     from pyesdb.server.access.rights import Identity
-    from pyesdb.server.calls.service import Service
+    from pyesdb.server.calls.shared import Shared
 
 DEFAULT = "default"
 """The default store of a client that may not know which one the server has."""
@@ -36,17 +36,17 @@ _OTHER_ID = ("as", "from")
 
 
 def administer(
-    service: Service,
+    shared: Shared,
     identity: Identity,
     request: a.Request[Any],
     told: Callable[[int, int], None] | None,
 ) -> Any:
     """The answer to a request, as far as it concerns stores that the client may see."""
     if isinstance(request, a.ListFigures) and not identity.speaks_for_others:
-        return service.figures(identity.sees)
+        return shared.figures(identity.sees)
     if "admin" in identity.rights:
-        return service.administer(request, told)
-    node = service.database.node
+        return shared.administer(request, told)
+    node = shared.database.node
     match request:
         case a.ListStores():
             return listing.list_stores(
@@ -59,14 +59,14 @@ def administer(
         case a.SummarizeCatalog():
             return _summary(node, identity)
         case a.ListClients():
-            return [found for found in service.meter.clients() if found.name == identity.name]
+            return [found for found in shared.meter.clients() if found.name == identity.name]
         case a.Audit():
             return _audit(node, identity, request)
         case a.CreateStore(template=str(name)) | a.UpdateStore(settings={"template": str(name)}):
             check_template(node, identity, name)
         case _:
             pass
-    return service.administer(request, told)
+    return shared.administer(request, told)
 
 
 def default_store(database: EmbeddedDatabase, identity: Identity) -> str:

@@ -8,14 +8,129 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+import msgspec
+from msgspec.structs import replace
+
+from pyesdb.embedded.store import EmbeddedStore
+from pyesdb.model import limits
+from pyesdb.model.errors import Ended, PyesdbError, RequestError, StoreRemoved
+from pyesdb.server.calls.call import ERRORS_OF_ONE_NODE, ClientCall, ClientState, Reply
+from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
     from pyesdb.client.store import RemoteStore
     from pyesdb.concurrency.signals import Signal
-    from pyesdb.embedded.store import EmbeddedStore
+
+RETRY_S, SEARCH_MS = 1.0, 15_000
+"""The pause between searches for another replica to watch, and the deadline of one search."""
+
+_watch = msgspec.msgpack.Decoder(m.Watch)
+
+
+class ClientWatches:
+    """The watches of one client. In a cluster, `restart` moves a watch to another replica."""
+
+    def __init__(
+        self, client: ClientState, restart: Callable[[m.Call, Reply], object] | None
+    ) -> None:
+        self._client, self._restart = client, restart
+        self._watchers: dict[tuple[str, int], tuple[Watcher, int]] = {}
+        """The watcher of each store, and the number of the call that asked for it."""
+        self._subscriptions = self._restarts = 0
+
+    def start(self, call: ClientCall, store: EmbeddedStore | RemoteStore | None = None) -> None:
+        """Begin, replace or end the watch on a store, which may be the replica of another node."""
+        sent = call.sent
+        self._client.guard([("read", sent.store)])
+        try:
+            wanted: m.Watch = call.value(_watch.decode)
+        except msgspec.MsgspecError as error:
+            raise RequestError(f"this is no watch: {error}") from None
+        store = store or self._client.shared.known(sent.store, sent.incarnation)
+        if store is None:
+            call.on_thread(self._look_up)
+            return
+        if sent.incarnation not in (None, store.incarnation):
+            raise StoreRemoved(f"store {sent.store!r} was removed; another one with this id exists")
+        key, most = (store.store_id, store.incarnation), limits.CLIENT_SUBSCRIPTIONS_MAX
+        if key not in self._watchers or self._watchers[key][1] <= sent.n:  # else it was overtaken
+            self._stop(key)
+            if self._subscriptions + len(wanted.subscriptions) > most:
+                raise RequestError(f"a client may watch {most:,} subscriptions")
+            if wanted.on:
+                self._add(call, store, wanted)
+        call.succeed(None, store.runtime if isinstance(store, EmbeddedStore) else None)
+
+    def _look_up(self, call: ClientCall) -> None:
+        call.on_loop(self.start, call.store())
+
+    def _add(self, call: ClientCall, store: EmbeddedStore | RemoteStore, wanted: m.Watch) -> None:
+        client, key = self._client, (store.store_id, store.incarnation)
+        reply = call.reply.original if isinstance(call.reply, _Restarted) else call.reply
+
+        def report() -> m.Changed | None:
+            halted = isinstance(store, EmbeddedStore) and store.runtime.halted
+            if self._restart is None or not (halted or isinstance(store.ended, ERRORS_OF_ONE_NODE)):
+                return watcher.report(client.shown)
+            if key in self._watchers and self._watchers[key][0] is watcher:
+                self._stop(key)
+                pause = RETRY_S if call.sent.n < 0 else 0.0  # other nodes may have nothing better
+                client.loop.call_later(pause, self.watch_again, call.encoded(), reply)
+            return None
+
+        watcher = Watcher(store, wanted.subscriptions, lambda _: client.post(reply.changed, report))
+        self._watchers[key] = watcher, call.sent.n
+        self._subscriptions += watcher.count
+        watcher.start()
+
+    def _stop(self, key: tuple[str, int]) -> None:
+        if key in self._watchers:
+            watcher, _ = self._watchers.pop(key)
+            self._subscriptions -= watcher.count
+            watcher.stop()
+
+    def watch_again(self, sent: m.Call, reply: Reply) -> None:
+        """Repeat a watch under a negative number, unless the client has sent a newer one."""
+        is_replaced = (sent.store, sent.incarnation) in self._watchers
+        if self._restart is not None and not is_replaced and not self._client.closed:
+            self._restarts += 1
+            again = replace(sent, n=-self._restarts, left_ms=SEARCH_MS)
+            self._restart(again, _Restarted(self, reply))
+
+    def close(self) -> None:
+        """End all watches."""
+        for key in list(self._watchers):
+            self._stop(key)
+
+
+class _Restarted:
+    """The reply to a watch that the server repeats. The client learns only that a store ended."""
+
+    is_idle = False
+
+    def __init__(self, watches: ClientWatches, original: Reply) -> None:
+        self._watches, self.original = watches, original
+        self.changed, self.flush = original.changed, original.flush
+
+    @property
+    def is_slow(self) -> bool:
+        return self.original.is_slow
+
+    def _ignore(self, *_: Any, **__: Any) -> None:
+        pass
+
+    encode = result = progress = _ignore
+
+    def error(self, call: ClientCall, error: PyesdbError) -> None:
+        sent = call.sent
+        if isinstance(error, Ended):
+            failed = m.Failed(sent.n, error.code, str(error), codec.encode_fields(error))
+            self.changed(lambda: m.Changed(sent.store, sent.incarnation or 0, 0, ended=failed))
+        else:
+            call.client.loop.call_later(RETRY_S, self._watches.watch_again, sent, self.original)
 
 
 class _Waiter:
@@ -42,11 +157,8 @@ class Watcher:
         store: EmbeddedStore | RemoteStore,
         subscriptions: tuple[int, ...],
         send: Callable[[Watcher], None],
-        call: m.Call | None = None,
     ) -> None:
-        """`store`: perhaps the copy of another node. `call`: who asked for it."""
-        self.call = call
-        self.key = store.store_id, store.incarnation
+        """`store`: perhaps the copy of another node."""
         self.count = len(subscriptions)
         self.store = store
         self._send = send
@@ -109,7 +221,7 @@ class Watcher:
     def wait_until_left(self, end: float) -> None:
         """It holds nothing."""
 
-    def report(self, shown: Callable[[BaseException], BaseException]) -> bytes:
+    def report(self, shown: Callable[[BaseException], BaseException]) -> m.Changed:
         """On the event loop: register again, then say how far the store is.
 
         `shown(error)`: an error as the client may read it.
@@ -125,6 +237,4 @@ class Watcher:
         subscriptions = tuple(w.subscription for w in woken if w.subscription is not None)
         failed = None if ended is None else m.Failed(0, ended.code, str(shown(ended)))
         position = store.changes.head.position
-        return m.encode(
-            m.Changed(store.store_id, store.incarnation, position, subscriptions, failed, reset)
-        )
+        return m.Changed(store.store_id, store.incarnation, position, subscriptions, failed, reset)

@@ -14,7 +14,7 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
 from pyesdb.server.monitoring.spans import record, tracer
@@ -25,9 +25,6 @@ if TYPE_CHECKING:
 
     from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.server.access.rights import Identity
-
-Operation = Literal["append", "command", "query", "request", "job", "find"]
-"""Appends, other commands, reads, requests about stores, long work, looking for a store."""
 
 STORES_MAX = 1000
 """Stores with series of their own: those that were used first, then by id."""
@@ -56,7 +53,7 @@ class _Calls:
         self.seconds = 0.0
 
 
-class Client(Protocol):
+class ListedClient(Protocol):
     """A connection."""
 
     def figures(self) -> ClientFigures:
@@ -67,25 +64,30 @@ class Client(Protocol):
 class Meter:
     """Counts the calls of all clients. `stores`: the ids of the stores that clients have found."""
 
-    def __init__(self, stores: Collection[str]) -> None:
+    def __init__(
+        self,
+        stores: Collection[str],
+        certificate: Callable[[], CertificateState | None] = lambda: None,
+        backups: Mapping[str, float] | None = None,
+    ) -> None:
         self._found = stores
         self._tracer = tracer()
-        self.connected: set[Client] = set()
+        self.connected: set[ListedClient] = set()
         self.connections = 0
         """How many there were since the start."""
         self.stores: dict[str, dict[str, _Calls]] = {}
         self.latency: dict[str, list[int]] = {}
         self.calls: dict[str, _Calls] = {}
-        self.backups: Mapping[str, float] | None = None
+        self.backups = backups
         """When the newest backup of each store was begun; None: this server makes none."""
         self.unheard: int | None = None
         """How many nodes of its cluster this one does not hear; None: it has no cluster."""
-        self.certificate: Callable[[], CertificateState | None] = lambda: None
+        self.certificate = certificate
         """The certificate in use; None: this server has no TLS."""
         self.errors: Counter[str] = Counter()
         """By code: refusals by the rules of a store, too."""
 
-    def connect(self, client: Client) -> None:
+    def connect(self, client: ListedClient) -> None:
         """Count a new connection."""
         self.connected.add(client)
         self.connections += 1

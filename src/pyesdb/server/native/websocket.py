@@ -18,7 +18,7 @@ from websockets.frames import CloseCode, Frame
 from websockets.protocol import State
 
 from pyesdb.server.listening import Listener
-from pyesdb.server.native.session import DIRECT
+from pyesdb.server.native.sending import DIRECT
 from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, binary
 
 FRAGMENTS_MAX = 4096
@@ -29,7 +29,7 @@ _ALIVE_S = 1.0
 """How often a client gets a sign of life while its long message arrives: its pings wait behind."""
 
 
-class WebSocket(WebSocketsSansIOProtocol):
+class ServerWebSocket(WebSocketsSansIOProtocol):
     """A connection of a client."""
 
     listener: Listener
@@ -46,18 +46,18 @@ class WebSocket(WebSocketsSansIOProtocol):
         self._alive: TimerHandle | None = None
 
     def take_with(self, take: Callable[[bytes], bool]) -> None:
-        """See `session.Direct`."""
+        """See `sending.Direct`."""
         self._take = take
 
     def send_now(self, data: bytes) -> bool:
-        """See `session.Direct`."""
+        """See `sending.Direct`."""
         if self.conn.state is not State.OPEN or self.transport.get_write_buffer_size():
             return False
         self.transport.write(binary(data, masked=False))
         return True
 
     def unsent_bytes(self) -> int:
-        """See `session.Direct`."""
+        """See `sending.Direct`."""
         if self.transport.is_closing():
             return 0
         queued = 0
@@ -128,7 +128,7 @@ class WebSocket(WebSocketsSansIOProtocol):
 def websockets_of(listener: Listener) -> type[WebSocketsSansIOProtocol]:
     """The WebSockets of one port."""
 
-    class Accepted(WebSocket):
+    class Accepted(ServerWebSocket):
         pass
 
     Accepted.listener = listener

@@ -184,6 +184,10 @@ class WriteQueue(WaitingCalls):
     called after its COMMIT and before its calls are answered.
     """
 
+    halted = needs_copy = False
+    stopped: PyesdbError | None = None
+    """As in `Proposer`. A local store has no replicated log that it could fall behind."""
+
     def __init__(
         self,
         applier: Applier,
@@ -250,6 +254,13 @@ class WriteQueue(WaitingCalls):
         finally:
             deadlines.discard(call)
         return self._answer_of(call)
+
+    def post_on(
+        self, _loop: AbstractEventLoop, call: RemoteCall, pace: Callable[[], int], /
+    ) -> None:
+        """Queue a command on the running loop. `pace` sets the size of the next batches."""
+        self.pace = pace
+        self.post(call)
 
     def post(self, call: PostedCall | RemoteCall) -> None:
         """Queue a command without waiting for its outcome; `call.on_done` gets it."""

@@ -176,8 +176,10 @@ class Proposer(WaitingCalls):
         self._enqueue(call)
         self._send_without_waiting()
 
-    def post_on(self, loop: AbstractEventLoop, call: RemoteCall) -> None:
-        """Do the same on the running loop. The calls of one of its turns share a batch."""
+    def post_on(
+        self, loop: AbstractEventLoop, call: RemoteCall, _pace: Callable[[], int], /
+    ) -> None:
+        """Queue a command on the running loop. The calls of one turn of the loop share a batch."""
         self._enqueue(call)
         if self._gathering is not loop:
             self._gathering = loop

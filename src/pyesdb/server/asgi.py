@@ -1,0 +1,27 @@
+"""The types of ASGI, and helpers that all protocols need."""
+
+from collections.abc import Awaitable, Callable, MutableMapping
+from http import HTTPStatus
+from typing import Any
+
+from pyesdb.model.errors import AccessDenied, PyesdbError, Unauthenticated
+
+Scope = MutableMapping[str, Any]
+Message = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
+
+
+def address_of(scope: Scope) -> str:
+    """Return the host and port of the other end, which may be a proxy."""
+    host, port = scope.get("client") or ("", 0)
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def status_of(error: PyesdbError) -> int:
+    """Return the HTTP status for a client that was not admitted."""
+    if isinstance(error, Unauthenticated):
+        return HTTPStatus.UNAUTHORIZED
+    return (
+        HTTPStatus.FORBIDDEN if isinstance(error, AccessDenied) else HTTPStatus.SERVICE_UNAVAILABLE
+    )

@@ -1,0 +1,368 @@
+"""One call of a client, from its start to its answer, and the state that a client's calls share.
+
+Methods run on the event loop, unless they say that any thread may call them.
+
+Invariants:
+- Each call is answered at most once, and exactly once if its client stays connected.
+- A client that does not read its answers uses a bounded amount of memory and delays no other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from pyesdb.model import administration as a
+from pyesdb.model import errors as e
+from pyesdb.model import queries as q
+from pyesdb.model.commands import Command, weight
+from pyesdb.server.calls import visible
+from pyesdb.server.calls.shares import SMALL_BYTES, Work
+from pyesdb.store.writing.pending import LoopDeadlines
+from pyesdb.telemetry.log import logger
+from pyesdb.wire import codec
+from pyesdb.wire import messages as m
+
+if TYPE_CHECKING:
+    from pyesdb.embedded.store import EmbeddedStore
+    from pyesdb.server.access.rights import Identity, Need
+    from pyesdb.server.calls.shared import Shared
+    from pyesdb.store.runtime import StoreRuntime
+
+RETRY_S = 0.5
+"""How long a client waits before it resends a call that a stopping server has refused."""
+
+ERRORS_OF_ONE_NODE = (
+    e.ConnectionLost, e.Corrupt, e.DatabaseClosed, e.DiskFull, e.LeaderUnavailable, e.NewerFormat,
+    e.OutcomeUnknown, e.StoreFailed, e.StoreStarting,
+)  # fmt: skip
+"""Another node may answer the same call without such an error. OutcomeUnknown is among them because
+a replica can stop while a command is in flight."""
+
+_KINDS: dict[Any, m.Kind] = {
+    q.Query: "query", a.Request: "request", a.Job: "job", m.Find: "find", m.Watch: "watch",
+    Command: "command",
+}  # fmt: skip
+
+Report = Callable[[], m.Changed | None]
+"""Returns the current state of a watched store, or None if there is nothing to send."""
+
+
+class Invocation(NamedTuple):
+    """A call that is already decoded. The fields after `value` are those of `messages.Call`."""
+
+    value: Command | q.Query[Any] | a.Request[Any] | a.Job[Any] | m.Find | m.Watch
+    store: str = ""
+    incarnation: int | None = None
+    """The result of a `Find`. Without it, each call looks up its store on a thread."""
+    left_ms: int = 30_000
+    applied: int = 0
+    trace: str = ""
+    id: bytes = b""
+    again: bool = False
+
+
+class Reply(Protocol):
+    """How a protocol answers. One object may serve a single call, or all calls of a connection."""
+
+    @property
+    def is_slow(self) -> bool:
+        """True if the client must read before it gets more. Call `Caller.resume` when it has."""
+        ...
+
+    @property
+    def is_idle(self) -> bool:
+        """True if the client has read everything, and the event loop is the server's own."""
+        ...
+
+    def encode(self, call: ClientCall, value: Any) -> Any:
+        """Convert a value for `result`. Any thread may call this."""
+
+    def result(self, call: ClientCall, encoded: Any, applied: int) -> None:
+        """Receive the answer, and the number of the last log entry that it reflects."""
+
+    def error(self, call: ClientCall, error: e.PyesdbError) -> None:
+        """Receive the error of a call, in the form that the client may see."""
+
+    def progress(self, call: ClientCall, done: int, total: int) -> None:
+        """Receive the progress of long work."""
+
+    def changed(self, report: Report) -> None:
+        """A watched store has changed. Call `report` when ready to send; that rearms the watch."""
+
+    def flush(self) -> None:
+        """Send what was received since the last flush, such as all answers of one commit."""
+
+
+class Pending(Protocol):
+    """What a call waits for: a write queue, a running request or another node."""
+
+    def cancel(self) -> None:
+        """Withdraw the call, if that is still possible."""
+
+
+class ClientState:
+    """What the calls of one client share."""
+
+    def __init__(self, shared: Shared, identity: Identity) -> None:
+        self.shared = shared
+        self.identity = identity
+        self.share = shared.shares.join(identity)
+        self.version = ""
+        """The version of the client's package."""
+        self.loop = asyncio.get_running_loop()
+        self.calls: set[ClientCall] = set()
+        self.bytes = 0
+        """The size of the calls in flight."""
+        self.deadlines = LoopDeadlines(self.loop, ClientCall.cancel)
+        self.closed = False
+        self.gone = False
+        """True if the client will not reconnect: it closed the connection, or was refused."""
+        self.unflushed: set[Reply] = set()
+        self._thread = threading.get_ident()
+        self._mutex = threading.Lock()
+        self._posted: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
+        self._held: list[Work] = []
+        """Work that waits until the client has read its answers."""
+
+    def post(self, function: Callable[..., None], *arguments: Any) -> None:
+        """From any thread: call a function on the loop. Posts in a row wake the loop once."""
+        with self._mutex:
+            self._posted.append((function, arguments))
+            if len(self._posted) > 1:
+                return
+        is_on_loop = threading.get_ident() == self._thread
+        try:
+            (self.loop.call_soon if is_on_loop else self.loop.call_soon_threadsafe)(self._deliver)
+        except RuntimeError:
+            pass  # the loop is closed, and so is the connection
+
+    def _deliver(self) -> None:
+        with self._mutex:
+            posted, self._posted = self._posted, deque()
+        for function, arguments in posted:
+            function(*arguments)
+        while self.unflushed:
+            self.unflushed.pop().flush()
+
+    def hold_if_slow(self, reply: Reply, work: Work) -> bool:
+        """From any thread: keep work for `resume` if the client is slow. Returns True if so."""
+        with self._mutex:
+            if is_slow := reply.is_slow:
+                self._held.append(work)
+            return is_slow
+
+    def resume(self) -> None:
+        """Release the work that waited for the client to read."""
+        with self._mutex:  # even if nothing seems held: a thread may be about to add work
+            held, self._held = self._held, []
+        for work in held:
+            work()
+
+    def guard(self, needs: list[Need]) -> None:
+        """From any thread: raise and audit AccessDenied unless the client has all these rights."""
+        try:
+            self.identity.check(needs)
+        except e.AccessDenied:
+            name, host = self.identity.name, self.identity.host
+            for right, store_id in needs:
+                if not self.identity.may(right, store_id):
+                    self.shared.refusals.add(self.loop, name, host, f"{right} {store_id[:64]}")
+            raise
+
+    def shown(self, error: BaseException) -> e.PyesdbError:
+        """Return an error as the client may see it. An unexpected one is logged and hidden."""
+        found = self.shared.paths.error(visible.without_others(error, self.identity), self.identity)
+        if isinstance(found, e.PyesdbError):
+            return found
+        logger.error("a call of a client failed", exc_info=found)
+        return e.Internal("The server failed to answer. Its log says why.")
+
+    def close(self) -> None:
+        """Release the client's share. Its calls in flight are not answered."""
+        self.closed = True
+        self.shared.shares.leave(self.share)
+        for call in self.calls:
+            self.share.ended(call.size)
+        self.calls.clear()
+        self._held.clear()
+        self.shared.transfers.left(self)
+
+
+class ClientCall:
+    """The state of one call. `sent` has a body only if the call arrived encoded."""
+
+    __slots__ = (
+        "_value", "began", "cancelled", "client", "forward", "is_large", "operation", "pending",
+        "reply", "sent", "size",
+    )  # fmt: skip
+
+    def __init__(self, client: ClientState, what: m.Call | Invocation, reply: Reply) -> None:
+        self._value: Any = None
+        if isinstance(what, m.Call):
+            size = len(what.body)
+        else:
+            value = self._value = what.value
+            kind = next((of for of in _KINDS if isinstance(value, of)), Command)
+            size = weight(value)[1] if isinstance(value, Command) else 0
+            what = m.Call(0, _KINDS[kind], *what[1:4], b"", *what[4:])
+        self.client, self.sent, self.reply = client, what, reply
+        self.operation: str = what.kind
+        """The label of the call in the metrics."""
+        self.is_large = size > SMALL_BYTES
+        """A large call is decoded and validated on a thread."""
+        self.size = size = size + len(what.store) + len(what.trace) + len(what.id)
+        self.began = time.perf_counter()
+        self.cancelled = False
+        self.pending: Pending | None = None
+        self.forward: Callable[[ClientCall, BaseException | None], None] | None = None
+        """Passes the call to another node. None if this node must answer it."""
+        client.calls.add(self)
+        client.bytes += size
+        client.share.begun(size)
+
+    @property
+    def is_encoded(self) -> bool:
+        """True if the call arrived in the wire format. Its reply then accepts that format, too."""
+        return self._value is None
+
+    def value(self, decode: Callable[[bytes], Any]) -> Any:
+        """Return the command, query, request, job or watch. Raises RequestError."""
+        if self._value is None:
+            return decode(self.sent.body)
+        if isinstance(self._value, codec.LOCAL):  # the wire format cannot express these
+            raise e.RequestError("A client cannot name a path on the server. Transfer the file.")
+        return self._value
+
+    def encoded(self) -> m.Call:
+        """Return the call in the wire format, for another node."""
+        if self._value is None:
+            return self.sent
+        is_request = self.sent.kind == "request"
+        encode: Any = codec.encode_request if is_request else msgspec.msgpack.encode
+        return replace(self.sent, body=encode(self._value))
+
+    @property
+    def waits_for_replica(self) -> bool:
+        """True if the call waits while its store is copied here, as no other node will get it."""
+        return self.forward is None and not self.client.identity.is_forwarded
+
+    def store(self) -> EmbeddedStore:
+        """On a thread: return the store of the call. It may block if no client has used it yet."""
+        sent, copying = self.sent, self.waits_for_replica
+        return self.client.shared.store(sent.store, sent.incarnation, copying=copying)
+
+    def cancel(self) -> None:
+        """Give up the call. A command that is still queued is not stored."""
+        if self.pending is None:
+            self.cancelled = True
+        else:
+            self.pending.cancel()
+
+    def check_wanted(self) -> None:
+        """Raise DeadlineExceeded if the call was cancelled before its work began."""
+        if self.cancelled:
+            raise too_late()
+
+    def attempt(self, step: Callable[..., None], *arguments: Any) -> None:
+        """From any thread: run `step(call, *arguments)`, and fail the call if that raises."""
+        if not self.client.closed:
+            try:
+                step(self, *arguments)
+            except BaseException as error:  # noqa: BLE001  (every call is answered)
+                self.fail(error)
+
+    def on_loop(self, step: Callable[..., None], *arguments: Any) -> None:
+        """From a thread: continue the call with a step on the event loop."""
+        self.client.loop.call_soon_threadsafe(self.attempt, step, *arguments)
+
+    def on_thread(self, step: Callable[..., None], *arguments: Any) -> None:
+        """Continue on a thread, once it is the client's turn and it has read its answers."""
+        share, computes = self.client.share, self.sent.kind == "query" or self.is_large
+        put = share.queries.put if computes else share.waiting.put
+
+        def begin(_: ClientCall) -> None:
+            self.check_wanted()
+            step(self, *arguments)
+
+        def work() -> None:
+            if self.client.hold_if_slow(self.reply, partial(self.on_thread, step, *arguments)):
+                return
+            if computes:
+                share.step(partial(self.attempt, begin))
+            else:
+                self.attempt(begin)
+
+        put(work)
+
+    def report_progress(self, done: int, total: int) -> None:
+        """From any thread: report progress, unless the client is slow."""
+        self.client.post(self._progress, done, total)
+
+    def _progress(self, done: int, total: int) -> None:
+        if self in self.client.calls and not self.reply.is_slow:
+            self.reply.progress(self, done, total)
+            self.client.unflushed.add(self.reply)
+
+    def succeed(self, value: Any, source: StoreRuntime | None = None) -> None:
+        """From any thread: answer with a value, which was read from the store `source`."""
+        encoded = self.reply.encode(self, value)
+        self.client.post(self.finish, encoded, 0 if source is None else source.applier.newest)
+
+    def fail(self, error: BaseException) -> None:
+        """From any thread: end with an error, unless another node may be able to answer."""
+        forward = self.forward
+        if forward is not None and isinstance(error, ERRORS_OF_ONE_NODE):
+            self.client.post(forward, self, error)
+        else:
+            self.refuse(error)
+
+    def refuse(self, error: BaseException) -> None:
+        """From any thread: end with an error."""
+        self.client.post(self._refused, self.client.shown(error))
+
+    def _refused(self, error: e.PyesdbError) -> None:
+        if self._end(error.code, 0):
+            self.reply.error(self, error)
+
+    def finish(self, encoded: Any, applied: int, refusal: str = "") -> None:
+        """In a posted function: deliver the result. `refusal` is the code of a refused command."""
+        if self._end(refusal, len(encoded) if isinstance(encoded, bytes) else 0):
+            self.reply.result(self, encoded, applied)
+
+    def _end(self, code: str, answer_bytes: int) -> bool:
+        """Account for the end of the call. Returns False if it had already ended."""
+        client, sent = self.client, self.sent
+        self.pending = self.forward = None
+        client.deadlines.discard(self)
+        if self not in client.calls:
+            return False
+        client.calls.remove(self)
+        client.bytes -= self.size
+        client.share.ended(self.size, answer_bytes)
+        client.unflushed.add(self.reply)
+        if sent.kind != "watch":
+            seconds = time.perf_counter() - self.began
+            client.shared.meter.count(self.operation, sent.store, seconds, code, sent.trace)
+        return True
+
+
+def too_late() -> e.DeadlineExceeded:
+    """The error for a call whose deadline passed before its work began."""
+    return e.DeadlineExceeded(
+        "the deadline passed while the call waited for its turn; nothing was stored: try again, "
+        "or use a longer timeout="
+    )
+
+
+def stopping() -> e.Unavailable:
+    """The error for a call that a stopping server has not begun."""
+    return e.Unavailable("the server stops: connect again", retry_after=RETRY_S)

@@ -1,0 +1,229 @@
+"""One client of any protocol. It applies the rate limit, then routes each call by its kind."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, NamedTuple
+
+from pyesdb.model import limits
+from pyesdb.model.access import CLUSTER, PEER
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError, Unavailable
+from pyesdb.model.results import ClientFigures
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.access.tokens import catalog_is_stuck
+from pyesdb.server.calls import visible
+from pyesdb.server.calls.call import ClientCall, ClientState, Invocation, Reply, stopping
+from pyesdb.server.calls.commands import ClientCommands
+from pyesdb.server.calls.forwarding import Forwarding, Router
+from pyesdb.server.calls.history import HistoryCheck
+from pyesdb.server.calls.queries import ClientQueries, QuickQueries, find
+from pyesdb.server.calls.requests import RequestRunner, start_job
+from pyesdb.server.calls.watches import ClientWatches
+from pyesdb.telemetry.clock import now_us
+from pyesdb.wire import messages as m
+
+if TYPE_CHECKING:
+    from pyesdb.embedded.database import EmbeddedDatabase
+    from pyesdb.server.calls.shared import ServiceOptions, Shared
+
+
+class Observer:
+    """Events that concern a whole connection. A protocol overrides the ones that it needs."""
+
+    @property
+    def has_unsent(self) -> bool:
+        """True if a stopping server should wait, because answers are not sent yet."""
+        return False
+
+    def check_progress(self) -> None:
+        """Called every few seconds, so that the protocol can end a connection that is stuck."""
+
+    def cluster_changed(self) -> None:
+        """Called when the number of unreachable nodes changes."""
+
+    def leave(self) -> None:
+        """Called when the server begins to stop. Calls in flight are still answered."""
+
+
+class Workings(NamedTuple):
+    """The state of queries, requests and forwarding that outlives a client."""
+
+    quick: QuickQueries
+    requests: RequestRunner
+    forwarding: Forwarding | None
+
+    @classmethod
+    def of(cls, database: EmbeddedDatabase, options: ServiceOptions) -> Workings:
+        """Create the state for one server."""
+        forwarding = options.nodes and Forwarding(options.nodes)
+        return cls(QuickQueries(), RequestRunner(database), forwarding)
+
+
+class Caller:
+    """A connected client, from `Service.connect`. Use it on the event loop only."""
+
+    def __init__(
+        self,
+        shared: Shared,
+        workings: Workings,
+        identity: Identity,
+        address: str,
+        observer: Observer,
+        callers: set[Caller],
+    ) -> None:
+        self.client = client = ClientState(shared, identity)
+        self.observer = observer
+        self.over: asyncio.Future[None] = client.loop.create_future()
+        """Fails with the reason when the server ends the connection. Then call `close`."""
+        self._address, self._connected, self._count = address, to_datetime(now_us()), 0
+        self._commands = ClientCommands(client)
+        self._queries = ClientQueries(workings.quick)
+        self._requests = workings.requests
+        self._history = HistoryCheck(self._dispatch)
+        self._router: Router | None = None
+        # A peer asks about the replicas of this node, or forwards calls: neither is forwarded.
+        forwarding = None if identity.speaks_for_others else workings.forwarding
+        self._watches = ClientWatches(client, forwarding and self.start)
+        if forwarding is not None:
+            self._router = Router(forwarding, client, self._begin_here, self._watches.start)
+        self._callers = callers
+        callers.add(self)
+        shared.meter.connect(self)
+
+    def start(self, what: m.Call | Invocation, reply: Reply) -> ClientCall:
+        """Begin a call. `reply` gets its result or its error later, never during this method."""
+        client = self.client
+        call = ClientCall(client, what, reply)
+        self._count += 1
+        if self._router is not None:
+            call.forward = self._router.forward
+        try:
+            if self.over.done():
+                self.over.result()  # raises the reason
+            if client.shared.stopping:
+                raise stopping()
+            if wait_s := client.share.count_call():
+                client.loop.call_later(wait_s, call.attempt, self._begin)
+            else:
+                self._begin(call)
+        except Exception as error:  # noqa: BLE001  (every call is answered)
+            call.fail(error)
+        return call
+
+    def _begin(self, call: ClientCall) -> None:
+        kind, most = call.sent.kind, limits.CONTROL_CALL_BYTES_MAX
+        if call.is_large and kind in ("watch", "job", "find") and len(call.sent.body) > most:
+            raise RequestError(f"a {kind} has at most {most:,} bytes")
+        if self._router is None or not self._router.forwards_at_once(call):
+            self._begin_here(call)
+
+    def _begin_here(self, call: ClientCall) -> None:
+        if not self._history.holds(call):
+            self._dispatch(call)
+
+    def _dispatch(self, call: ClientCall) -> None:
+        match call.sent.kind:
+            case "command":
+                self._commands.start(call)
+            case "query":
+                self._queries.start(call)
+            case "watch":
+                self._watches.start(call)
+            case "find":
+                call.on_thread(find)
+            case "request" if call.is_large:
+                call.on_thread(self._requests.start, self._router)
+            case "request":
+                self._requests.start(call, self._router)
+            case "job":
+                start_job(call)
+
+    @property
+    def is_overloaded(self) -> bool:
+        """True if the client ignores its limits, so that its protocol must stop receiving."""
+        client = self.client
+        return (
+            len(client.calls) > 2 * limits.CLIENT_CALLS_MAX
+            or client.bytes > 2 * limits.CLIENT_BYTES_MAX
+            or (client.bytes > 0 and client.share.taken > limits.TOKEN_BYTES_MAX)
+        )
+
+    @property
+    def busy(self) -> bool:
+        """True if a call is in flight, or an answer is not sent yet."""
+        return bool(self.client.calls) or self.observer.has_unsent
+
+    def resume(self) -> None:
+        """Continue the calls that waited because their reply was slow."""
+        self.client.resume()
+        if self._router is not None:
+            self._router.forwarder.resume()
+
+    def speak_for(self, other: m.Caller) -> None:
+        """Adopt the identity of a client of another node, whose calls that node forwards."""
+        client = self.client
+        if not client.identity.speaks_for_others:
+            raise AccessDenied("only the nodes of a cluster pass on the calls of others")
+        rights, digest, rate = (
+            frozenset(other.rights),
+            client.identity.digest,
+            other.calls_per_second,
+        )
+        client.identity = Identity(
+            other.name, other.stores, rights, other.host, digest, rate, is_forwarded=True
+        )
+        share = client.shared.shares.join(client.identity)
+        client.shared.shares.leave(client.share)
+        client.share = share
+
+    def welcome(self, protocol: int) -> m.Welcome:
+        """Describe the database and the limits, as far as this client may know them."""
+        shared, identity = self.client.shared, self.client.identity
+        return m.Welcome(
+            protocol,
+            m.package_version(),
+            shared.database.identity,
+            visible.default_store(shared.database, identity),
+            limits.CLIENT_CALLS_MAX,
+            limits.CLIENT_BYTES_MAX,
+            shared=shared.database.node.replication is not None,
+            caller=identity.name if identity.is_forwarded else "",
+            unheard=shared.meter.unheard or 0,
+        )
+
+    def figures(self) -> ClientFigures:
+        """Return this client's row in the list of clients."""
+        name, version = self.client.identity.name, self.client.version
+        return ClientFigures(name, self._address, version, self._connected, self._count)
+
+    def check(self) -> None:
+        """End the connection if it is stuck, or if this node's tokens may be out of date."""
+        if self.over.done():
+            return
+        self.observer.check_progress()
+        identity = self.client.identity
+        is_of_cluster = identity.is_forwarded or identity.name in (PEER, CLUSTER)
+        if not is_of_cluster and not self.client.shared.database.node.follows_catalog:
+            self.end(catalog_is_stuck())
+        self._commands.forward_halted()
+
+    def end(self, error: PyesdbError) -> None:
+        """Refuse further calls, and ask the protocol to close the connection with this error."""
+        self.client.gone |= isinstance(error, (AccessDenied, RequestError))
+        if not self.over.done():
+            self.over.set_exception(error)
+            self.over.exception()  # or asyncio warns if the protocol never reads it
+
+    def close(self) -> None:
+        """Disconnect the client. Queued commands are still stored, until their deadline."""
+        if self.client.closed:
+            return
+        self.end(Unavailable("The connection is closed. Reconnect."))
+        self._callers.discard(self)
+        self.client.shared.meter.connected.discard(self)
+        self.client.close()
+        self._watches.close()
+        self._queries.close()
+        if self._router is not None:
+            self._router.forwarder.close()

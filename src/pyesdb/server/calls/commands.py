@@ -1,0 +1,137 @@
+"""Puts the commands of a client into the write queues of their stores, in the order of arrival.
+
+The leader of a queue answers them, so a command needs no thread and many clients share a commit.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pyesdb.model import limits
+from pyesdb.model.admission import admit
+from pyesdb.model.commands import AppendEvents, Command
+from pyesdb.model.outcomes import Outcome, Refused
+from pyesdb.node import full_disk
+from pyesdb.server.access.rights import needs
+from pyesdb.store.writing.pending import RemoteCall, outcome_unknown
+from pyesdb.wire import codec
+
+if TYPE_CHECKING:
+    from pyesdb.embedded.store import EmbeddedStore
+    from pyesdb.server.calls.call import ClientCall, ClientState
+
+
+class _Queued(RemoteCall):
+    """A command in the write queue of its store."""
+
+    __slots__ = ("call", "store")
+
+    def __init__(
+        self, call: ClientCall, store: EmbeddedStore, command: Command, on_done: Callable[..., None]
+    ) -> None:
+        super().__init__(command, on_done)
+        self.call, self.store = call, store
+
+    def cancel(self) -> None:
+        queue = self.store.runtime.queue
+        if queue.withdraw(self):
+            self.call.fail(queue.deadline_exceeded())
+
+
+class ClientCommands:
+    """The commands of one client."""
+
+    def __init__(self, client: ClientState) -> None:
+        self._client = client
+        self._opening: dict[EmbeddedStore, list[tuple[ClientCall, Command]]] = {}
+        """Commands that wait, in order, until the files of their store can be opened."""
+
+    def start(self, call: ClientCall) -> None:
+        """Check a command and queue it."""
+        if call.is_large:
+            call.on_thread(self._admit_large)
+        else:
+            self._route(call, _admitted(call))
+
+    def _admit_large(self, call: ClientCall) -> None:
+        call.on_loop(self._route, _admitted(call))
+
+    def _route(self, call: ClientCall, command: Command) -> None:
+        call.check_wanted()
+        if isinstance(command, AppendEvents):
+            call.operation = "append"
+        store = self._client.shared.known(call.sent.store, call.sent.incarnation)
+        if store is None or isinstance(command, full_disk.FREEING):
+            call.on_thread(_submit, command)
+        elif store in self._opening:
+            self._opening[store].append((call, command))
+        elif store.runtime.applier.open:
+            self._queue(call, command, store)
+        else:
+            self._opening[store] = [(call, command)]
+            self._client.share.waiting.put(partial(self._make_room, store))
+
+    def _make_room(self, store: EmbeddedStore) -> None:
+        """On a thread: close other stores if necessary, so that the event loop never has to."""
+        try:
+            store.runtime.make_room()
+        finally:  # after an error, the leader tries again and fails the commands with it
+            self._client.loop.call_soon_threadsafe(self._queue_all, store)
+
+    def _queue_all(self, store: EmbeddedStore) -> None:
+        for call, command in self._opening.pop(store):
+            call.attempt(self._queue, command, store)
+
+    def _queue(self, call: ClientCall, command: Command, store: EmbeddedStore) -> None:
+        call.check_wanted()
+        client = self._client
+        call.pending = queued = _Queued(call, store, command, self._settled)
+        left = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
+        client.deadlines.add(call, client.loop.time() + left)
+        store.node.writable()
+        store.runtime.used = time.monotonic()
+        store.runtime.queue.post_on(client.loop, queued, client.share.pace)
+
+    def _settled(self, commands: list[_Queued]) -> None:
+        """On the leader's thread: take the results of a commit, except for forwarded commands."""
+        for queued in commands:
+            if queued.error is not None:
+                queued.store.runtime.queue.on_error(queued.error)
+                if queued.call.pending is queued:
+                    queued.call.fail(queued.error)
+        self._client.post(_answer_all, commands)
+
+    def forward_halted(self) -> None:
+        """Forward commands whose replica has stopped: only another node can apply their entry."""
+        for call in list(self._client.calls):
+            queued = call.pending
+            if call.forward and isinstance(queued, _Queued) and queued.store.runtime.halted:
+                call.forward(call, outcome_unknown(queued))
+
+
+def _admitted(call: ClientCall) -> Command:
+    """Return the command of a call, after checking the client's rights and the command itself."""
+    command = call.value(codec.decode_command)
+    call.client.guard(needs(command, call.sent.store))
+    admit(command)
+    return command
+
+
+def _submit(call: ClientCall, command: Command) -> None:
+    """On a thread: run a command whose store must be looked up, or that may need disk space."""
+    store = call.store()
+    call.client.post(_answer, call, store, store.submit(command, call.sent.left_ms / 1000))
+
+
+def _answer_all(commands: list[_Queued]) -> None:
+    for queued in commands:
+        if queued.outcome is not None and queued.call.pending is queued:
+            _answer(queued.call, queued.store, queued.outcome)
+
+
+def _answer(call: ClientCall, store: EmbeddedStore, outcome: Outcome) -> None:
+    refusal = outcome.code if isinstance(outcome, Refused) else ""
+    call.finish(call.reply.encode(call, outcome), store.runtime.applier.newest, refusal)

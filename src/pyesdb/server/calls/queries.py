@@ -1,0 +1,186 @@
+"""Answers queries on a pool of threads, and quick queries on the event loop.
+
+The handoff to a thread would double the cost of a quick query. Invariants of quick queries:
+- They read a bounded number of small rows, on a connection that is open and idle.
+- Anything unusual, including an error, is left to a thread, which runs the query again.
+- If they turn out slow (a cold disk, a busy machine), they take at most 5 % of the loop's time.
+- They add little to one turn of the loop, however many clients send them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from time import perf_counter
+from typing import TYPE_CHECKING, Any, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from pyesdb.model import limits
+from pyesdb.model import queries as q
+from pyesdb.model.errors import RequestError
+from pyesdb.model.events import RecordedEvent, fitting
+from pyesdb.model.subscriptions import ParkedEvent
+from pyesdb.server.access.rights import needs
+from pyesdb.store.reading.answers import answer
+from pyesdb.store.reading.connections import NotAtOnceError
+from pyesdb.wire import codec
+from pyesdb.wire import messages as m
+
+if TYPE_CHECKING:
+    from pyesdb.embedded.store import EmbeddedStore
+    from pyesdb.server.calls.call import ClientCall
+    from pyesdb.store.runtime import StoreRuntime
+
+VALUE_BYTES = 8 << 10
+"""The size of an event's data, of a snapshot, and of every other value at most."""
+SLOW_S, PAUSE_FACTOR = 0.001, 20
+"""After a query that took longer, threads answer all for so many times as long."""
+TURN_S = 0.002
+"""When they have taken so long in one turn of the loop, threads answer the others of that turn."""
+QUICK_CALLS = 8
+"""Threads answer all queries of a client that has more calls in flight than this."""
+
+_find = msgspec.msgpack.Decoder(m.Find)
+_OF_ONE_ROW = q.LastVersion, q.Head, q.Progress, q.TrackedPosition, q.SnapshotToLoad
+
+
+class ClientQueries:
+    """The queries of one client."""
+
+    def __init__(self, quick: QuickQueries) -> None:
+        self._quick = quick
+        self._catching_up: set[asyncio.Task[None]] = set()
+        """A task for each query that waits for log entries, so that it occupies no thread."""
+
+    def start(self, call: ClientCall) -> None:
+        """Answer a query at once if it is quick, and otherwise on a thread."""
+        if not self._answer_at_once(call):
+            call.on_thread(self._query)
+
+    def _answer_at_once(self, call: ClientCall) -> bool:
+        client, sent = call.client, call.sent
+        if len(client.calls) > QUICK_CALLS or call.is_large or not call.reply.is_idle:
+            return False
+        store = client.shared.known(sent.store, sent.incarnation)
+        if store is None or sent.applied > store.runtime.applier.newest or client.share.gives_way():
+            return False
+        query = call.value(codec.decode_query)
+        client.guard(needs(query, sent.store))
+        return self._quick.answer(store.runtime, query, call.succeed)
+
+    def _query(self, call: ClientCall) -> None:
+        query = call.value(codec.decode_query)
+        call.client.guard(needs(query, call.sent.store))
+        store = call.store()
+        if call.sent.applied > store.runtime.applier.newest:  # the client saw more on another node
+            call.on_loop(self._after_catching_up, store, query)
+        else:
+            _ask(call, store, query)
+
+    def _after_catching_up(
+        self, call: ClientCall, store: EmbeddedStore, query: q.Query[Any]
+    ) -> None:
+        async def wait() -> None:
+            try:
+                left = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
+                await store.runtime.catch_up_async(left, call.client.loop)
+                call.on_thread(_ask, store, query)
+            except Exception as error:  # noqa: BLE001  (every call is answered)
+                call.fail(error)
+
+        task = call.client.loop.create_task(wait())
+        self._catching_up.add(task)
+        task.add_done_callback(self._catching_up.discard)
+
+    def close(self) -> None:
+        """Cancel the queries that wait for log entries."""
+        for task in self._catching_up:
+            task.cancel()
+
+
+def _ask(call: ClientCall, store: EmbeddedStore, query: q.Query[Any]) -> None:
+    call.succeed(bounded(store.ask(query)), store.runtime)
+
+
+def find(call: ClientCall) -> None:
+    """On a thread: look up a store, and choose its home among the client's hosts."""
+    client, sent, left = call.client, call.sent, call.sent.left_ms / 1000
+    client.guard([("write" if client.identity.may("write", sent.store) else "read", sent.store)])
+    client.shared.reach(sent.applied, left)
+    store = client.shared.find_newest(sent.store, left, copying=call.waits_for_replica)
+    try:
+        hosts = call.value(lambda body: _find.decode(body) if body else m.Find(())).hosts
+    except (msgspec.MsgspecError, ValueError) as error:
+        raise RequestError(f"these are no hosts: {error}") from None
+    places_of = client.shared.options.places
+    places = places_of(store.incarnation) if hosts and places_of else ()
+    home = next((hosts.index(place) for place in places if place in hosts), None)
+    call.succeed(m.Found(store.incarnation, store.timeout_s, home), store.runtime)
+
+
+def is_quick(query: q.Query[Any]) -> bool:
+    """Whether a query reads few rows. A read of the past may pass over any number of them."""
+    if isinstance(query, q.ReadStream):  # only its first page
+        return query.until is None and query.until_time is None
+    return isinstance(query, _OF_ONE_ROW)
+
+
+class QuickQueries:
+    """Those of all clients of a server. Only the event loop uses this."""
+
+    def __init__(self) -> None:
+        self._not_before = 0.0
+        self._spent: float | None = None
+        """The seconds that they have taken in this turn of the loop; None before the first one."""
+
+    def answer(
+        self,
+        runtime: StoreRuntime,
+        query: q.Query[Any],
+        deliver: Callable[[Any, StoreRuntime], None],
+    ) -> bool:
+        """Pass the answer to `deliver`. Returns False if a thread must run the query."""
+        began = perf_counter()
+        if began < self._not_before or not is_quick(query):
+            return False
+        if self._spent is None:
+            self._spent = 0.0
+            asyncio.get_running_loop().call_soon(self._end_turn)
+        elif self._spent > TURN_S:
+            return False
+        question = partial(answer, runtime, runtime.clock, query)
+        try:
+            deliver(runtime.ask_at_once(question, VALUE_BYTES), runtime)
+            return True
+        except NotAtOnceError:
+            return False
+        finally:
+            took = perf_counter() - began
+            self._spent += took
+            if took > SLOW_S:
+                self._not_before = began + PAUSE_FACTOR * took
+
+    def _end_turn(self) -> None:
+        self._spent = None
+
+
+def bounded(answer: Any) -> Any:
+    """The first part of an answer to a query."""
+    match answer:
+        case q.Examined(events=events) if (count := fitting(events)) < len(events):
+            last = events[count - 1].position
+            return replace(answer, events=events[:count], scanned=last, page=count)
+        case q.PollResult(events=events) if (count := fitting(events)) < len(events):
+            last = events[count - 1].position
+            return replace(answer, events=events[:count], scanned=last, more=True)
+        case [RecordedEvent(), *_]:
+            events = sorted(cast("list[RecordedEvent]", answer), key=lambda event: event.position)
+            return events[: fitting(events)]
+        case [ParkedEvent(), *_]:
+            parked = cast("list[ParkedEvent]", answer)
+            return parked[: fitting([found.event for found in parked])]
+        case _:
+            return answer

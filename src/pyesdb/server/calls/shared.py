@@ -1,0 +1,176 @@
+"""What the calls of all clients share: the database, its stores, threads, limits and metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from msgspec.structs import replace
+
+from pyesdb.model import administration as a
+from pyesdb.model import limits
+from pyesdb.model.errors import (
+    StoreNotFound,
+    StoreRemoved,
+)
+from pyesdb.model.names import SYSTEM
+from pyesdb.node.replicas import copies
+from pyesdb.server.access.audit import Refusals
+from pyesdb.server.access.paths import Paths
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.asgi import Scope
+from pyesdb.server.calls.shares import THREADS, Shares
+from pyesdb.server.calls.space import Space
+from pyesdb.server.calls.transfers import Transfers
+from pyesdb.server.calls.workers import Workers
+from pyesdb.server.monitoring.metrics import Meter
+
+if TYPE_CHECKING:
+    from pyesdb.api.backend import OnProgress
+    from pyesdb.client.address import Address
+    from pyesdb.cluster.admin.lost_logs import Recovery
+    from pyesdb.cluster.admin.status import Overview
+    from pyesdb.embedded.database import EmbeddedDatabase
+    from pyesdb.embedded.store import EmbeddedStore
+    from pyesdb.model.results import CertificateState, StoreFigures
+    from pyesdb.server.access.tokens import Access
+
+Authenticate = Callable[[Scope], Identity | None]
+"""Returns the client that sent a request, or None if it is unknown."""
+
+FORGET_AT = 64
+"""How many stores a server keeps in mind before it looks for those that were removed."""
+_OF_CLUSTER = (a.DescribeCluster, a.DrainNode, a.UpgradeCluster, a.VerifyCopy)
+_OF_RECOVERY = a.DescribeLogs, a.ListLogServers, a.PlanRecovery, a.RecoverLogs, a.SetCopyAside
+
+
+class ServiceOptions(NamedTuple):
+    """Everything that configures a `Service`. The defaults describe a single server without TLS."""
+
+    access: Access
+    authenticate: Authenticate | None = None
+    connections_max: int = limits.CONNECTIONS_MAX
+    max_transfer_bytes: int | None = None
+    keep_free_bytes: int | None = None
+    certificate: Callable[[], CertificateState | None] = lambda: None
+    backups: Mapping[str, float] | None = None
+    """When the newest scheduled backup of each store began."""
+    overview: Overview | None = None
+    recovery: Recovery | None = None
+    nodes: Callable[[int | None], Sequence[Address]] | None = None
+    """The other nodes of the cluster, in the order in which to ask them about an incarnation."""
+    places: Callable[[int], Sequence[tuple[str, int]]] | None = None
+    """The host and port of each node with a replica of an incarnation, its home first."""
+
+
+class Shared:
+    """The state of a server that calls use."""
+
+    def __init__(self, database: EmbeddedDatabase, options: ServiceOptions) -> None:
+        self.database = database
+        self.options = options
+        self.pool = Workers(THREADS)
+        self.shares = Shares(self.pool, options.connections_max)
+        self.refusals = Refusals(database.node)
+        self.paths = Paths(database.node)
+        self._stores: dict[str, EmbeddedStore] = {}
+        self._forget_at = FORGET_AT
+        self.meter = Meter(self._stores, options.certificate, options.backups)
+        space = Space(
+            database.node.layout.base, options.max_transfer_bytes, options.keep_free_bytes
+        )
+        self.transfers = Transfers(database, space)
+        self.stopping = False
+        """True once new calls are refused."""
+        self.closed = False
+        """True once long work must end, too."""
+
+    def known(self, store_id: str, incarnation: int | None) -> EmbeddedStore | None:
+        """A store that a client has used and that still runs; None if it must be found first."""
+        found = self._stores.get(store_id)
+        if found is None or found.ended is not None or found.incarnation != incarnation:
+            return None
+        return found
+
+    def find(
+        self, store_id: str, timeout_s: float | None = None, *, copying: bool = True
+    ) -> EmbeddedStore:
+        """The running store of an id. It may block while the store is created.
+
+        `copying`: also while it is copied from another node; else that raises StoreStarting.
+        """
+        found = self._stores.get(store_id)
+        if found is None or found.ended is not None:
+            if not copying:
+                copies.check_copy(self.database.node, store_id)
+            found = self._stores[store_id] = self.database.find(store_id, None, timeout_s)
+            if len(self._stores) > self._forget_at:
+                self._forget()
+        return found
+
+    def find_newest(self, store_id: str, timeout_s: float, *, copying: bool) -> EmbeddedStore:
+        """Do the same for a new handle.
+
+        Another node may have removed the store, and recovered or replaced it, while it ran here.
+        """
+        node = self.database.node
+        if node.replication is not None and store_id in self._stores and store_id != SYSTEM:
+            if not copying:
+                copies.check_copy(node, store_id)
+            node.runtime(store_id, timeout_s)
+        return self.find(store_id, timeout_s, copying=copying)
+
+    def reach(self, entry: int, timeout_s: float) -> None:
+        """Let this node know what a client has seen of the catalog on another one."""
+        system = self.database.node.system
+        if entry > system.applier.newest:
+            system.catch_up(timeout_s)
+
+    def _forget(self) -> None:
+        """Forget the stores that were removed. This examines each store once for each new one."""
+        for store_id, store in list(self._stores.items()):
+            if store.ended is not None:
+                self._stores.pop(store_id, None)
+        self._forget_at = 2 * len(self._stores) + FORGET_AT
+
+    def store(
+        self, store_id: str, incarnation: int | None, *, copying: bool = True
+    ) -> EmbeddedStore:
+        """The store of a call; raises StoreRemoved if another one has its id now."""
+        try:
+            found = self.find(store_id, copying=copying)
+        except StoreNotFound as error:
+            if incarnation is None:
+                raise
+            raise StoreRemoved(str(error)) from None
+        if incarnation is not None and found.incarnation != incarnation:
+            raise StoreRemoved(
+                f"store {store_id!r} was removed; another one with this id exists now: get a new "
+                "handle with store()"
+            )
+        return found
+
+    def administer(self, request: a.Request[Any], told: OnProgress | None) -> Any:
+        """The answer to a request about stores, or about this server."""
+        if isinstance(request, a.ListClients):
+            return self.meter.clients()
+        if isinstance(request, a.DescribeServer):
+            return replace(self.database.administer(request), certificate=self.meter.certificate())
+        overview, recovery = self.options.overview, self.options.recovery
+        if overview is not None and isinstance(request, _OF_CLUSTER):
+            return overview.answer(request, told)
+        if recovery is not None and isinstance(request, _OF_RECOVERY):
+            return recovery.answer(request)
+        return self.database.administer(request, told)
+
+    def figures(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
+        """The figures of the stores that `visible` accepts, also of those that other nodes have."""
+        own, overview = self.database.figures(visible), self.options.overview
+        return own if overview is None else overview.figures(own, visible)
+
+    def close(self) -> None:
+        """End the threads, after their queries, and delete what was transferred."""
+        self.closed = True
+        self.pool.close()
+        self.refusals.close()
+        self.transfers.close()

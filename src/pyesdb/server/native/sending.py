@@ -1,0 +1,183 @@
+"""Sends the answers of one connection as fast as the client reads them, and applies backpressure.
+
+Answers that become ready in one turn of the event loop travel as one message.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Protocol
+
+from pyesdb.model import limits
+from pyesdb.server.calls.shares import SMALL_BYTES
+from pyesdb.wire import codec
+from pyesdb.wire import messages as m
+
+if TYPE_CHECKING:
+    from pyesdb.model.errors import PyesdbError
+    from pyesdb.server.calls.call import ClientCall, Report
+    from pyesdb.server.calls.caller import Caller
+
+PART_BYTES = 256 << 10
+"""Answers share a frame up to this size. asyncio moves its whole send buffer each time the client
+reads a part of it, so larger frames would delay all clients."""
+
+DIRECT = "pyesdb.direct"
+"""The key of a `Direct` in the state of an ASGI scope, if the ASGI server offers one."""
+
+
+class Direct(Protocol):
+    """A connection that receives and sends messages on the event loop, without a task."""
+
+    def take_with(self, take: Callable[[bytes], bool]) -> None:
+        """Offer each message to `take` first. If it returns False, the application receives it."""
+
+    def send_now(self, data: bytes) -> bool:
+        """Send a message, unless others wait to be sent. Returns True if it was sent."""
+        ...
+
+    def unsent_bytes(self) -> int:
+        """Return the number of bytes that wait for the network."""
+        ...
+
+
+class Sender:
+    """The send buffer of a connection, and the `Reply` of all its calls."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller, self._client = caller, caller.client
+        self.direct: Direct | None = None
+        self.calls: dict[int, ClientCall] = {}
+        """The unanswered calls, by their number on this connection."""
+        self.room = asyncio.Event()
+        """Set while the server may receive more from this client."""
+        self.room.set()
+        self.out: deque[bytes] = deque()
+        self._unflushed: list[bytes] = []
+        self._reports: dict[Report, None] = {}
+        self._filled = asyncio.Event()
+        self._owed = 0
+        """Bytes of answers that the client has not read."""
+        self._sending: float | None = None
+        """When the server began to wait for the client to read."""
+        self._unsent = 0
+        """Bytes that waited for the network at the last check."""
+
+    @property
+    def is_slow(self) -> bool:
+        """See `Reply`."""
+        return self._owed >= limits.CLIENT_UNREAD_BYTES_MAX or (
+            self._owed > 0 and self._client.share.owed >= limits.TOKEN_UNREAD_BYTES_MAX
+        )
+
+    @property
+    def is_idle(self) -> bool:
+        """See `Reply`."""
+        return self.direct is not None and not self._owed
+
+    def encode(self, call: ClientCall, value: Any) -> bytes:
+        """See `Reply`."""
+        if call.sent.kind == "command":
+            return codec.encode_outcome(value)
+        return b"" if call.sent.kind == "watch" else codec.encode_answer(value)
+
+    def result(self, call: ClientCall, encoded: bytes, applied: int) -> None:
+        """See `Reply`. A long answer is sent in parts, because messages have a size limit."""
+        n, most = call.sent.n, m.ANSWER_BYTES_MAX
+        del self.calls[n]
+        at = 0
+        while len(encoded) - at > most:
+            self._unflushed.append(
+                m.encode(m.Answer(n, encoded[at : at + most], applied, more=True))
+            )
+            at += most
+        self._unflushed.append(m.encode(m.Answer(n, encoded[at:], applied)))
+
+    def error(self, call: ClientCall, error: PyesdbError) -> None:
+        """See `Reply`."""
+        del self.calls[call.sent.n]
+        self._unflushed.append(failure(call.sent.n, error))
+
+    def progress(self, call: ClientCall, done: int, total: int) -> None:
+        """See `Reply`."""
+        self._unflushed.append(m.encode(m.Progress(call.sent.n, done, total)))
+
+    def changed(self, report: Report) -> None:
+        """See `Reply`."""
+        self._reports[report] = None
+        self._filled.set()
+
+    def flush(self) -> None:
+        """See `Reply`. Small answers bypass the buffer if it is empty."""
+        messages, self._unflushed = self._unflushed, []
+        if not self.room.is_set():
+            self.check_room()
+        is_small = messages and not self._owed and sum(map(len, messages)) <= SMALL_BYTES
+        if not (is_small and self.direct is not None and self.direct.send_now(m.frame(messages))):
+            for message in messages:
+                self.put(message)
+
+    def put(self, message: bytes) -> None:
+        """Add a message to the buffer."""
+        if not self._client.closed:
+            self.out.append(message)
+            self._count_owed(len(message))
+            self._filled.set()
+
+    def check_room(self) -> None:
+        """Stop receiving from a client that does not read or ignores its limits, or resume."""
+        if self._caller.is_overloaded or self._owed >= limits.CLIENT_UNREAD_BYTES_MAX:
+            self.room.clear()
+        else:
+            self.room.set()
+
+    def is_stuck(self, now: float) -> bool:
+        """True if the client has read nothing for too long. Part of a long message counts."""
+        before, self._unsent = self._unsent, self.direct.unsent_bytes() if self.direct else 0
+        if self._sending is not None and self._unsent < before:
+            self._sending = now
+        return self._sending is not None and now > self._sending + limits.CLIENT_READ_MAX_S
+
+    async def write(self, send: Callable[[bytes], Awaitable[None]]) -> None:
+        """Send the buffered messages until cancelled."""
+        while True:
+            frame, size = await self._next_frame()
+            self._sending = self._client.loop.time()
+            await send(frame)
+            if size > SMALL_BYTES:  # a send waits until the client has read the previous one
+                await send(m.frame([]))
+            self._sending = None
+            self._was_read(size)
+
+    async def _next_frame(self) -> tuple[bytes, int]:
+        """Return the next frame, and the size of the answers in it."""
+        while not self.out and not self._reports:
+            self._filled.clear()
+            await self._filled.wait()
+        reports, self._reports = self._reports, {}
+        part = [m.encode(changed) for report in reports if (changed := report()) is not None]
+        size = 0
+        while self.out and (not size or size + len(self.out[0]) <= PART_BYTES):
+            size += len(self.out[0])
+            part.append(self.out.popleft())
+        return m.frame(part), size
+
+    def _was_read(self, size: int) -> None:
+        self._count_owed(-size)
+        self.check_room()
+        self._caller.resume()
+
+    def _count_owed(self, size: int) -> None:
+        self._owed += size
+        self._client.share.owed += size
+
+    def close(self) -> None:
+        """Return the unread bytes to the token's share."""
+        self._count_owed(-self._owed)
+
+
+def failure(n: int, error: PyesdbError) -> bytes:
+    """Encode the error of call `n`, or of the whole connection if `n` is 0."""
+    return m.encode(m.Failed(n, error.code, str(error), codec.encode_fields(error)))

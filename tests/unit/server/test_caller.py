@@ -1,0 +1,119 @@
+"""What `server.calls` does for any protocol: these clients have no socket and encode nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from pyesdb import (
+    AccessDenied,
+    DeadlineExceeded,
+    NewEvent,
+    RateLimited,
+    RequestError,
+    Unauthenticated,
+    operations,
+)
+from pyesdb.model import administration as a
+from pyesdb.model import queries as q
+from pyesdb.server import app
+from pyesdb.wire import messages as m
+from tests.support.server.direct import LONGEST_S, Direct, append_command
+from tests.support.server.tools import events
+
+
+def run(database: Any, body: Callable[[Direct], Awaitable[None]], **token: Any) -> None:
+    secret = operations.add_token(database, "shop", stores=["default"], **token)
+
+    async def main() -> None:
+        async with Direct.connected(application.service, secret) as client:
+            await body(client)
+
+    application = app(database)
+    try:
+        asyncio.run(main())
+    finally:
+        application.close()
+
+
+def test_each_kind_of_call_is_answered_with_a_value_and_counted(database: Any) -> None:
+    async def body(client: Direct) -> None:
+        await client.use("default")
+        await client.ask(m.Watch(on=True))
+        assert (await client.changes.get())().position == 0
+        await client.ask(append_command("s"))
+        assert (await client.changes.get())().position == 1
+        assert [event.type for event in (await client.ask(q.ReadAll())).events] == ["E"]
+        assert await client.ask(q.Head()) == 1
+        assert list(await client.ask(a.ListStores(None, None, system=False))) == ["default"]
+        assert (await client.ask(a.Verify())).ok
+        counts = {name: calls.count for name, calls in client.shared.meter.calls.items()}
+        assert counts == {"find": 1, "append": 1, "query": 2, "request": 1, "job": 1}
+
+    run(database, body, may=["read", "write"])
+
+
+def test_a_call_without_the_right_is_refused_and_audited(database: Any) -> None:
+    async def body(client: Direct) -> None:
+        await client.use("default")
+        with pytest.raises(AccessDenied):
+            await client.ask(append_command("s"))
+        with pytest.raises(AccessDenied):
+            await client.use("other")
+
+    run(database, body, may=["read"])
+    reasons = [
+        name for event in events(database, "AccessRefused") for name in event.json()["reasons"]
+    ]
+    assert sorted(reasons) == ["read other", "write default"]
+    assert not database.store().exists("s")
+
+
+def test_a_request_cannot_name_a_path_of_the_server(database: Any, tmp_path: Any) -> None:
+    database.store().append("s", NewEvent("E"))
+
+    async def body(client: Direct) -> None:
+        with pytest.raises(RequestError, match="path on the server"):
+            await client.ask(a.BackUpStore("default", str(tmp_path / "backup")))
+
+    run(database, body, may=["manage"])
+    assert not (tmp_path / "backup").exists()
+
+
+def test_the_rate_limit_applies(database: Any) -> None:
+    async def body(client: Direct) -> None:
+        answers = [client.ask(a.ListStores(None, None, system=False)) for _ in range(1000)]
+        with pytest.raises(RateLimited):
+            await asyncio.gather(*answers)
+
+    run(database, body, may=["read"], calls_per_second=2)
+
+
+def test_a_cancelled_command_is_not_stored(database: Any) -> None:
+    async def body(client: Direct) -> None:
+        await client.use("default")
+        client.is_slow, client.incarnation = True, None  # the command waits for a thread
+        answer = client.ask(append_command("s"))
+        client.last.cancel()
+        client.is_slow = False
+        client.caller.resume()
+        with pytest.raises(DeadlineExceeded):
+            await answer
+
+    run(database, body, may=["write"])
+    assert not database.store().exists("s")
+
+
+def test_a_removed_token_ends_its_caller(database: Any) -> None:
+    async def body(client: Direct) -> None:
+        await client.use("default")
+        await asyncio.to_thread(operations.remove_token, database, "shop")
+        with pytest.raises(Unauthenticated):
+            await asyncio.wait_for(client.caller.over, LONGEST_S)
+        with pytest.raises(Unauthenticated):
+            await client.ask(q.Head())
+
+    run(database, body, may=["read"])
