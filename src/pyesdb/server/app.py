@@ -1,4 +1,4 @@
-"""The ASGI application: WebSockets of clients, and health checks, on one port."""
+"""The ASGI application: routes WebSockets, health checks and metrics on one port."""
 
 from __future__ import annotations
 
@@ -33,7 +33,9 @@ class App:
     def __init__(self, database: Database, options: ServiceOptions) -> None:
         backend = database._backend  # pyright: ignore[reportPrivateUsage]
         if not isinstance(backend, EmbeddedDatabase):
-            raise RequestError("a server offers a directory of its own machine: open its path")
+            raise RequestError(
+                "A server needs a local directory, not an address. Open the database by its path."
+            )
         self.database = database
         """Kept because a database without references is closed."""
         self.service = Service(backend, options)
@@ -49,7 +51,7 @@ class App:
             case "lifespan":
                 await _lifespan(receive, send)
             case _:
-                raise RuntimeError(f"this application does not speak {scope['type']}")
+                raise RuntimeError(f"Unsupported ASGI scope type: {scope['type']}")
 
     async def _http(self, scope: Scope, send: Send) -> None:
         path = scope["path"].removeprefix(scope.get("root_path", ""))
@@ -95,7 +97,7 @@ async def _lifespan(receive: Receive, send: Send) -> None:
 async def _reply(
     send: Send, status: int, body: bytes, content_type: str = "text/plain; charset=utf-8"
 ) -> None:
-    # close: the request may have a body without an end, and nobody reads it
+    # The request may have an endless body that is never read, so close the connection.
     headers = [(b"content-type", content_type.encode()), (b"connection", b"close")]
     await send({"type": "http.response.start", "status": status, "headers": headers})
     await send({"type": "http.response.body", "body": body})
@@ -104,8 +106,8 @@ async def _reply(
 def app(
     database: Database, authenticate: Authenticate | None = None, **access: Unpack[Access]
 ) -> App:
-    """An ASGI application that offers an open database, to clients with its access tokens.
+    """Return an ASGI application that serves an open database to clients with its access tokens.
 
-    `authenticate(scope)` can say instead who sends a request, and what that client may do.
+    If given, `authenticate(scope)` replaces the tokens: it returns the client's `Identity`.
     """
     return App(database, ServiceOptions(access, authenticate))

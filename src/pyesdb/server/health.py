@@ -1,6 +1,6 @@
-"""Whether a server can answer its clients, for load balancers and supervisors.
+"""Reports whether a server can answer its clients, for load balancers and supervisors.
 
-Everybody may ask. So an answer names no store, and many questions cost one check per second.
+The check needs no token, so its answer names no store and it runs at most once per second.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ PATIENCE_S = 5.0
 
 
 class Health:
-    """Checks the part of a server that all clients need: its threads, the directory, the catalog.
+    """Checks what all clients need: the thread pool, the directory and the catalog.
 
-    One failed store does not count, and neither does a full disk: others can be used, and read.
+    A failed store or a full disk does not count, because other stores and reads still work.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -35,7 +35,7 @@ class Health:
         self._reported = ""
 
     async def problem(self) -> str:
-        """Why the server is not ready; "" if it is."""
+        """Return why the server is not ready, or "" if it is."""
         loop = asyncio.get_running_loop()
         if self._check is None or (self._check.done() and loop.time() > self._began + FRESH_S):
             self._began = loop.time()
@@ -60,7 +60,7 @@ class Health:
         return check
 
     def _examine(self) -> str:
-        """On a thread for queries, so it waits as they do."""
+        """Run on the query pool, so that the check waits as long as a query would."""
         node = self._shared.database.node
         try:
             if not node.layout.file(SYSTEM).exists():

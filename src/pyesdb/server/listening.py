@@ -1,8 +1,8 @@
-"""The port of a server: it accepts any number of connections, and keeps a bounded number.
+"""The port of a server. It accepts any number of connections, and keeps a bounded number.
 
-A connection becomes a client's when its token was accepted. Of the others, the oldest ends when
-there are too many, so whoever opens thousands closes their own, and a client with a token has
-milliseconds to spare. Nothing waits for them, and none needs a timer.
+A connection is unauthenticated until its token is accepted. When there are too many of these, the
+oldest is closed. A flood therefore closes its own connections, while a client with a token needs
+only milliseconds. No connection needs a timer.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ STRANGERS_MAX = 1000
 AT_ONCE = 4
 """How many connections are accepted in one turn of the event loop."""
 STRANGER_S = 30.0
-"""How long a connection may take to bring its token, if others come."""
+"""How long a connection may stay unauthenticated while new ones arrive."""
 
 
 class Listener(socket.socket):
@@ -31,7 +31,7 @@ class Listener(socket.socket):
         # asyncio sets TCP_NODELAY only if the protocol is named; else answers may wait for 40 ms
         super().__init__(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         self._strangers: dict[int, tuple[socket.socket, float]] = {}
-        """By descriptor, the oldest first."""
+        """The unauthenticated connections by descriptor, the oldest first."""
         self.strangers_max = STRANGERS_MAX
         self._accepted = 0
 
@@ -79,7 +79,7 @@ def listen(host: str, port: int) -> Listener:
 
 
 def raise_descriptors() -> int:
-    """Let this process open as many files as it may; returns the number of clients that leaves."""
+    """Raise the limit on open files. Returns the number of clients that the limit allows."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     most = 4 * CONNECTIONS_MAX
     wanted = most if hard == resource.RLIM_INFINITY else min(hard, most)

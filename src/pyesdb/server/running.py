@@ -1,4 +1,4 @@
-"""Runs the application on a port until it is told to stop."""
+"""Builds the server from its options, and runs it on a port until a signal stops it."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 
 SWITCH_S = 0.0005
-"""How long a thread keeps the interpreter while others wait. A call changes threads ten times or
-more, and with Python's 5 ms the large reads of one tenant would delay it for each of them."""
+"""How long a thread keeps the GIL while others wait. A call changes threads ten times or more, and
+with Python's default of 5 ms, the large reads of one tenant would delay it at each change."""
 WARN_EVERY_S = 86_400.0
 """How often warnings about the certificate are repeated."""
 
@@ -90,7 +90,7 @@ class Server:
 
 
 class _Uvicorn(uvicorn.Server):
-    """A server that says when it is ready."""
+    """A uvicorn server that reports readiness, reloads its certificate and drains its calls."""
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ class _Uvicorn(uvicorn.Server):
         if self._certificate is not None:
             self.config.ssl = self._certificate.context
             self._warn(self._certificate)
-        if self._certificate is not None or not sys.stdin.isatty():  # not the end of a terminal
+        if self._certificate is not None or not sys.stdin.isatty():  # else SIGHUP is a hangup
             asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._reload)
         await super().startup(sockets)
         if self.started:
@@ -140,7 +140,7 @@ def configured(application: App, listener: Listener) -> uvicorn.Config:
         ws_max_size=FRAME_BYTES_MAX,
         ws_per_message_deflate=False,
         ws_ping_interval=20.0,
-        loop="asyncio",  # others accept connections without the listener
+        loop="asyncio",  # other loops would bypass `Listener.accept`
         http="h11",
         lifespan="off",
         proxy_headers="FORWARDED_ALLOW_IPS" in os.environ,  # else a client could hide its address
@@ -149,8 +149,8 @@ def configured(application: App, listener: Listener) -> uvicorn.Config:
 
 
 def _receive_on_the_heap() -> None:
-    """Keep glibc from mapping and unmapping the 256 KB that asyncio takes for each message.
+    """Keep glibc from mapping and unmapping the 256 KB buffer that asyncio allocates per message.
 
-    It does that for large blocks until one was freed, which costs a small call a tenth of its time.
+    glibc does that until a large block has been freed once. It costs a tenth of a small call.
     """
     bytearray(1 << 20)

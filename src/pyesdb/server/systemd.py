@@ -1,4 +1,4 @@
-"""Tells systemd what state the server is in, if it was started by a unit with Type=notify."""
+"""Reports the server's state to systemd, if a unit with Type=notify started it."""
 
 import os
 import socket

@@ -11,10 +11,10 @@ from pyesdb.wire.certificates import Checked, expiry_warning
 
 
 class _Switch(ssl.SSLContext):
-    """A context that hands each new connection to another one.
+    """A context that delegates each new connection to the current context.
 
-    A port keeps its context for life, and a context cannot forget a certificate: it keeps one for
-    each kind of key, and goes on showing the former one if the kind has changed.
+    A port keeps its context permanently, and a context cannot drop a certificate. It keeps one for
+    each kind of key, so it would still offer the old one after the kind has changed.
     """
 
     current: ssl.SSLContext
@@ -38,7 +38,7 @@ class Certificate:
         self.context.current = self._checked.context
 
     def state(self) -> CertificateState:
-        """When it expires, and whether the last reload has failed."""
+        """Return the expiry, and the error of the last reload."""
         return CertificateState(self._checked.expires, self._refused)
 
     def reload(self) -> None:

@@ -118,7 +118,9 @@ def test_clients_of_one_token_share_a_limit(
         lambda: tenant.restore_backup(backup, as_="again"),
         lambda: tenant.backup_store("large", backup.with_name("second")),
     ):
-        with pytest.raises(pyesdb.LimitExceeded, match="wait until the others have ended") as found:
+        with pytest.raises(
+            pyesdb.LimitExceeded, match="Wait until the other transfers have ended"
+        ) as found:
             refused()
         assert (found.value.setting, found.value.limit) == ("max_transfer_bytes", 2 * size - 1)
     other = operations.add_token(database, "other", stores=["*"], may=["manage"])

@@ -1,8 +1,7 @@
-"""Records refused requests in the audit: counted and merged, so that nobody can fill the disk.
+"""Records refused requests in the audit, merged so that refusals cannot fill the disk.
 
-The first refusal of a client is recorded at once. The next ones wait, at first for a second, then
-longer and longer, up to an hour, and become one event. All clients without a valid token count as
-one.
+The first refusal of a client is recorded at once. Later ones are merged into one event after a
+pause that grows from a second to an hour. All clients without a valid token count as one.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ _OTHERS = "others"
 
 @dataclass
 class _Client:
-    """What was refused to a client since the last event."""
+    """The refusals of a client since its last event."""
 
     count: int = 0
     since: datetime | None = None
@@ -59,7 +58,7 @@ class Refusals:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="pyesdb-refusals")
 
     def add(self, loop: asyncio.AbstractEventLoop, name: str, host: str, reason: str) -> None:
-        """Count a refusal. `name`: that of the client's token, or `model.access.UNKNOWN`."""
+        """Count a refusal. `name` is the name of the client's token, or `model.access.UNKNOWN`."""
         now = time.monotonic()
         with self._mutex:
             client = self._clients.setdefault(name, _Client())
@@ -100,7 +99,7 @@ class Refusals:
             logger.warning("%d refusals of %s were not recorded: %s", data["count"], name, error)
 
     def close(self) -> None:
-        """Record what is left."""
+        """Record the pending refusals."""
         self._thread.shutdown(wait=True)
         for name in list(self._clients):
             self._record(name)

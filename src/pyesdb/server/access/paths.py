@@ -1,7 +1,7 @@
-"""Errors and answers without the paths of the server, for clients that do not administer it.
+"""Removes the server's paths from errors and answers, for clients that are not administrators.
 
-The messages of the library name files and processes, because their reader can usually reach them.
-The reader of a message that goes to another machine cannot, and need not know where the files are.
+The library's messages name files and processes, because a local reader can act on them. A remote
+client cannot, and does not need to know where the files are.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
 _REST = r"(?:/[^\s'\",:;()`]*)?(?![\w/])"
 _STORE = re.compile(r"/stores/([a-z][a-z0-9_-]*)(?:/|$)")
 _PROCESS = re.compile(r"(?<=\d) \(.*\) (?=hold|ha(?:s|ve) )")
-"""The command of a process that a store waits for."""
+"""Matches the command line of a process that blocks a store."""
 _OTHER = "a file of the server"
 _LOGGED_MAX = 1000
 
 
 class Paths:
-    """What must not be told of one server."""
+    """Hides the paths of one server."""
 
     def __init__(self, node: Node) -> None:
         self._base = str(node.layout.base)
@@ -47,7 +47,7 @@ class Paths:
         return re.compile(f"(?:the file )?({'|'.join(map(re.escape, longest_first))}){_REST}")
 
     def text(self, text: str, identity: Identity | None) -> str:
-        """A message as a client may read it; None: a client that is not known."""
+        """Return a message without paths. `identity` is None for an unauthenticated client."""
 
         def named(found: re.Match[str]) -> str:
             place = found[0].removeprefix("the file ")
@@ -63,7 +63,7 @@ class Paths:
         return _PROCESS.sub(" ", self._pattern().sub(named, text))
 
     def error(self, error: BaseException, identity: Identity | None) -> BaseException:
-        """An error as a client may read it."""
+        """Return an error without paths."""
         if _may_know(identity) or not isinstance(error, PyesdbError):
             return error
         text = self.text(str(error), identity)
@@ -77,7 +77,7 @@ class Paths:
         return error_for(error.code, text, fields)
 
     def _log(self, text: str) -> None:
-        """Log what a client is not told, once for many equal errors."""
+        """Log the full message, once for each distinct error."""
         if text in self._logged:
             return
         if len(self._logged) >= _LOGGED_MAX:
@@ -86,7 +86,7 @@ class Paths:
         logger.warning("a call of a client failed: %s", text)
 
     def answer(self, answer: Any, identity: Identity) -> Any:
-        """The answer to a request or to long work, as a client may read it."""
+        """Return the answer to a request or a job without paths."""
         if _may_know(identity):
             return answer
         match answer:
@@ -117,7 +117,7 @@ class Paths:
                 return answer
 
     def _event(self, event: RecordedEvent, identity: Identity) -> RecordedEvent:
-        """An event of the audit. It may say why a store could not be created."""
+        """Clean an audit event, whose reason may say why a store could not be created."""
         if b'"reason"' not in event.data:
             return event
         data: dict[str, Any] = event.json()

@@ -1,4 +1,4 @@
-"""Who a client is, and what it may do. `needs` and `Identity.check` guard every door."""
+"""The identity of a client, and the rights that each call needs, in every protocol."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pyesdb.model.names import SYSTEM
 from pyesdb.wire import files
 
 Need = tuple[Right, str]
-"""A right, and the store on which it is needed; SYSTEM stands for the whole database."""
+"""A right and the store on which it is needed. SYSTEM stands for the whole database."""
 
 
 class Identity(NamedTuple):
@@ -24,34 +24,34 @@ class Identity(NamedTuple):
     stores: tuple[str, ...] = ("*",)
     rights: frozenset[Right] = frozenset(RIGHTS)
     host: str = ""
-    """Where it is."""
+    """The client's host."""
     digest: bytes = b""
-    """That of its token, which may be removed while the client is connected."""
+    """The digest of its token, which may be removed while the client is connected."""
     calls_per_second: int | None = None
     speaks_for_others: bool = False
-    """Whether it is another node of the cluster, which passes on the calls of its clients."""
+    """True for another node of the cluster, which forwards the calls of its clients."""
     is_forwarded: bool = False
-    """Whether it is connected to another node, which passes on its calls."""
+    """True if the client is connected to another node, which forwards its calls."""
 
     def may(self, right: Right, store_id: str) -> bool:
-        """Whether it has a right on a store. On the whole database there is "admin" only."""
+        """True if the client has a right on a store. The whole database needs "admin"."""
         if store_id == SYSTEM or right == "admin":
             return "admin" in self.rights
         return right in self.rights and ("*" in self.stores or matches(store_id, self.stores))
 
     def sees(self, store_id: str) -> bool:
-        """Whether lists may show it a store."""
+        """True if lists may show this store to the client."""
         return self.may("read", store_id)
 
     @property
     def sees_all(self) -> bool:
-        """Whether it may read all stores, and so know what they have in common."""
+        """True if the client may read all stores, and therefore the figures of the server."""
         return "read" in self.rights and "*" in self.stores
 
     def check(self, needs: Iterable[Need]) -> None:
-        """Raise AccessDenied unless it has all of these rights.
+        """Raise AccessDenied unless the client has all of these rights.
 
-        The error is the same whether there is such a store or not.
+        The error is the same whether or not the store exists.
         """
         for right, store_id in needs:
             if not self.may(right, store_id):
@@ -64,13 +64,13 @@ class Identity(NamedTuple):
 
 
 _OF_WRITERS = (q.CommandOutcome, q.TrackedPosition)
-"""What a writer asks to go on after a crash."""
+"""The queries that a writer needs to resume after a crash."""
 
 
 def needs(what: object, store_id: str) -> list[Need]:
-    """The rights that a command, query, request or job needs, for all stores that it concerns.
+    """Return the rights that a command, query, request or job needs, on all stores involved.
 
-    `store_id`: the store to which it is sent. Anything unknown needs "admin".
+    `store_id` is the store to which it is sent. Anything unknown needs "admin".
     """
     match what:
         case c.AppendEvents():
@@ -86,7 +86,7 @@ def needs(what: object, store_id: str) -> list[Need]:
         case a.Request():
             return _of_request(cast("a.Request[Any]", what))
         case _:
-            if isinstance(what, c.Command):  # the calls that send these also read what became of it
+            if isinstance(what, c.Command):  # these commands also read their result
                 return [("write", store_id), ("read", store_id)]
             return [("admin", SYSTEM)]
 
@@ -121,6 +121,6 @@ def _of_request(request: a.Request[Any]) -> list[Need]:
         case files.WriteBackup(store_id=store_id):
             return [("manage", store_id)]
         case files.FetchPart() | files.EndTransfer() | files.SendPart() | files.RestoreSent():
-            return []  # a transfer belongs to who began it; `transfers` checks the new store
+            return []  # a transfer belongs to its token; `transfers` checks the new store
         case _:
             return [("admin", SYSTEM)]

@@ -1,4 +1,4 @@
-"""Which templates a client knows: all but those that only stores of others have."""
+"""Hides a template from a client if only the stores of other clients use it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def hidden_templates(node: Node, identity: Identity) -> set[str | None]:
-    """The templates that only stores have which a client does not see."""
+    """Return the templates that are used only by stores that the client cannot see."""
     seen: set[str | None] = set()
     others: set[str | None] = set()
     for found in node.catalog.records().values():
@@ -21,7 +21,7 @@ def hidden_templates(node: Node, identity: Identity) -> set[str | None]:
 
 
 def check_template(node: Node, identity: Identity, name: str) -> None:
-    """Raise an error that names no other template, and is the same for a hidden one."""
+    """Raise the same error for a missing and a hidden template, without naming any other."""
     if "admin" in identity.rights:
         return
     found = node.catalog.template(name)

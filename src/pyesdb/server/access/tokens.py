@@ -1,7 +1,7 @@
-"""Who sends a request: access tokens, the local token, and the headers of browsers.
+"""Authenticates requests: access tokens, the local token, and the headers of browsers.
 
-A token is compared by its digest, and the catalog is read for every request that brings one. So a
-token that was removed is refused at once. Requests that come together share one read.
+Tokens are compared by digest. The catalog is read for every request that has one, so a removed
+token is refused at once. Concurrent requests share one read.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Access(TypedDict, total=False):
-    """How clients get in, besides the tokens of the database."""
+    """The ways to authenticate other than the tokens of the database."""
 
     local: str
     """The local token."""
@@ -34,15 +34,15 @@ class Access(TypedDict, total=False):
     cluster: str
     """The secret of the cluster, with which operators add the first token."""
     cluster_in_clear: bool
-    """Whether other machines may send that without TLS."""
+    """True if other machines may send the cluster secret without TLS."""
     open_to_all: bool
-    """Whether clients need no token, as long as the database has never had one."""
+    """True if clients need no token, as long as the database has never had one."""
     names: Collection[str] | None
-    """The host names that requests may be for, besides addresses; None: any."""
+    """The host names that requests may use, besides IP addresses. None allows any name."""
 
 
 class Tokens:
-    """The tokens of a database, as far as one server knows them."""
+    """The server's view of the tokens of a database."""
 
     def __init__(self, node: Node, **access: Unpack[Access]) -> None:
         self._node = node
@@ -56,13 +56,13 @@ class Tokens:
         self._open = access.get("open_to_all", False) and _may_open(node)
         self._names = access.get("names")
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="pyesdb-access")
-        """Apart from queries, so that slow ones delay no client that connects."""
+        """Separate from the query pool, so that slow queries do not delay new connections."""
         self._known: dict[bytes, TokenRecord] = {}
         self._reading = asyncio.Lock()
         self._next: asyncio.Task[None] | None = None
 
     async def identify(self, scope: Scope) -> Identity:
-        """The client that sends a request; raises Unauthenticated, AccessDenied, Unavailable."""
+        """Return the sender of a request. Raises Unauthenticated, AccessDenied or Unavailable."""
         headers: dict[bytes, bytes] = dict(scope["headers"])
         check_browser(headers, self._names)
         kind, _, secret = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
@@ -93,27 +93,27 @@ class Tokens:
         )
 
     def accepts(self, identity: Identity) -> bool:
-        """Whether a client that was accepted still is, as of the last `refresh`."""
+        """True if an authenticated client is still valid, as of the last `refresh`."""
         if not identity.digest:
             return self._open
         own = identity.digest in (self._local, self._peer, self._cluster)
         return own or identity.digest in self._known
 
     async def refresh(self) -> None:
-        """Read the tokens from the catalog, not before this is called."""
+        """Read the tokens from the catalog. The read begins after this call."""
         if self._next is None:
             self._next = asyncio.create_task(self._read())
         await asyncio.shield(self._next)
 
     async def _read(self) -> None:
         async with self._reading:
-            self._next = None  # whoever comes from now on needs another read
+            self._next = None  # a later request needs a new read
             loop = asyncio.get_running_loop()
             found, self._open = await loop.run_in_executor(self._thread, self._read_catalog)
             self._known = {token.digest: token for token in found}
 
     def _read_catalog(self) -> tuple[list[TokenRecord], bool]:
-        """The tokens, and whether clients still need none."""
+        """Return the tokens, and whether clients still need none."""
         catalog = self._node.catalog
         return catalog.tokens(), self._open and not catalog.is_guarded()
 
@@ -150,7 +150,7 @@ def catalog_is_stuck() -> Unavailable:
 
 
 def is_secure(scope: Scope) -> bool:
-    """Whether nobody on the network can read a request: it came with TLS, or from this machine."""
+    """True if a request came with TLS or from this machine, so the network could not read it."""
     if scope["scheme"] in ("wss", "https"):
         return True
     try:
@@ -160,10 +160,10 @@ def is_secure(scope: Scope) -> bool:
 
 
 def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None) -> None:
-    """Raise AccessDenied for a request that a page of another site has sent.
+    """Raise AccessDenied for a request that a web page of another site has sent.
 
-    A browser names the page in Origin. A page whose own name leads to this machine (DNS rebinding)
-    is recognized by Host: only `names` and addresses are accepted.
+    A browser names the page in Origin. DNS rebinding, where the page's own name resolves to this
+    machine, is detected by Host: only `names` and IP addresses are accepted.
     """
     host = headers.get(b"host", b"").decode("latin-1").lower()
     origin = headers.get(b"origin")

@@ -358,11 +358,11 @@ class ClientCall:
 def too_late() -> e.DeadlineExceeded:
     """The error for a call whose deadline passed before its work began."""
     return e.DeadlineExceeded(
-        "the deadline passed while the call waited for its turn; nothing was stored: try again, "
-        "or use a longer timeout="
+        "The deadline passed while the call waited for its turn, so nothing was stored. Try again, "
+        "or use a longer timeout=."
     )
 
 
 def stopping() -> e.Unavailable:
     """The error for a call that a stopping server has not begun."""
-    return e.Unavailable("the server stops: connect again", retry_after=RETRY_S)
+    return e.Unavailable("The server is shutting down. Reconnect.", retry_after=RETRY_S)

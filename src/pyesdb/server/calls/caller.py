@@ -114,7 +114,7 @@ class Caller:
     def _begin(self, call: ClientCall) -> None:
         kind, most = call.sent.kind, limits.CONTROL_CALL_BYTES_MAX
         if call.is_large and kind in ("watch", "job", "find") and len(call.sent.body) > most:
-            raise RequestError(f"a {kind} has at most {most:,} bytes")
+            raise RequestError(f"A {kind} call may have at most {most:,} bytes.")
         if self._router is None or not self._router.forwards_at_once(call):
             self._begin_here(call)
 
@@ -164,7 +164,9 @@ class Caller:
         """Adopt the identity of a client of another node, whose calls that node forwards."""
         client = self.client
         if not client.identity.speaks_for_others:
-            raise AccessDenied("only the nodes of a cluster pass on the calls of others")
+            raise AccessDenied(
+                "Access denied: only the nodes of a cluster may forward the calls of other clients."
+            )
         rights, digest, rate = (
             frozenset(other.rights),
             client.identity.digest,

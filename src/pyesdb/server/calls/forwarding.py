@@ -1,14 +1,13 @@
-"""Calls that this node of a cluster cannot answer itself, and another node can.
+"""Decides which node of a cluster answers a call, and forwards the call to it.
 
-It may have no copy of a store, or one that is damaged or stopped. Then the call travels on as it
-came, to one node after the other until one answers it. A command keeps its id and its expiry, so it
-is stored once, however many nodes get it.
+This node may have no replica of a store, or one that is damaged or stopped. The call is then sent
+unchanged to one node after another until one answers. A command keeps its id and its expiry, so it
+is stored once, however many nodes receive it.
 
-For each client there is a connection of its own to another node, which learns who the client is. So
-that node checks its rights, keeps to its limits and names it in the audit as if it were connected
-there, and its work ends with the client.
+Each client has its own connections to other nodes, which carry its identity. The other node checks
+its rights, applies its limits, names it in the audit, and ends its work when it disconnects.
 
-Everything happens on the event loop. Invariants:
+All forwarding runs on the event loop. Invariants:
 - A call that was forwarded is not forwarded again.
 - Each call is answered once.
 - A client that does not read its answers gets a limited number of them.
@@ -54,23 +53,22 @@ if TYPE_CHECKING:
     from pyesdb.store.runtime import StoreRuntime
 
 CONNECT_S = 2.0
-"""How long a connection to another node may take, before the next one is asked."""
+"""How long connecting to a node may take before the next node is tried."""
 PAUSE_S, PAUSE_MAX_S = 0.1, 1.0
-"""When the nodes are asked once more, if they could not be reached: doubles up to the second value.
-"""
+"""The first and the longest pause between rounds over unreachable nodes. The pause doubles."""
 PATIENCE_S = 120.0
-"""How long they are asked at most: as long as a command lives. Long work has a deadline of days."""
+"""The longest time for all rounds: the lifetime of a command. A job's deadline may be days away."""
 SILENT_S = 1.0
-"""How long a node that could not be reached is asked after the others."""
+"""How long an unreachable node is tried last."""
 
 CATCH_UP_S = 10.0
 """How long a backup or a copy waits for the log of its store: enough for an election."""
 
 QUERIES_MAX = 16
-"""How many queries of a client are on their way at once. Each answer may have megabytes."""
+"""The number of forwarded queries in flight for one client. Each answer may have megabytes."""
 
 ELSEWHERE_S, ELSEWHERE_MAX = 5.0, 10_000
-"""How long a node remembers that it has no copy of a store, and of how many stores."""
+"""How long a node remembers that it has no replica of a store, and for how many stores."""
 
 Nodes = Callable[[int | None], Sequence["Address"]]
 """The other nodes, in the order in which they are asked for the store of an incarnation."""
@@ -79,14 +77,14 @@ OnStep = Callable[[int, int], None]
 
 
 def may_be_forwarded(request: a.Request[Any]) -> bool:
-    """Whether any node can carry out a request. Some are about this node, or a file that it has."""
+    """True if any node can run a request. Some concern this node, or a file on it."""
     if isinstance(request, files.TransferRequest):
         return isinstance(request, files.WriteBackup)
     return request.CHANGES and not isinstance(request, (a.RecoverLogs, a.SetCopyAside))
 
 
 def needs_newer_copy(database: EmbeddedDatabase, request: a.Request[Any]) -> bool:
-    """Whether a request copies or seals a store whose last events only other nodes have."""
+    """True if a request copies or seals a store whose newest events are only on other nodes."""
     match request:
         case (
             files.WriteBackup(store_id=store_id)
@@ -100,11 +98,10 @@ def needs_newer_copy(database: EmbeddedDatabase, request: a.Request[Any]) -> boo
 
 
 def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last: bool) -> None:
-    """Let a backup or a copy have the events that were acknowledged on other nodes.
+    """Wait until this replica has all acknowledged events, before a backup or a copy.
 
-    Raises StoreStarting if that fails, so that another node is asked. But when a store has no
-    majority, or no other node could help (`is_last`), a backup is needed most: then it has
-    what this node has.
+    Raises StoreStarting if that fails, so that another node is tried. If the store has no majority,
+    or no other node can help (`is_last`), a backup is needed most and uses what this node has.
     """
     match request:
         case files.WriteBackup(store_id=store_id) | a.CopyStore(source=store_id):
@@ -118,20 +115,21 @@ def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last
     except PyesdbError as error:
         if isinstance(request, a.CopyStore) or not (is_last or _is_stale(database, runtime)):
             raise StoreStarting(
-                f"the last events of store {store_id!r} may be missing: try again ({error})",
+                f"The newest events of store {store_id!r} may be missing on this node. Try "
+                f"again. ({error})",
                 begun=False,
             ) from None
         logger.warning("the backup of store %s may lack the last events: %s", store_id, error)
 
 
 def _replica(database: EmbeddedDatabase, store_id: str) -> StoreRuntime | None:
-    """This node's copy of a store of a cluster; None if it has none."""
+    """Return this node's replica of a store, or None if it has none."""
     node = database.node
     if node.replication is None or store_id == SYSTEM:
         return None
     try:
         return node.runtime(store_id)
-    except PyesdbError:  # the request meets it, too
+    except PyesdbError:  # the request itself reports the error
         return None
 
 
@@ -245,7 +243,7 @@ def _decoded(call: ClientCall, answer: bytes) -> Any:
 
 
 class _Identified(msgspec.Struct):
-    """The part of a command that says which one it is."""
+    """The id of a command, decoded without the rest."""
 
     id: bytes
 
@@ -255,14 +253,14 @@ _found = msgspec.msgpack.Decoder(m.Found)
 
 
 class Forwarding:
-    """What the clients of this node share: which other nodes there are, and which are silent."""
+    """What all clients of this node share: the other nodes, and which of them are unreachable."""
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
         self._silent: dict[Address, float] = {}
-        """Until when a node is asked last, by its address (time of the event loop)."""
+        """The loop time until which a node is tried last, by address."""
         self._elsewhere: dict[int, tuple[float, StoreElsewhere]] = {}
-        """Stores without a copy here, by incarnation, and until when that counts."""
+        """Stores without a replica here, by incarnation, and when each entry expires."""
 
     def nodes(self, incarnation: int | None) -> list[Address]:
         """The nodes to ask, in order."""
@@ -270,24 +268,24 @@ class Forwarding:
         return sorted(self._nodes(incarnation), key=lambda one: self._silent.get(one, 0.0) > now)
 
     def elsewhere(self, incarnation: int | None) -> StoreElsewhere | None:
-        """The error of a store that had no copy here a moment ago."""
+        """Return the error for a store that recently had no replica here."""
         until, error = self._elsewhere.get(incarnation or 0, (0.0, None))
         return error if until > asyncio.get_running_loop().time() else None
 
     def is_elsewhere(self, error: StoreElsewhere) -> None:
-        """A store has no copy here."""
+        """Remember that a store has no replica here."""
         if len(self._elsewhere) >= ELSEWHERE_MAX:
             self._elsewhere.clear()
         until = asyncio.get_running_loop().time() + ELSEWHERE_S
         self._elsewhere[error.incarnation] = until, error
 
     def is_silent(self, address: Address) -> None:
-        """A node could not be reached."""
+        """Remember that a node could not be reached."""
         self._silent[address] = asyncio.get_running_loop().time() + SILENT_S
 
 
 class Forwarder:
-    """What a connection of a client needs for that: its connections to other nodes."""
+    """The connections of one client to other nodes."""
 
     def __init__(self, forwarding: Forwarding, client: Identity) -> None:
         self.all = forwarding
@@ -299,9 +297,9 @@ class Forwarder:
         """Which node has the file of a transfer."""
         self._closing: set[asyncio.Task[None]] = set()
         self._queries: deque[Forwarded] = deque()
-        """Those that wait for their turn."""
+        """Queries that wait for their turn."""
         self._asked = 0
-        """How many queries are on their way."""
+        """The number of queries in flight."""
         self.closed = False
 
     def call(
@@ -314,10 +312,10 @@ class Forwarder:
         patient: bool,
         incarnation: int | None,
     ) -> Forwarded:
-        """A call to be sent to other nodes by `start`.
+        """Prepare a call, which `start` sends to other nodes.
 
-        `patient`: whether it waits if no node with a copy can be reached, because this has none.
-        `incarnation`: of the store that it is about, if that is known.
+        If `patient`, it waits for an unreachable replica, because this node has none.
+        `incarnation` identifies its store, if known.
         """
         transfer = self._transfer_of(call)
         if transfer in self._transfers:
@@ -327,16 +325,16 @@ class Forwarder:
         return Forwarded(self, nodes, call, timeout_s, on_answer, on_step, patient=patient)
 
     def has_file_of(self, request: a.Request[Any]) -> bool:
-        """Whether a request belongs to a transfer whose file another node has."""
+        """True if a request belongs to a transfer whose file is on another node."""
         return isinstance(request, files.TransferRequest) and request.transfer in self._transfers
 
     def answered(self, call: m.Call, node: Address) -> None:
-        """A node has answered a call. If it has written a backup, it has the file."""
+        """Remember which node has the file of a transfer."""
         if transfer := self._transfer_of(call):
             self._transfers[transfer] = node
 
     def _transfer_of(self, call: m.Call) -> bytes:
-        """The transfer that a request belongs to; b"" for none."""
+        """Return the id of the transfer that a request belongs to, or b"" for none."""
         if call.kind != "request":
             return b""
         request = codec.decode_request(call.body)
@@ -345,39 +343,39 @@ class Forwarder:
     # -- queries
 
     def put(self, query: Forwarded) -> None:
-        """Ask other nodes when it is the turn of this query."""
+        """Queue a query for forwarding."""
         self._queries.append(query)
         self.resume()
 
     def resume(self) -> None:
-        """Ask for more if the client reads."""
+        """Forward more queries, unless the client is slow."""
         while self._queries and self._asked < QUERIES_MAX and not self._queries[0].is_slow():
             self._asked += 1
             self._queries.popleft().ask_next()
 
     def query_ended(self) -> None:
-        """The client gets an answer, which counts from the next turn of the loop on."""
+        """Free a query's place in the next turn of the loop, when its answer counts as unread."""
         self._asked -= 1
         asyncio.get_running_loop().call_soon(self.resume)
 
     # -- connections
 
     def connection(self, address: Address) -> asyncio.Task[RemoteConnection]:
-        """The connection to a node, perhaps one that is being made."""
+        """Return the task that connects, or has connected, to a node."""
         found = self._open.get(address)
         if found is None or (found.done() and not _is_usable(found)):
             found = self._open[address] = asyncio.create_task(self._connect(address))
         return found
 
     async def _connect(self, address: Address) -> RemoteConnection:
-        """Raises an error if the node cannot be reached, or does not know callers."""
+        """Raise an error if the node is unreachable, or too old to accept forwarded calls."""
         loop = Loop()
         connection = RemoteConnection(address, loop, loop.check(), self._caller)
         try:
             await asyncio.wait_for(connection.link.start(), CONNECT_S)
             welcome = connection.link.welcome
             if welcome is None or welcome.caller != self._caller.name:
-                raise Unavailable(f"{address} takes no calls of other nodes: upgrade it")
+                raise Unavailable(f"{address} does not accept forwarded calls. Upgrade that node.")
         except BaseException as error:
             self.all.is_silent(address)
             logger.debug("no connection to %s for a client: %r", address, error)
@@ -388,7 +386,7 @@ class Forwarder:
         return connection
 
     def close(self) -> None:
-        """The client is gone."""
+        """Close the connections, because the client has disconnected."""
         self.closed = True
         self._queries.clear()
         for task in self._open.values():
@@ -399,14 +397,14 @@ class Forwarder:
 
 
 def _is_usable(made: asyncio.Task[RemoteConnection]) -> bool:
-    """Whether a connection was made and still exists."""
+    """True if a connection was established and is still open."""
     if made.cancelled() or made.exception() is not None:
         return False
     return made.result().link.ended is None
 
 
 class Forwarded:
-    """A call on its way to other nodes."""
+    """A call in flight to other nodes."""
 
     def __init__(
         self,
@@ -422,11 +420,11 @@ class Forwarded:
         self._forwarder = forwarder
         self._nodes = nodes
         self._left = list(nodes)
-        """Those that were not asked in this round."""
+        """The nodes that were not tried in this round."""
         self._answers = 0
-        """How many nodes have answered in this round with an error that waiting does not end."""
+        """The number of nodes in this round whose error will not go away by waiting."""
         self._doubtful = False
-        """Whether a node may have stored the command, whose answer was lost."""
+        """True if a node may have stored the command, but its answer was lost."""
         self._pause_s = PAUSE_S
         self._call = call
         self._sent = OutgoingCall(
@@ -440,12 +438,12 @@ class Forwarded:
             mark=call.mark,
         )
         self._again = call.again
-        """Whether a node may have carried it out, whose answer was lost."""
+        """True if a node may have run the call, but its answer was lost."""
         self._loop = asyncio.get_running_loop()
         self._end = self._loop.time() + timeout_s
         self._patient = patient
         self._last_round: float | None = None
-        """After this time the nodes are not asked once more."""
+        """No new round begins after this time."""
         self._on_answer = on_answer
         self._on_step = on_step
         self._withdraw: Callable[[], None] | None = None
@@ -456,10 +454,10 @@ class Forwarded:
         self.node: Address | None = None
         """The node that was asked last."""
         self.connection: RemoteConnection | None = None
-        """The same, as it is connected."""
+        """The connection to that node."""
 
     def start(self, error: PyesdbError | None = None, is_slow: Callable[[], bool] = bool) -> None:
-        """Ask the first node. `error`: why this one could not answer."""
+        """Ask the first node. `error` says why this node could not answer."""
         self._error, self.is_slow = error, is_slow
         if self._call.kind == "query":
             self._forwarder.put(self)
@@ -492,7 +490,7 @@ class Forwarded:
             self._end_with(b"", 0, self._error or _none_answers(self._sent.store))
 
     def _asks_again(self) -> bool:
-        """Whether another round may bring an answer that this one did not."""
+        """True if another round may bring an answer."""
         now = self._loop.time()
         self._last_round = self._last_round or now + PATIENCE_S
         return now < self._last_round and (self._doubtful or (self._patient and not self._answers))
@@ -507,7 +505,7 @@ class Forwarded:
             self._withdraw = self.connection.call(
                 sent, self._answered, self._on_step, again=self._again
             )
-        except PyesdbError as error:  # it has ended a moment ago
+        except PyesdbError as error:  # the connection has just ended
             self._answered(b"", 0, error)
 
     def _answered(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
@@ -527,7 +525,7 @@ class Forwarded:
 
 
 def _id_of(call: m.Call) -> bytes:
-    """What identifies a call that may change something."""
+    """Return the id of a command or a request."""
     if call.kind != "command":
         return call.id
     try:
@@ -537,15 +535,12 @@ def _id_of(call: m.Call) -> bytes:
 
 
 def _says_elsewhere(error: PyesdbError) -> bool:
-    """Whether another node has raised StoreElsewhere, which arrives as its base class."""
+    """True if another node raised StoreElsewhere, which arrives as its base class."""
     return isinstance(error, StoreStarting) and hasattr(error, "incarnation")
 
 
 def _none_answers(store_id: str) -> LeaderUnavailable:
-    """The error for a store without any node that can be reached.
-
-    The field tells followers and consumers to wait.
-    """
+    """The error for a store with no reachable replica. Its field makes followers keep waiting."""
     return LeaderUnavailable(
         f"no node that has a copy of store {store_id!r} can be reached. Nothing was stored. Try "
         "again later.",

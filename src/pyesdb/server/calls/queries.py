@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     from pyesdb.store.runtime import StoreRuntime
 
 VALUE_BYTES = 8 << 10
-"""The size of an event's data, of a snapshot, and of every other value at most."""
+"""The largest event data, snapshot or other value that a quick query reads."""
 SLOW_S, PAUSE_FACTOR = 0.001, 20
-"""After a query that took longer, threads answer all for so many times as long."""
+"""After a query slower than SLOW_S, threads answer all queries for PAUSE_FACTOR times as long."""
 TURN_S = 0.002
-"""When they have taken so long in one turn of the loop, threads answer the others of that turn."""
+"""The time for quick queries in one turn of the loop. Threads answer the rest."""
 QUICK_CALLS = 8
 """Threads answer all queries of a client that has more calls in flight than this."""
 
@@ -114,7 +114,7 @@ def find(call: ClientCall) -> None:
     try:
         hosts = call.value(lambda body: _find.decode(body) if body else m.Find(())).hosts
     except (msgspec.MsgspecError, ValueError) as error:
-        raise RequestError(f"these are no hosts: {error}") from None
+        raise RequestError(f"Invalid list of hosts: {error}") from None
     places_of = client.shared.options.places
     places = places_of(store.incarnation) if hosts and places_of else ()
     home = next((hosts.index(place) for place in places if place in hosts), None)
@@ -122,19 +122,19 @@ def find(call: ClientCall) -> None:
 
 
 def is_quick(query: q.Query[Any]) -> bool:
-    """Whether a query reads few rows. A read of the past may pass over any number of them."""
+    """True if a query reads few rows. A read of the past may skip any number of rows."""
     if isinstance(query, q.ReadStream):  # only its first page
         return query.until is None and query.until_time is None
     return isinstance(query, _OF_ONE_ROW)
 
 
 class QuickQueries:
-    """Those of all clients of a server. Only the event loop uses this."""
+    """Answers short queries on the event loop, for all clients."""
 
     def __init__(self) -> None:
         self._not_before = 0.0
         self._spent: float | None = None
-        """The seconds that they have taken in this turn of the loop; None before the first one."""
+        """Seconds spent in this turn of the loop; None before its first query."""
 
     def answer(
         self,
@@ -168,7 +168,7 @@ class QuickQueries:
 
 
 def bounded(answer: Any) -> Any:
-    """The first part of an answer to a query."""
+    """Cut an answer with large events to one message. The client asks for the rest."""
     match answer:
         case q.Examined(events=events) if (count := fitting(events)) < len(events):
             last = events[count - 1].position

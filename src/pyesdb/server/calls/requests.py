@@ -1,9 +1,9 @@
-"""Requests about stores that change something, each carried out once.
+"""Runs jobs and administrative requests. A request that changes something runs once.
 
-A client that lost its connection sends a request again, under the same id. Then it gets the answer
-to the first one, also if that is still being worked on. If it goes to another node, either of the
-two may be first. Only that one changes the catalog, unless KEPT_MAX events lie between the two.
-A request that was refused, or had nothing to change, leaves no event: the other node decides anew.
+A client that lost its connection resends a request under the same id, and gets the answer to the
+first attempt, even if that is still running. If it resends to another node, either attempt may win.
+Only the winner changes the catalog, unless KEPT_MAX events lie between the two. A request that was
+refused, or had nothing to change, leaves no event, so the other node decides again.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ def _is_for_others(call: ClientCall, request: a.Request[Any], router: Router | N
     """True if another node has the file, or the newest events, that a request needs."""
     is_late = needs_newer_copy(call.client.shared.database, request)
     if is_late and call.client.identity.is_forwarded:
-        raise StoreStarting("this node does not have the last events: ask another one")
+        raise StoreStarting("This node does not have the newest events. Try another node.")
     if router is None or call.forward is None:
         return False
     if router.forwarder.has_file_of(request):
@@ -146,17 +146,17 @@ def start_job(call: ClientCall) -> None:
 def _check_wanted(call: ClientCall, *, cancelled: bool) -> None:
     """End long work that was cancelled, or that would delay the end of the server."""
     if cancelled:
-        raise Unavailable("the call was cancelled: call it again")
+        raise Unavailable("The call was cancelled. Try again.")
     if call.client.shared.closed:
-        raise Unavailable("the server has stopped: call again")
+        raise Unavailable("The server has stopped. Try again.")
 
 
 class _RecordedElsewhere(Exception):
-    """No PyesdbError, because the request has not failed, and nothing may be undone for it."""
+    """Not a PyesdbError, because the request has not failed and nothing may be rolled back."""
 
 
 class RecordedRequests:
-    """The requests that the last events of the catalog belong to, of all nodes."""
+    """Finds the requests of all nodes in the newest events of the catalog."""
 
     def __init__(self, database: EmbeddedDatabase) -> None:
         self._database = database
@@ -167,9 +167,9 @@ class RecordedRequests:
     def answer_once(
         self, request: a.Request[Any], id_: bytes, carry_out: Callable[[], Any], *, again: bool
     ) -> Any:
-        """Carry out a request, unless another node or an earlier process does or has done so.
+        """Run a request, unless another node or an earlier process has run it or is running it.
 
-        `again`: its client has sent it before.
+        `again` is True if the client has sent it before.
         """
         node, known = self._database.node, RequestEvent()
         if again:
@@ -188,7 +188,7 @@ class RecordedRequests:
             return carry_out()
         found = self._last_event(id_)
         if not finish_request(node, request, found):
-            raise Unavailable("this request has failed on another node: call again")
+            raise Unavailable("This request failed on another node. Try again.")
         return _answer(self._database, request, found)
 
     def _last_event(self, id_: bytes) -> RequestEvent:
@@ -230,7 +230,7 @@ class RunningRequest:
         self._waiting: list[tuple[OnValue, OnStep]] = []
         self._answer: tuple[Any, BaseException | None] | None = None
         self.answered = 0.0
-        """When (monotonic seconds); 0: not yet."""
+        """When it was answered, in monotonic seconds; 0 while it runs."""
         self.cancelled = False
 
     def wait(self, on_value: OnValue, on_step: OnStep) -> None:
@@ -243,7 +243,7 @@ class RunningRequest:
 
     @property
     def is_postponed(self) -> bool:
-        """Whether it was answered with the advice to try again."""
+        """True if the answer was the advice to try again."""
         return self._answer is not None and isinstance(self._answer[1], StoreStarting)
 
     def cancel(self) -> None:
@@ -256,7 +256,7 @@ class RunningRequest:
             on_step(done, total)
 
     def answer(self, value: Any, error: BaseException | None = None) -> None:
-        """The request is carried out, or failed."""
+        """Deliver the result or the error to all waiting calls."""
         with self._mutex:
             self._answer, self.answered = (value, error), time.monotonic()
             waiting, self._waiting = self._waiting, []
@@ -273,15 +273,15 @@ class Requests:
         """The oldest request first. A plain dict would scan its deleted entries to find that."""
 
     def get(self, client: str, id_: bytes) -> tuple[RunningRequest, bool]:
-        """The request with an id, and whether it is new, so that the caller carries it out.
+        """Return the request with an id, and whether it is new, so that the caller must run it.
 
-        One that was postponed is new again: a node that forwards it repeats it under the same id.
+        A postponed request counts as new, because a forwarding node repeats it under the same id.
         """
         with self._mutex:
             found = self._known.get((client, id_))
             if found is not None and not found.is_postponed:
                 return found, False
-            self._known.pop((client, id_), None)  # it gets the last place
+            self._known.pop((client, id_), None)  # it moves to the end
             self._forget()
             made = self._known[client, id_] = RunningRequest()
             return made, True

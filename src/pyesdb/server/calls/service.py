@@ -69,7 +69,9 @@ class Service:
 
     def _check_token(self, caller: Caller) -> None:
         if self._authenticate is None and not self.tokens.accepts(caller.client.identity):
-            caller.end(Unauthenticated("the token was removed or replaced: connect with a new one"))
+            caller.end(
+                Unauthenticated("The token was removed or replaced. Connect with a new one.")
+            )
 
     async def _watch(self) -> None:
         """End the connections that are stuck, or whose token was removed by any process."""
@@ -108,7 +110,7 @@ class Service:
         end = time.monotonic() + DRAIN_S
         while any(caller.busy for caller in self.callers) and not is_forced():
             if time.monotonic() > end:
-                logger.warning("the server ends before all calls were answered")
+                logger.warning("the server is stopping before all calls were answered")
                 return
             await asyncio.sleep(_DRAIN_CHECK_S)
 

@@ -39,7 +39,7 @@ Authenticate = Callable[[Scope], Identity | None]
 """Returns the client that sent a request, or None if it is unknown."""
 
 FORGET_AT = 64
-"""How many stores a server keeps in mind before it looks for those that were removed."""
+"""The number of cached stores at which the server first checks for removed ones."""
 _OF_CLUSTER = (a.DescribeCluster, a.DrainNode, a.UpgradeCluster, a.VerifyCopy)
 _OF_RECOVERY = a.DescribeLogs, a.ListLogServers, a.PlanRecovery, a.RecoverLogs, a.SetCopyAside
 
@@ -86,7 +86,7 @@ class Shared:
         """True once long work must end, too."""
 
     def known(self, store_id: str, incarnation: int | None) -> EmbeddedStore | None:
-        """A store that a client has used and that still runs; None if it must be found first."""
+        """Return a cached store that is still running, or None if it must be looked up."""
         found = self._stores.get(store_id)
         if found is None or found.ended is not None or found.incarnation != incarnation:
             return None
@@ -95,9 +95,9 @@ class Shared:
     def find(
         self, store_id: str, timeout_s: float | None = None, *, copying: bool = True
     ) -> EmbeddedStore:
-        """The running store of an id. It may block while the store is created.
+        """Return the running store with an id. It may block while the store is created.
 
-        `copying`: also while it is copied from another node; else that raises StoreStarting.
+        If `copying`, it also waits for a copy from another node; otherwise it raises StoreStarting.
         """
         found = self._stores.get(store_id)
         if found is None or found.ended is not None:
@@ -109,7 +109,7 @@ class Shared:
         return found
 
     def find_newest(self, store_id: str, timeout_s: float, *, copying: bool) -> EmbeddedStore:
-        """Do the same for a new handle.
+        """Like `find`, but check the catalog, for a new handle.
 
         Another node may have removed the store, and recovered or replaced it, while it ran here.
         """
@@ -121,13 +121,13 @@ class Shared:
         return self.find(store_id, timeout_s, copying=copying)
 
     def reach(self, entry: int, timeout_s: float) -> None:
-        """Let this node know what a client has seen of the catalog on another one."""
+        """Wait until this node has applied the catalog entry that a client saw on another node."""
         system = self.database.node.system
         if entry > system.applier.newest:
             system.catch_up(timeout_s)
 
     def _forget(self) -> None:
-        """Forget the stores that were removed. This examines each store once for each new one."""
+        """Drop removed stores from the cache. The cost is constant for each new store."""
         for store_id, store in list(self._stores.items()):
             if store.ended is not None:
                 self._stores.pop(store_id, None)
@@ -136,7 +136,7 @@ class Shared:
     def store(
         self, store_id: str, incarnation: int | None, *, copying: bool = True
     ) -> EmbeddedStore:
-        """The store of a call; raises StoreRemoved if another one has its id now."""
+        """Return the store of a call. Raises StoreRemoved if another store has its id now."""
         try:
             found = self.find(store_id, copying=copying)
         except StoreNotFound as error:
@@ -145,13 +145,13 @@ class Shared:
             raise StoreRemoved(str(error)) from None
         if incarnation is not None and found.incarnation != incarnation:
             raise StoreRemoved(
-                f"store {store_id!r} was removed; another one with this id exists now: get a new "
-                "handle with store()"
+                f"Store {store_id!r} was removed, and another store has its id now. Get a new "
+                "handle with store()."
             )
         return found
 
     def administer(self, request: a.Request[Any], told: OnProgress | None) -> Any:
-        """The answer to a request about stores, or about this server."""
+        """Answer a request about stores, the cluster or this server."""
         if isinstance(request, a.ListClients):
             return self.meter.clients()
         if isinstance(request, a.DescribeServer):
@@ -164,12 +164,12 @@ class Shared:
         return self.database.administer(request, told)
 
     def figures(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
-        """The figures of the stores that `visible` accepts, also of those that other nodes have."""
+        """Return the figures of the stores that `visible` accepts, on all nodes."""
         own, overview = self.database.figures(visible), self.options.overview
         return own if overview is None else overview.figures(own, visible)
 
     def close(self) -> None:
-        """End the threads, after their queries, and delete what was transferred."""
+        """End the threads after their queries, and delete the files of transfers."""
         self.closed = True
         self.pool.close()
         self.refusals.close()

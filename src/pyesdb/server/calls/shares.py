@@ -1,11 +1,11 @@
-"""What one token may use of a server, so that its clients delay no others.
+"""Limits what one token uses of a server, so that its clients do not delay others.
 
 All clients of a token have one share: half of the connections, a few threads for each kind of
-work, and its calls per second. What exceeds that waits, or is refused.
+work, and the token's calls per second. Calls beyond the share wait or are refused.
 
-Python runs one thread at a time, and a small call changes threads several times. So a token that
-needs much more of the server than others does its work in steps, and before each it waits while a
-small call of another is in flight: for a limited time, so that it goes on in any case.
+Python runs one thread at a time, and a small call changes threads several times. A token that costs
+much more than others therefore works in steps. Before each step it yields to small calls of other
+tokens, for a limited time, so that it always makes progress.
 """
 
 from __future__ import annotations
@@ -24,33 +24,33 @@ if TYPE_CHECKING:
     from pyesdb.server.access.rights import Identity
 
 THREADS = 8
-"""Queries at once, of all tokens."""
+"""The size of the thread pool, for all tokens."""
 QUERIES_OF_ONE, QUERIES_ALONE = 1, 4
-"""Queries of one token at once, while others make calls, too, and while none does. Queries compute:
-more of them at once are hardly faster, and delay the threads of others."""
+"""Concurrent queries of one token while other tokens are active, and while it is alone. Queries are
+CPU-bound, so more threads are hardly faster and delay other tokens."""
 ALONE_S = 1.0
-"""How long after the last call of others a token is alone."""
+"""A token is alone once no other token has made a call for this long."""
 WAITING_OF_ONE = THREADS // 2
-"""Calls that may wait: for a store that is being created, or for another process."""
+"""Threads of one token for calls that may block on a new store or on another process."""
 LONG_OF_ONE = 4
-"""How much long work of one token runs at once."""
+"""Concurrent jobs and long requests of one token."""
 
 SMALL_BYTES = 16 << 10
-"""The size of a small call at most."""
+"""The largest call or answer that counts as small."""
 CALL_S, BYTE_S, ANSWER_BYTE_S = 5e-4, 1.3e-7, 1e-8
-"""What a call costs the server, roughly: by itself, and for each byte of it and of its answer."""
+"""The approximate cost of a call: fixed, per byte of the call, and per byte of its answer."""
 WINDOW_S = 0.5
-"""The cost of the present and the last window counts."""
+"""Costs are summed over the current and the previous window."""
 MUCH_S, MUCH_MORE = 0.05, 2
-"""A token gives way if its cost is more than this, and so many times that of the other one."""
+"""A token yields if its cost exceeds MUCH_S plus MUCH_MORE times the cost of the other token."""
 STEP_EVENTS, STEP_S = 100, 0.002
-"""A step of large work: events in a commit, unless one call has more, and how long it takes."""
+"""One step of large work: the events in a commit, unless one call has more, and its duration."""
 PATIENCE = 8
-"""A token gives way so many times as long as its last step took. A busy machine needs longer."""
+"""A token yields for at most this multiple of its last step, which adapts to a busy machine."""
 RECENT_S = 0.5
-"""How long a small call of another counts. One that waits for something else must delay nobody."""
+"""How long a token yields to one small call. A blocked call must not delay others for longer."""
 PAUSE_S = 0.0003
-"""How often it is checked whether that call has ended. To notify would cost every small call."""
+"""The interval at which a yielding token polls. A notification would slow every small call."""
 
 Work = Callable[[], None]
 
@@ -59,12 +59,12 @@ class Pool(Protocol):
     """Threads that do work."""
 
     def submit(self, work: Work, /) -> object:
-        """Do this on a thread. Raises RuntimeError if none can be had."""
+        """Run work on a thread. Raises RuntimeError if no thread can be started."""
         ...
 
 
 class _Line:
-    """Work of which a limited number runs at once; the rest waits in order."""
+    """A queue of work with limited concurrency."""
 
     def __init__(self, most: Callable[[], int], start: Callable[[Work], object]) -> None:
         self._most = most
@@ -74,7 +74,7 @@ class _Line:
         self._waiting: deque[Work] = deque()
 
     def put(self, work: Work) -> None:
-        """Do this now, or when it is its turn. Any thread may call it."""
+        """From any thread: start work now, or when it is its turn."""
         with self._mutex:
             if self._running >= self._most():
                 self._waiting.append(work)
@@ -82,7 +82,7 @@ class _Line:
             self._running += 1
         try:
             self._start(lambda: self._run(work))
-        except RuntimeError:  # no thread can be had
+        except RuntimeError:  # no thread can be started
             with self._mutex:
                 self._running -= 1
             raise
@@ -96,7 +96,7 @@ class _Line:
                 following = self._next()
 
     def _next(self) -> Work | None:
-        """Start the work that has waited longest. Returns it if no thread can be had."""
+        """Start the oldest waiting work. Returns that work if no thread can be started."""
         with self._mutex:
             goes_on = self._waiting and self._running <= self._most()
             following = self._waiting.popleft() if goes_on else None
@@ -104,7 +104,7 @@ class _Line:
                 self._running -= 1
                 return None
         try:
-            self._start(lambda: self._run(following))  # behind the work of others
+            self._start(lambda: self._run(following))  # after the work of other tokens
         except RuntimeError:
             return following
         return None
@@ -118,11 +118,11 @@ class Recent:
         self._before: Share | None = None
         self._last_at = self._before_at = -ALONE_S
         self.leader = threading.Lock()
-        """Held by the leader of a write queue that gives way. There are few threads for leaders, so
-        a second one does not wait."""
+        """Held by the leader of a write queue while it yields. Leaders have few threads, so a
+        second leader does not wait."""
 
     def called(self, share: Share, now: float) -> None:
-        """A client of a token makes a call."""
+        """Record a call of a token."""
         if self._last is not share:
             self._before, self._before_at = self._last, self._last_at
             self._last = share
@@ -135,12 +135,12 @@ class Recent:
         return self._last, self._last_at
 
     def is_alone(self, share: Share) -> bool:
-        """Whether no other token has made a call lately."""
+        """True if no other token has made a call recently."""
         return time.monotonic() > self.other(share)[1] + ALONE_S
 
 
 class Share:
-    """The part of one token."""
+    """The share of one token."""
 
     def __init__(self, pool: Pool, recent: Recent) -> None:
         self._recent = recent
@@ -151,11 +151,11 @@ class Share:
         self.owed = 0
         """Bytes of answers that its clients have not read."""
         self.taken = 0
-        """Bytes of their calls that are not answered."""
+        """Bytes of its calls in flight."""
         self.small = 0
-        """Their small calls that are not answered."""
+        """The number of its small calls in flight."""
         self._cost = self._cost_before = self._window = 0.0
-        """What they have cost the server in this window and the last one, and when it began."""
+        """Its cost in this window and in the previous one, and the start of this window."""
         self._step_s = STEP_S
         """How long the last step of large work took."""
         self.calls_per_second: int | None = None
@@ -165,17 +165,17 @@ class Share:
     def _queries_at_once(self) -> int:
         return QUERIES_ALONE if self._recent.is_alone(self) else QUERIES_OF_ONE
 
-    # -- giving way
+    # -- yielding
 
     def begun(self, size: int) -> None:
-        """A call of this size was received."""
+        """Account for a new call of `size` bytes."""
         self._add_cost(time.monotonic(), CALL_S + size * BYTE_S)
         self.taken += size
         if size <= SMALL_BYTES:
             self.small += 1
 
     def ended(self, size: int, answer: int = 0) -> None:
-        """A call of this size has ended, with an answer of that size."""
+        """Account for the end of a call of `size` bytes, whose answer has `answer` bytes."""
         self._cost += answer * ANSWER_BYTE_S
         self.taken -= size
         if size <= SMALL_BYTES:
@@ -193,7 +193,7 @@ class Share:
         return self._cost if now < self._window + 2 * WINDOW_S else 0.0
 
     def gives_way(self) -> bool:
-        """Whether its next step waits for a small call of another token."""
+        """True if the token's next step must wait for a small call of another token."""
         other, called = self._recent.other(self)
         if other is None or not other.small:
             return False
@@ -210,20 +210,20 @@ class Share:
         self._step_s = max(STEP_S, time.monotonic() - began)
 
     def give_way(self) -> None:
-        """On a thread: wait before a step."""
+        """On a thread: yield to other tokens before a step."""
         end = time.monotonic() + PATIENCE * self._step_s
         while self.gives_way() and time.monotonic() < end:
             time.sleep(PAUSE_S)
 
     async def give_way_on_loop(self) -> None:
-        """Do the same on the event loop, after a turn for other clients."""
+        """Yield to other tokens on the event loop, for at least one turn."""
         await asyncio.sleep(0)
         end = time.monotonic() + PATIENCE * self._step_s
         while self.gives_way() and time.monotonic() < end:  # noqa: ASYNC110  (see PAUSE_S)
             await asyncio.sleep(PAUSE_S)
 
     def pace(self) -> int:
-        """For the leader of a write queue (`WriteQueue.pace`)."""
+        """Return the batch size for the leader of a write queue, after yielding to other tokens."""
         if self._recent.is_alone(self):
             return limits.BATCH_EVENTS_MAX
         if self._recent.leader.acquire(blocking=False):
@@ -236,10 +236,10 @@ class Share:
     # -- limits
 
     def count_call(self) -> float:
-        """How many seconds a call waits, so that the token keeps to its calls per second.
+        """Return the seconds that a call must wait to keep to the token's calls per second.
 
-        So a client that makes one call after the other is only slower. Raises RateLimited for calls
-        that would wait longer than a second, which only many at once do.
+        A client with sequential calls only slows down. Raises RateLimited if the wait would exceed
+        a second, which takes many concurrent calls.
         """
         now = time.monotonic()
         self._recent.called(self, now)
@@ -250,8 +250,8 @@ class Share:
         self._left, self._counted = left, now
         if left < 1 - rate:
             raise RateLimited(
-                f"this token may make {rate:,} calls per second: call again after retry_after "
-                "seconds, or ask an administrator for a higher limit",
+                f"This token may make {rate:,} calls per second. Try again after retry_after "
+                "seconds, or ask an administrator for a higher limit.",
                 retry_after=(1 - left) / rate,
             )
         self._left -= 1
@@ -288,6 +288,6 @@ class Shares:
         return share
 
     def leave(self, share: Share) -> None:
-        """A connection has ended."""
+        """Stop counting a connection."""
         share.connections -= 1
         self._connections -= 1

@@ -1,7 +1,7 @@
-"""Disk space for the backups that clients fetch and send, so that these never fill the disk.
+"""Reserves disk space for the backups that clients fetch and send, so they never fill the disk.
 
-A backup claims its space before it begins, because several on their way at once would each find the
-disk nearly empty. While it is written, only the reserve counts: events of others may need the rest.
+A backup claims its space before it begins, because concurrent backups would each see the same free
+space. While it is written, only the reserve is checked: the events of others may need the rest.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pyesdb.model.errors import DiskFull, LimitExceeded
 from pyesdb.sqlite.errors import typed_errors
 
 RESERVE_BYTES, RESERVE_PART = 1 << 30, 20
-"""The disk space that stays free unless the settings say otherwise; on a smaller disk a 20th."""
+"""The default reserve: 1 GiB, or a twentieth of a smaller disk."""
 
 
 class SpaceClaim:
@@ -24,21 +24,21 @@ class SpaceClaim:
         self.owner = owner
         """The name of its token."""
         self.is_limited = is_limited
-        """Whether the owner shares the space with others. An administrator need not."""
+        """True if the owner must share the space with others. An administrator does not."""
         self.size = 0
         """How many bytes the backup has."""
         self.needed = 0
         self.used = 0
-        """How much of that is written."""
+        """The bytes that are already written."""
 
 
 class Space:
-    """The disk of a database, as far as backups on their way may use it."""
+    """The disk space that is available to transfers."""
 
     def __init__(self, folder: Path, most_of_one: int | None, kept: int | None) -> None:
         self._folder = folder
         self.most_of_one = most_of_one
-        """Bytes of backups that one token may have on their way (`max_transfer_bytes`)."""
+        """Bytes of backups that one token may have in transfer (`max_transfer_bytes`)."""
         self.kept = kept
         """Bytes that stay free on the disk (`keep_free_bytes`)."""
         self._mutex = threading.Lock()
@@ -52,7 +52,7 @@ class Space:
         return disk.free - kept
 
     def claim(self, claim: SpaceClaim, size: int, needed: int) -> None:
-        """Let a backup of some size use disk space. Raises LimitExceeded, DiskFull."""
+        """Reserve `needed` bytes for a backup of `size` bytes. Raises LimitExceeded or DiskFull."""
         with self._mutex:
             others = self._claims - {claim}
             own = [other for other in others if other.owner == claim.owner]
@@ -76,16 +76,16 @@ class Space:
             raise _full("this backup any more")
 
     def release(self, claim: SpaceClaim) -> None:
-        """The backup is deleted, or is a store now."""
+        """Release the space of a backup that was deleted or restored."""
         with self._mutex:
             self._claims.discard(claim)
 
 
 def _too_much(claim: SpaceClaim, most: int, wanted: int) -> LimitExceeded:
     return LimitExceeded(
-        f"the backups that clients of {claim.owner!r} fetch and send at once would have "
-        f"{wanted:,} bytes, and {most:,} are allowed: wait until the others have ended, or ask an "
-        "administrator to raise max_transfer_bytes",
+        f"The concurrent backup transfers of {claim.owner!r} would have {wanted:,} "
+        f"bytes, but the limit is {most:,}. Wait until the other transfers have ended,"
+        " or ask an administrator to raise max_transfer_bytes.",
         limit=most,
         value=wanted,
         setting="max_transfer_bytes",
@@ -94,6 +94,6 @@ def _too_much(claim: SpaceClaim, most: int, wanted: int) -> LimitExceeded:
 
 def _full(what: str) -> DiskFull:
     return DiskFull(
-        f"the server has no disk space for {what}: nothing was stored; wait until other backups "
-        "have ended, or ask an administrator to free disk space"
+        f"The server has no disk space for {what}. Nothing was stored. Wait until "
+        "other backups have ended, or ask an administrator to free disk space."
     )

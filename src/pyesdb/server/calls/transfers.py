@@ -1,7 +1,7 @@
-"""Backups that clients fetch, or send to be restored, as files of the server's own.
+"""Backups that clients fetch, or send to be restored, kept in temporary files on the server.
 
-A client never names a path here. A transfer has a draft directory (`node.recovery.drafts`). It is
-deleted at the end, after an error, when its client is gone, and after a crash.
+A client never names a path here. Each transfer has a draft directory (`node.recovery.drafts`). It
+is deleted at the end, after an error, when its client is gone, and after a crash.
 """
 
 from __future__ import annotations
@@ -34,30 +34,30 @@ if TYPE_CHECKING:
     from pyesdb.server.access.rights import Identity, Need
 
 MOST, MOST_OF_ONE = 32, 8
-"""Transfers at once, of all clients and of one token."""
+"""Concurrent transfers of all clients, and of one token."""
 UNUSED_S = 600.0
-"""After this time without a call of its client a transfer is given up."""
+"""A transfer is abandoned after this time without a call from its client."""
 AWAY_S = 60.0
-"""How long a client whose connection was lost may take to go on."""
+"""How long a client may take to resume after a lost connection."""
 CHECK_S = 10.0
-"""How often transfers are checked for that."""
+"""The interval between checks for abandoned transfers."""
 PARTS_AHEAD = 16
 """How many parts a client may send before the answer to an earlier one."""
 COPIES = 2
-"""How often a backup is on the disk: it and its store; or a copy, and one without removed data."""
+"""The copies of a backup on disk: the backup and its store, or a copy and its compacted form."""
 Told = Callable[[int, int], None]
 
 
 class TransferConnection(Protocol):
-    """That of the client which uses a transfer."""
+    """The connection of the client that uses a transfer."""
 
     closed: bool
     gone: bool
-    """Whether the client will not connect again."""
+    """True if the client will not reconnect."""
 
 
 class TransferClient(NamedTuple):
-    """Who makes a call. `guard` raises AccessDenied unless the client has these rights."""
+    """The client of a call. `guard` raises AccessDenied unless it has the given rights."""
 
     identity: Identity
     connection: TransferConnection
@@ -65,17 +65,17 @@ class TransferClient(NamedTuple):
 
 
 class Transfer:
-    """One file on its way."""
+    """One file in transfer."""
 
     def __init__(self, node: Node, client: TransferClient) -> None:
         self.mutex = threading.Lock()
         self.used = time.monotonic()
-        """When its client made a call last, or was lost."""
+        """When its client last made a call, or lost its connection."""
         self.connection = client.connection
         self.over = False
-        """Whether the file is deleted, or will be when nothing uses it."""
+        """True if the file is deleted, or will be once it is no longer in use."""
         self.restoring = False
-        """Whether a store is made of it, which goes on without the client."""
+        """True while a store is restored from the file. That continues without the client."""
         limited = "admin" not in client.identity.rights
         self.claim = SpaceClaim(client.identity.name, is_limited=limited)
         self._stack = ExitStack()
@@ -89,7 +89,7 @@ class Transfer:
         """The ends of parts that came before an earlier one, by offset."""
 
     def is_unused(self, now: float) -> bool:
-        """Whether its client will probably not go on."""
+        """True if the client will probably not resume."""
         if self.restoring:
             return False
         if self.connection.closed:
@@ -103,9 +103,9 @@ class Transfer:
             return files.part(offset, file.read(files.PART_BYTES))
 
     def write(self, part: files.Part, total: int, space: Space) -> int:
-        """Add a part; one that was sent before changes nothing. Returns the size.
+        """Add a part and return the size. A repeated part changes nothing.
 
-        `total`: what the client says that the file will have.
+        `total` is the size of the file that the client has announced.
         """
         data = files.check_part(part)
         end = part.offset + len(data)
@@ -141,12 +141,12 @@ class Transfers:
         self._mutex = threading.Lock()
         self._known: dict[tuple[str, bytes], Transfer] = {}
         self._failed: dict[tuple[str, bytes], PyesdbError] = {}
-        """Why the last transfers failed. Their other parts, which travel together, get that too."""
+        """Why recent transfers failed. Their other parts in flight get the same error."""
         self._timed = False
         """Whether the timer will call `_on_time`."""
 
     def answer(self, client: TransferClient, request: files.TransferRequest, told: Told) -> Any:
-        """Carry out one step of a transfer. After an error its file is deleted."""
+        """Run one step of a transfer. After an error, its file is deleted."""
         key = client.identity.name, request.transfer
         try:
             match request:
@@ -188,7 +188,7 @@ class Transfers:
                 self.space.check()
                 told(done, total)
 
-            if transfer.written is None:  # else the client has asked again
+            if transfer.written is None:  # otherwise this is a repeated request
                 size = _size(node, request.store_id)
                 self.space.claim(transfer.claim, size, COPIES * size)
                 transfer.written = write_backup(node, request.store_id, transfer.path, step)
@@ -227,17 +227,17 @@ class Transfers:
         self._end((client.identity.name, request.transfer))
         return restored
 
-    # -- their life
+    # -- lifecycle
 
     def _begin(self, client: TransferClient, request: files.TransferRequest) -> None:
-        """Make a transfer, unless its client has begun it before."""
+        """Create a transfer, unless its client has already begun it."""
         key = client.identity.name, request.transfer
         with self._mutex:
             if key in self._known:
                 return
             own = sum(name == key[0] for name, _ in self._known)
             if len(self._known) >= MOST or own >= MOST_OF_ONE:
-                raise Unavailable("too many backups are on their way: try again later")
+                raise Unavailable("The server is transferring too many backups. Try again later.")
             self._failed.pop(key, None)
             self._known[key] = Transfer(self._database.node, client)
             if not self._timed:
@@ -263,7 +263,7 @@ class Transfers:
         return _given_up() if failed is None else _copy_of(failed)
 
     def _end(self, key: tuple[str, bytes]) -> None:
-        """Delete the file of a transfer, when nothing uses it any more."""
+        """Delete the file of a transfer, once it is no longer in use."""
         found = self._known.get(key)
         if found is None:
             return
@@ -276,7 +276,7 @@ class Transfers:
                 del self._known[key]
 
     def left(self, connection: TransferConnection) -> None:
-        """A connection has ended. Called on the event loop."""
+        """On the event loop: note that a connection has ended."""
         now = time.monotonic()
         for transfer in list(self._known.values()):
             if transfer.connection is connection:
@@ -310,7 +310,7 @@ class Transfers:
 
 
 def _size(node: Node, store_id: str) -> int:
-    """Bytes of a store's file and its log; 0 if there is no such store."""
+    """Return the bytes of a store's file and its WAL, or 0 if there is no such store."""
     path = node.layout.file(store_id)
     found = 0
     for name in (path, f"{path}-wal"):
@@ -320,17 +320,17 @@ def _size(node: Node, store_id: str) -> int:
 
 
 def _copy_of(error: PyesdbError) -> PyesdbError:
-    """Without the traceback, which holds a part of the file."""
+    """Copy an error without its traceback, which refers to a part of the file."""
     return error_for(error.code, str(error), error.__dict__)
 
 
 def _given_up() -> Unavailable:
-    return Unavailable("the server has given up this transfer, or was restarted: call again")
+    return Unavailable("The server has given up this transfer, or was restarted. Try again.")
 
 
 @contextmanager
 def _named(path: Path, name: str) -> Generator[None]:
-    """Let errors name the file of the client instead of the server's."""
+    """Replace the server's path in errors with the name of the client's file."""
     try:
         yield
     except PyesdbError as error:

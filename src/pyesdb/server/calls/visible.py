@@ -1,7 +1,6 @@
-"""Requests of a client that may not know all stores: lists, audit and errors without the others.
+"""Hides the stores that a client may not see from lists, the audit and errors.
 
-What a list leaves out is left out before anything is read of it, so the time of an answer does not
-tell of it either.
+A hidden store is skipped before anything is read from it, so the response time does not reveal it.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ def administer(
     request: a.Request[Any],
     told: Callable[[int, int], None] | None,
 ) -> Any:
-    """The answer to a request, as far as it concerns stores that the client may see."""
+    """Answer a request, limited to the stores that the client may see."""
     if isinstance(request, a.ListFigures) and not identity.speaks_for_others:
         return shared.figures(identity.sees)
     if "admin" in identity.rights:
@@ -70,7 +69,7 @@ def administer(
 
 
 def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
-    """The default store of a client: the only one that its token is for, else the server's."""
+    """Return the only store of the client's token, or otherwise the server's default store."""
     stores = identity.stores
     if len(stores) == 1 and not set(stores[0]).intersection("*?"):
         return stores[0]
@@ -93,7 +92,7 @@ def _summary(node: Node, identity: Identity) -> CatalogSummary:
 
 
 def _audit(node: Node, identity: Identity, request: a.Audit) -> Page:
-    """The next events, without those of stores that the client does not see."""
+    """Return the next audit events of the stores that the client may see."""
     page = listing.audit(node, request)
     events = [_without_others(event, identity) for event in page.events if _sees(identity, event)]
     return msgspec.structs.replace(page, events=events)
@@ -113,12 +112,12 @@ def _without_others(event: RecordedEvent, identity: Identity) -> RecordedEvent:
 
 
 def without_others(error: BaseException, identity: Identity) -> BaseException:
-    """An error as a client may read it: without ids and the number of stores that it cannot see."""
+    """Return an error without the ids and the number of stores that the client may not see."""
     if "admin" in identity.rights or not isinstance(error, PyesdbError):
         return error
     if isinstance(error, LimitExceeded) and error.setting == "max_stores":
         return LimitExceeded(
-            "the server has as many stores as it may have: ask an administrator",
+            "The server has reached its limit of stores. Ask an administrator.",
             limit=error.limit,
             value=error.limit + 1,
             setting="max_stores",

@@ -1,7 +1,7 @@
-"""Reports changes of a store to a client: one notice at a time, however much happens.
+"""Notifies a client of changes in a store, with at most one pending notice for each store.
 
-A notice says that something is new, and the client reads. So a slow client has one pending notice
-for each store, and none can be missed: the watcher registers again before it reads the position.
+A notice only says that something is new, and the client then reads. No change can be missed,
+because the watcher registers again before it reads the position.
 """
 
 from __future__ import annotations
@@ -48,18 +48,20 @@ class ClientWatches:
         try:
             wanted: m.Watch = call.value(_watch.decode)
         except msgspec.MsgspecError as error:
-            raise RequestError(f"this is no watch: {error}") from None
+            raise RequestError(f"Invalid watch: {error}") from None
         store = store or self._client.shared.known(sent.store, sent.incarnation)
         if store is None:
             call.on_thread(self._look_up)
             return
         if sent.incarnation not in (None, store.incarnation):
-            raise StoreRemoved(f"store {sent.store!r} was removed; another one with this id exists")
+            raise StoreRemoved(
+                f"Store {sent.store!r} was removed, and another store has its id now."
+            )
         key, most = (store.store_id, store.incarnation), limits.CLIENT_SUBSCRIPTIONS_MAX
         if key not in self._watchers or self._watchers[key][1] <= sent.n:  # else it was overtaken
             self._stop(key)
             if self._subscriptions + len(wanted.subscriptions) > most:
-                raise RequestError(f"a client may watch {most:,} subscriptions")
+                raise RequestError(f"A client may watch {most:,} subscriptions.")
             if wanted.on:
                 self._add(call, store, wanted)
         call.succeed(None, store.runtime if isinstance(store, EmbeddedStore) else None)
@@ -142,7 +144,7 @@ class _Waiter:
         self.subscription = subscription
 
     def wake(self) -> None:
-        """Something is new."""
+        """Notify the watcher."""
         self._watcher.notice(self)
 
 
@@ -158,13 +160,13 @@ class Watcher:
         subscriptions: tuple[int, ...],
         send: Callable[[Watcher], None],
     ) -> None:
-        """`store`: perhaps the copy of another node."""
+        """`store` may be the replica of another node."""
         self.count = len(subscriptions)
         self.store = store
         self._send = send
         changes = store.changes
         self._groups = [changes.groups.of(number) for number in subscriptions]
-        """Kept, because a store forgets groups that nobody uses."""
+        """Kept because a store drops groups that have no references."""
         self._waiters = [
             _Waiter(self, changes.head),
             _Waiter(self, changes.external),
@@ -182,7 +184,7 @@ class Watcher:
         self._stopped = False
 
     def start(self) -> None:
-        """Begin, with a notice of how far the store is."""
+        """Begin watching, and send a first notice with the store's position."""
         for waiter in self._waiters:
             waiter.signal.add(waiter)
         self._send(self)
@@ -194,7 +196,7 @@ class Watcher:
             waiter.signal.discard(waiter)
 
     def notice(self, waiter: _Waiter) -> None:
-        """Called by whoever notifies; perhaps a leader, which must not wait."""
+        """Record a signal without blocking, because a write queue's leader may call this."""
         with self._mutex:
             pending = bool(self._woken)
             self._woken.add(waiter)
@@ -205,7 +207,7 @@ class Watcher:
 
     @property
     def orphaned(self) -> bool:
-        """It does not belong to a database of this process."""
+        """False, because a watcher does not belong to a database of this process."""
         return False
 
     def return_ready(self) -> None:
@@ -215,16 +217,16 @@ class Watcher:
             self._send(self)
 
     def leave(self) -> bool:
-        """It holds nothing."""
+        """Do nothing, because a watcher holds no events."""
         return False
 
     def wait_until_left(self, end: float) -> None:
-        """It holds nothing."""
+        """Do nothing, because a watcher holds no events."""
 
     def report(self, shown: Callable[[BaseException], BaseException]) -> m.Changed:
-        """On the event loop: register again, then say how far the store is.
+        """On the event loop: register again, then return the store's position.
 
-        `shown(error)`: an error as the client may read it.
+        `shown(error)` filters an error for the client.
         """
         with self._mutex:
             woken, self._woken = self._woken, set()

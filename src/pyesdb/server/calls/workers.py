@@ -1,4 +1,4 @@
-"""The threads for queries. The future that an executor makes takes a tenth of a short query."""
+"""The thread pool for queries. With `ThreadPoolExecutor`, a short query costs a tenth more."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ class Workers:
         self._most = most
         self._work: SimpleQueue[Work | None] = SimpleQueue()
         self._free = 0
-        """How many threads have no work, or less than 0: how much work waits for a thread."""
+        """The number of idle threads; if negative, the number of queued tasks."""
         self._threads: list[threading.Thread] = []
         self._mutex = threading.Lock()
         self._closed = False
 
     def submit(self, work: Work) -> None:
-        """Do this on a thread. Raises RuntimeError if none can be had."""
+        """Run work on a thread. Raises RuntimeError if no thread can be started."""
         with self._mutex:
             if self._closed:
                 raise RuntimeError("the threads have ended")
@@ -55,7 +55,7 @@ class Workers:
                 self._free += 1
 
     def close(self) -> None:
-        """End the threads, after the work that waits."""
+        """End the threads after the queued work."""
         with self._mutex:
             self._closed = True
         for _ in self._threads:

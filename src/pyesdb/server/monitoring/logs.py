@@ -1,4 +1,4 @@
-"""The log of `pyesdb serve` on stderr: a line of text, or a JSON object, for each record.
+"""The logging of `pyesdb serve` to stderr: a line of text or a JSON object for each record.
 
 Applications that mount the server configure logging themselves.
 """
@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 Form = Literal["text", "json"]
 _LOGGERS = {"pyesdb": logging.INFO, "uvicorn": logging.ERROR, "websockets": logging.WARNING}
-"""uvicorn warns of each request that is no HTTP, so anybody could fill the log."""
+"""uvicorn warns of each invalid HTTP request, which would let any client flood the output."""
 _OWN = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
 
 
@@ -30,7 +30,7 @@ class Text(logging.Formatter):
 
 
 class Json(logging.Formatter):
-    """One object on one line. What a call gives as `extra` has fields of its own."""
+    """One object per line. Each item of `extra` becomes a field."""
 
     def format(self, record: logging.LogRecord) -> str:
         """See logging.Formatter."""
@@ -47,7 +47,7 @@ class Json(logging.Formatter):
 
 
 def _one_line(text: str) -> str:
-    """A text without line ends and control characters, so that no client can forge a record."""
+    """Escape line ends and control characters, so that no client can forge a record."""
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pyesdb.server.access.rights import Identity
 
 STORES_MAX = 1000
-"""Stores with series of their own: those that were used first, then by id."""
+"""The number of stores with their own series: used stores first, then by id."""
 SUBSCRIPTIONS_MAX = 2000
 """Subscriptions with series of their own."""
 _BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
@@ -40,11 +40,11 @@ _GAUGES: dict[str, tuple[str, Callable[[StoreFigures], float]]] = {
     "file_bytes": ("Bytes of the files.", lambda f: f.file_bytes),
     "failed": ("1: the store cannot be used.", lambda f: f.status == StoreStatus.FAILED),
 }
-"""What is shown of each store."""
+"""The gauges of each store."""
 
 
 class _Calls:
-    """Calls of one kind: how many, how long they took together, and how many failed."""
+    """The count, total duration and failures of one kind of call."""
 
     __slots__ = ("count", "failed", "seconds")
 
@@ -57,7 +57,7 @@ class ListedClient(Protocol):
     """A connection."""
 
     def figures(self) -> ClientFigures:
-        """What is shown of it."""
+        """Return the client's row in the list of clients."""
         ...
 
 
@@ -74,18 +74,18 @@ class Meter:
         self._tracer = tracer()
         self.connected: set[ListedClient] = set()
         self.connections = 0
-        """How many there were since the start."""
+        """The number of connections since the start."""
         self.stores: dict[str, dict[str, _Calls]] = {}
         self.latency: dict[str, list[int]] = {}
         self.calls: dict[str, _Calls] = {}
         self.backups = backups
-        """When the newest backup of each store was begun; None: this server makes none."""
+        """When the newest backup of each store began; None without scheduled backups."""
         self.unheard: int | None = None
-        """How many nodes of its cluster this one does not hear; None: it has no cluster."""
+        """The number of unreachable nodes; None outside a cluster."""
         self.certificate = certificate
         """The certificate in use; None: this server has no TLS."""
         self.errors: Counter[str] = Counter()
-        """By code: refusals by the rules of a store, too."""
+        """Errors by code, including commands that a store refused."""
 
     def connect(self, client: ListedClient) -> None:
         """Count a new connection."""
@@ -95,7 +95,7 @@ class Meter:
     def count(
         self, operation: str, store_id: str, seconds: float, code: str, traceparent: str = ""
     ) -> None:
-        """Count a call that was answered; `code` is that of its error, or ""."""
+        """Count an answered call. `code` is its error code, or ""."""
         if self._tracer is not None:
             record(self._tracer, operation, store_id, traceparent, seconds, code)
         calls = self.calls.get(operation)
@@ -124,7 +124,7 @@ class Meter:
             calls.failed += 1
 
     def clients(self) -> list[ClientFigures]:
-        """The clients that are connected. Any thread may ask."""
+        """From any thread: return the connected clients."""
         return [client.figures() for client in list(self.connected)]
 
     def forget(self, existing: Collection[str]) -> None:
@@ -136,7 +136,7 @@ class Meter:
 def answer(
     database: EmbeddedDatabase, meter: Meter, identity: Identity, accept: str
 ) -> tuple[bytes, str]:
-    """What a client gets at /metrics, and its content type. It may take seconds."""
+    """Return a client's answer at /metrics, and its content type. It may take seconds."""
     from prometheus_client.exposition import choose_encoder
 
     own = database.figures(identity.sees)
@@ -155,14 +155,14 @@ class Metrics:
     def __init__(
         self, meter: Meter, figures: Iterable[StoreFigures], base: str, *, clients: int | None
     ) -> None:
-        """`clients`: how many are connected; None: the reader may not know what is of all."""
+        """`clients` is the number of connections, or None to omit the server's own metrics."""
         self._meter = meter
         self._figures = list(figures)
         self._base = base
         self._clients = clients
 
     def collect(self) -> Iterator[Metric]:
-        """All metrics that the reader may have."""
+        """Yield all metrics that the reader may see."""
         shown = _shown(self._figures, self._meter)
         yield from _of_stores(shown)
         if self._meter.backups is not None:

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def tracer() -> Tracer | None:
-    """What takes the spans of this process; None if nothing does."""
+    """Return the tracer of this process, or None if none is configured."""
     try:
         from opentelemetry import trace
     except ImportError:

@@ -82,7 +82,7 @@ class Session(Observer):
     async def _read(self, receive: Receive) -> None:
         while (message := await receive())["type"] == "websocket.receive":
             if (data := message.get("bytes")) is None:
-                raise RequestError("a client sends binary messages")
+                raise RequestError("A client must send binary messages.")
             await self._receive(data)
         self.caller.client.gone |= message.get("code") == _CLOSED
 
@@ -134,7 +134,7 @@ class Session(Observer):
                 self._protocol = min(message.protocol, m.PROTOCOL)
                 self.cluster_changed()
             case _:
-                raise RequestError("a connection begins with Hello")
+                raise RequestError("A connection must begin with Hello.")
 
     @property
     def has_unsent(self) -> bool:
@@ -164,7 +164,7 @@ def _decoded(data: bytes) -> list[m.ToServer]:
     try:
         return m.from_client(data)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise RequestError(f"this message means nothing to the server: {error}") from None
+        raise RequestError(f"The server cannot decode this message: {error}") from None
 
 
 async def _refuse(scope: Scope, receive: Receive, send: Send, error: PyesdbError) -> None:

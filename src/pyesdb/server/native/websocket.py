@@ -1,8 +1,8 @@
-"""The WebSockets of `pyesdb serve`: those of uvicorn, without a task for each direction.
+"""The WebSockets of `pyesdb serve`: uvicorn's, with a fast path that needs no task.
 
 An ASGI application gets each message from a queue, and awaits each one that it sends. That costs
-three turns of the event loop for a call. So a `Session` may take small messages as they arrive, and
-send small answers at once. Everything else goes through the application, as with other servers.
+three turns of the event loop for a call. A `Session` may therefore take small messages as they
+arrive, and send small answers at once. Everything else goes through the application.
 """
 
 import fcntl
@@ -26,14 +26,14 @@ FRAGMENTS_MAX = 4096
 _LINGER_S = 10.0
 """How long a client may take to read the last message."""
 _ALIVE_S = 1.0
-"""How often a client gets a sign of life while its long message arrives: its pings wait behind."""
+"""The interval of pings to a client whose own pings are stuck after its long message."""
 
 
 class ServerWebSocket(WebSocketsSansIOProtocol):
     """A connection of a client."""
 
     listener: Listener
-    """It is told when a token was accepted."""
+    """Notified when a token is accepted."""
     loop: AbstractEventLoop
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -42,7 +42,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         self._incoming = Frames(masked=True)
         self._take: Callable[[bytes], bool] | None = None
         self._heard = False
-        """Whether something was received since the last ping of the keepalive."""
+        """True if anything was received since the last keepalive ping."""
         self._alive: TimerHandle | None = None
 
     def take_with(self, take: Callable[[bytes], bool]) -> None:
@@ -67,7 +67,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         return self.transport.get_write_buffer_size() + queued
 
     def data_received(self, data: bytes) -> None:
-        """Take what the client sends."""
+        """Handle bytes from the client."""
         self._heard = True
         for whole, part in self._incoming.split(data):
             if not whole:
@@ -98,7 +98,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         super().send_keepalive_ping()
 
     def keepalive_timeout(self) -> None:
-        """Called if a pong is late. It may wait behind a long message, so any byte counts instead.
+        """Called if a pong is late. It may be queued after a long message, so any byte counts.
 
         While the server does not read, `Session.check_progress` decides.
         """
@@ -117,7 +117,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
             super().handle_cont(event)
 
     async def run_asgi(self) -> None:
-        """Serve the connection. A client that does not read would keep it open for ever."""
+        """Serve the connection, then abort it, or a client that does not read keeps it open."""
         cast("dict[str, Any]", self.scope)["state"][DIRECT] = self
         try:
             await super().run_asgi()
