@@ -166,7 +166,7 @@ def test_a_store_that_two_nodes_have_created_gets_its_third_replica(cluster: Clu
     running.stop("cba")
     running.start("ab")
     running.append("a", "shop", 0)
-    until(lambda: running.says("a", "shop", "to have: start the nodes that are down"))
+    until(lambda: running.says("a", "shop", "should have: start the nodes that are down"))
 
     running.start("c")
     wait_until_healthy(cluster.url("a"))
