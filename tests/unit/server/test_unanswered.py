@@ -203,7 +203,7 @@ def test_a_request_does_not_meet_its_own_success_after_a_restart(
 
         def lose(_: bytes) -> None:
             link.receive = receive
-            service._workings.requests._running = Requests()
+            service._handlers.requests._running = Requests()
             link.reconnector.hang_up()
 
         link.receive = lose

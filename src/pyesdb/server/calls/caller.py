@@ -46,7 +46,7 @@ class Observer:
         """Called when the server begins to stop. Calls in flight are still answered."""
 
 
-class Workings(NamedTuple):
+class CommonHandlers(NamedTuple):
     """The state of queries, requests and forwarding that outlives a client."""
 
     quick: QuickQueries
@@ -54,7 +54,7 @@ class Workings(NamedTuple):
     forwarding: Forwarding | None
 
     @classmethod
-    def of(cls, database: EmbeddedDatabase, options: ServiceOptions) -> Workings:
+    def of(cls, database: EmbeddedDatabase, options: ServiceOptions) -> CommonHandlers:
         """Create the state for one server."""
         forwarding = options.nodes and Forwarding(options.nodes)
         return cls(QuickQueries(), RequestRunner(database), forwarding)
@@ -66,7 +66,7 @@ class Caller:
     def __init__(
         self,
         shared: Shared,
-        workings: Workings,
+        handlers: CommonHandlers,
         identity: Identity,
         address: str,
         observer: Observer,
@@ -78,12 +78,12 @@ class Caller:
         """Fails with the reason when the server ends the connection. Then call `close`."""
         self._address, self._connected, self._count = address, to_datetime(now_us()), 0
         self._commands = ClientCommands(client)
-        self._queries = ClientQueries(workings.quick)
-        self._requests = workings.requests
+        self._queries = ClientQueries(handlers.quick)
+        self._requests = handlers.requests
         self._history = HistoryCheck(self._dispatch)
         self._router: Router | None = None
         # A peer asks about the replicas of this node, or forwards calls: neither is forwarded.
-        forwarding = None if identity.speaks_for_others else workings.forwarding
+        forwarding = None if identity.speaks_for_others else handlers.forwarding
         self._watches = ClientWatches(client, forwarding and self.start)
         if forwarding is not None:
             self._router = Router(forwarding, client, self._begin_here, self._watches.start)

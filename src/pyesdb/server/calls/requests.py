@@ -77,7 +77,7 @@ class RequestRunner:
 
         def on_step(done: int, total: int) -> None:
             _check_wanted(call, cancelled=running.cancelled)
-            running.told(done, total)
+            running.report_progress(done, total)
 
         try:
             _check_wanted(call, cancelled=running.cancelled)
@@ -250,7 +250,7 @@ class RunningRequest:
         """End the work at its next step."""
         self.cancelled = True
 
-    def told(self, done: int, total: int) -> None:
+    def report_progress(self, done: int, total: int) -> None:
         """Report progress."""
         for _, on_step in list(self._waiting):
             on_step(done, total)

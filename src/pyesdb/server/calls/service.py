@@ -11,7 +11,7 @@ from pyesdb.concurrency.signals import AsyncWaiter
 from pyesdb.model.access import UNKNOWN
 from pyesdb.model.errors import AccessDenied, Ended, PyesdbError, Unauthenticated, Unavailable
 from pyesdb.server.access.tokens import Tokens
-from pyesdb.server.calls.caller import Caller, Observer, Workings
+from pyesdb.server.calls.caller import Caller, CommonHandlers, Observer
 from pyesdb.server.calls.shared import ServiceOptions, Shared
 from pyesdb.telemetry.log import logger
 
@@ -37,7 +37,7 @@ class Service:
         self.ready = True
         """False once the server accepts no new clients."""
         self._authenticate = options.authenticate
-        self._workings = Workings.of(database, options)
+        self._handlers = CommonHandlers.of(database, options)
         self._watching: asyncio.Task[None] | None = None
 
     async def identify(self, scope: Scope) -> Identity:
@@ -61,7 +61,7 @@ class Service:
         if not self.ready:
             raise Unavailable("the server is stopping")
         observer = observer or Observer()
-        caller = Caller(self.shared, self._workings, identity, address, observer, self.callers)
+        caller = Caller(self.shared, self._handlers, identity, address, observer, self.callers)
         if self._watching is None or self._watching.done():
             self._watching = asyncio.create_task(self._watch())
         self._check_token(caller)

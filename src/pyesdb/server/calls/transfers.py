@@ -28,6 +28,7 @@ from pyesdb.sqlite.errors import typed_errors
 from pyesdb.wire import files
 
 if TYPE_CHECKING:
+    from pyesdb.api.backend import OnProgress
     from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.model.results import BackupInfo
     from pyesdb.node.node import Node
@@ -45,7 +46,6 @@ PARTS_AHEAD = 16
 """How many parts a client may send before the answer to an earlier one."""
 COPIES = 2
 """The copies of a backup on disk: the backup and its store, or a copy and its compacted form."""
-Told = Callable[[int, int], None]
 
 
 class TransferConnection(Protocol):
@@ -145,20 +145,22 @@ class Transfers:
         self._timed = False
         """Whether the timer will call `_on_time`."""
 
-    def answer(self, client: TransferClient, request: files.TransferRequest, told: Told) -> Any:
+    def answer(
+        self, client: TransferClient, request: files.TransferRequest, on_step: OnProgress
+    ) -> Any:
         """Run one step of a transfer. After an error, its file is deleted."""
         key = client.identity.name, request.transfer
         try:
             match request:
                 case files.WriteBackup():
-                    return self._write_backup(client, request, told)
+                    return self._write_backup(client, request, on_step)
                 case files.FetchPart():
                     with self._using(client, request) as transfer:
                         return transfer.read(request.offset)
                 case files.SendPart():
                     return self._send(client, request)
                 case files.RestoreSent():
-                    return self._restore(client, request, told)
+                    return self._restore(client, request, on_step)
                 case files.EndTransfer():
                     return self._end(key)
         except BaseException as error:
@@ -175,7 +177,7 @@ class Transfers:
                 del self._failed[next(iter(self._failed))]
 
     def _write_backup(
-        self, client: TransferClient, request: files.WriteBackup, told: Told
+        self, client: TransferClient, request: files.WriteBackup, on_step: OnProgress
     ) -> BackupInfo:
         self._begin(client, request)
         node = self._database.node
@@ -186,7 +188,7 @@ class Transfers:
                     raise _given_up()
                 transfer.claim.used = done
                 self.space.check()
-                told(done, total)
+                on_step(done, total)
 
             if transfer.written is None:  # otherwise this is a repeated request
                 size = _size(node, request.store_id)
@@ -204,7 +206,9 @@ class Transfers:
         with self._using(client, request) as transfer:
             return transfer.write(request.part, request.total, self.space)
 
-    def _restore(self, client: TransferClient, request: files.RestoreSent, told: Told) -> str:
+    def _restore(
+        self, client: TransferClient, request: files.RestoreSent, on_step: OnProgress
+    ) -> str:
         node = self._database.node
         with self._using(client, request) as transfer, _named(transfer.path, request.name):
             transfer.restoring = True
@@ -220,7 +224,7 @@ class Transfers:
             def step(done: int, total: int) -> None:
                 transfer.claim.used = transfer.size + min(done, manifest.bytes)
                 self.space.check()
-                told(done, total)
+                on_step(done, total)
 
             wanted = a.RestoreBackup(str(transfer.path), request.as_)
             restored = self._database.administer(wanted, step)
