@@ -20,6 +20,7 @@ from pyesdb import (
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.server import app
+from pyesdb.wire import files
 from pyesdb.wire import messages as m
 from tests.support.server.direct import LONGEST_S, Direct, append_command
 from tests.support.server.tools import events
@@ -81,6 +82,42 @@ def test_a_request_cannot_name_a_path_of_the_server(database: Any, tmp_path: Any
 
     run(database, body, may=["manage"])
     assert not (tmp_path / "backup").exists()
+
+
+def test_a_request_gets_the_id_by_which_other_nodes_avoid_running_it_again(database: Any) -> None:
+    async def body(client: Direct) -> None:
+        await client.ask(a.SetFrozen("default", frozen=True))
+        await client.ask(a.SetFrozen("default", frozen=False))
+
+    run(database, body, may=["manage"])
+    ids = {event.metadata.get("request") for event in list(database.audit())[-2:]}
+    assert len(ids) == 2
+    assert all(ids)
+
+
+def test_the_parts_of_an_upload_count_as_bytes_in_flight(database: Any) -> None:
+    async def body(client: Direct) -> None:
+        state = client.caller.client
+        answer = client.ask(files.SendPart(b"t" * 16, files.part(0, bytes(100_000))))
+        assert state.bytes == state.share.taken >= 100_000
+        await answer
+        assert state.bytes == state.share.taken == 0
+
+    run(database, body, may=["manage"])
+
+
+def test_an_earlier_call_does_not_end_the_watch_of_a_later_one(database: Any) -> None:
+    async def body(client: Direct) -> None:
+        await client.use("default")
+        incarnation, client.incarnation = client.incarnation, None
+        earlier = client.ask(m.Watch(on=False))  # it looks up the store on a thread
+        client.incarnation = incarnation
+        await asyncio.gather(earlier, client.ask(m.Watch(on=True)))
+        assert (await client.changes.get())().position == 0
+        await client.ask(append_command("s"))
+        assert (await client.changes.get())().position == 1
+
+    run(database, body, may=["read", "write"])
 
 
 def test_the_rate_limit_applies(database: Any) -> None:

@@ -10,6 +10,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 import time
 from collections import deque
@@ -28,7 +29,7 @@ from pyesdb.server.calls import visible
 from pyesdb.server.calls.shares import SMALL_BYTES, Work
 from pyesdb.store.writing.pending import LoopDeadlines
 from pyesdb.telemetry.log import logger
-from pyesdb.wire import codec
+from pyesdb.wire import codec, files
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
@@ -62,12 +63,30 @@ class Invocation(NamedTuple):
     value: Command | q.Query[Any] | a.Request[Any] | a.Job[Any] | m.Find | m.Watch
     store: str = ""
     incarnation: int | None = None
-    """The result of a `Find`. Without it, each call looks up its store on a thread."""
+    """The result of a `Find`. Without it, each call looks up its store on a thread, so commands may
+    overtake each other, and a replica that has stopped answers queries with its old events."""
     left_ms: int = 30_000
     applied: int = 0
     trace: str = ""
     id: bytes = b""
+    """A request that changes something gets a new id by default, so that no node repeats it."""
     again: bool = False
+
+    def as_call(self, n: int) -> m.Call:
+        """Return the call in the wire format, without its body."""
+        value, id_ = self.value, self.id
+        kind = next((of for of in _KINDS if isinstance(value, of)), Command)
+        if not id_ and isinstance(value, a.Request) and value.CHANGES:
+            id_ = os.urandom(16)
+        place = self.store, self.incarnation, self.left_ms
+        return m.Call(n, _KINDS[kind], *place, b"", self.applied, self.trace, id_, self.again)
+
+    @property
+    def size(self) -> int:
+        """The bytes of a command or of a part of an upload. Other calls are small."""
+        if isinstance(self.value, files.SendPart):
+            return len(self.value.part.data)
+        return weight(self.value)[1] if isinstance(self.value, Command) else 0
 
 
 class Reply(Protocol):
@@ -205,15 +224,15 @@ class ClientCall:
         "reply", "sent", "size",
     )  # fmt: skip
 
-    def __init__(self, client: ClientState, what: m.Call | Invocation, reply: Reply) -> None:
+    def __init__(
+        self, client: ClientState, what: m.Call | Invocation, reply: Reply, n: int
+    ) -> None:
+        """`n` numbers an `Invocation`, so that watches take effect in their order."""
         self._value: Any = None
         if isinstance(what, m.Call):
             size = len(what.body)
         else:
-            value = self._value = what.value
-            kind = next((of for of in _KINDS if isinstance(value, of)), Command)
-            size = weight(value)[1] if isinstance(value, Command) else 0
-            what = m.Call(0, _KINDS[kind], *what[1:4], b"", *what[4:])
+            self._value, size, what = what.value, what.size, what.as_call(n)
         self.client, self.sent, self.reply = client, what, reply
         self.operation: str = what.kind
         """The label of the call in the metrics."""

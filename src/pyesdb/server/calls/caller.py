@@ -94,8 +94,8 @@ class Caller:
     def start(self, what: m.Call | Invocation, reply: Reply) -> ClientCall:
         """Begin a call. `reply` gets its result or its error later, never during this method."""
         client = self.client
-        call = ClientCall(client, what, reply)
         self._count += 1
+        call = ClientCall(client, what, reply, self._count)
         if self._router is not None:
             call.forward = self._router.forward
         try:
