@@ -1,4 +1,4 @@
-"""The certificate that a node shows to the others, and the authority that signed theirs."""
+"""Checks the certificate and the certificate authority that a node uses for TLS between nodes."""
 
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -14,15 +14,15 @@ from pyesdb.telemetry.log import logger
 from pyesdb.wire.certificates import Checked, check_for_nodes, expiry_warning, has_expired
 
 RETRY_S = 10.0
-"""How often to check refused files again: a certificate may not have been valid yet."""
+"""How often to recheck refused files. A certificate may have been refused as not yet valid."""
 
 
 class Tls(NamedTuple):
-    """How the nodes of a cluster prove to each other who they are."""
+    """The TLS files with which the nodes of a cluster authenticate to each other."""
 
     cert: Path
     key: Path
-    """The same file, if it has both."""
+    """The private key. It may be in the same file as the certificate."""
     ca: Path | None
     """Certificates of the authority; None means the system's trust store."""
 
@@ -33,12 +33,15 @@ def check_tls(tls: Tls, host: str, *, is_alone: bool = False) -> Checked:
 
 
 def certificate_problem(state: CertificateState | None) -> str:
-    """The problem of a node whose certificate has expired; else ""."""
+    """Return the problem message if a node's certificate has expired, or else ""."""
     return expiry_warning(state.expires) if state and has_expired(state.expires) else ""
 
 
 def certificate_warnings(states: Mapping[str, CertificateState]) -> Iterator[str]:
-    """The warnings of `pyesdb cluster status` about the certificates of nodes, given by name."""
+    """Yield the certificate warnings for `pyesdb cluster status`.
+
+    `states` is keyed by node name.
+    """
     for node, state in states.items():
         if not has_expired(state.expires) and (warning := expiry_warning(state.expires)):
             yield f"node {node}: {warning}"
@@ -50,15 +53,15 @@ def certificate_warnings(states: Mapping[str, CertificateState]) -> Iterator[str
 
 
 class CheckedCopy:
-    """The copy of a node's certificate, key and authority that its nats-server reads.
+    """A validated copy of a node's certificate, key and authority, which its nats-server reads.
 
-    The server reads its files whenever it starts again or gets a new configuration. With the
-    operator's files it would then take a certificate that the node has refused.
+    The server rereads these files at every restart and configuration reload. If it read the
+    operator's files directly, it could load a certificate that the node has refused.
     """
 
     def __init__(self, given: Tls, host: str, folder: Path) -> None:
         self._given, self._host = given, host
-        both = folder / "certificate.pem"  # one file, so that both are replaced at once
+        both = folder / "certificate.pem"  # one file, so certificate and key change atomically
         self.tls = Tls(both, both, None if given.ca is None else folder / "authority.pem")
         self._copied: dict[Path, str] = {}
         self._refused: dict[Path, str] | None = None
@@ -73,7 +76,7 @@ class CheckedCopy:
         self._write(texts)
 
     def renew(self, validate: Callable[[], object]) -> bool:
-        """Copy the files if they have changed and pass the check. Returns True if it did.
+        """Copy the files if they have changed and pass the check. Return True if they were copied.
 
         `validate` raises an error if nats-server cannot read the new copy.
         """
@@ -93,12 +96,12 @@ class CheckedCopy:
         return True
 
     def delete(self) -> None:
-        """Leave no private key in the directory of a node that has stopped."""
+        """Delete the copy, so that no private key remains in the directory of a stopped node."""
         for file in self._copied:
             file.unlink(missing_ok=True)
 
     def _read(self) -> dict[Path, str]:
-        """The text that each file of the copy should have."""
+        """Read the operator's files, and return the text for each file of the copy."""
         cert, key, ca = self._given
         texts = {self.tls.cert: "\n".join([_text(file) for file in dict.fromkeys((cert, key))])}
         if ca is not None and self.tls.ca is not None:
@@ -115,4 +118,4 @@ def _text(file: Path) -> str:
     try:
         return file.read_text("ascii", "ignore")
     except OSError:
-        return ""  # the check reports it
+        return ""  # `check_tls` reports the error

@@ -1,11 +1,12 @@
-"""Which nodes keep a replica of each store.
+"""Decides which nodes keep a replica of each store.
 
-Every node computes the same result from the names of the nodes (rendezvous hashing) and the rules
-in the catalog. A node that is added or removed moves only the replicas that it gets or had. The
-catalog is on all nodes.
+Every node computes the same placement from the node names (rendezvous hashing) and the rules in the
+catalog. Adding or removing a node moves only the replicas that this node gains or loses. Every node
+keeps a replica of the catalog.
 
-Invariant: no zone gets another replica of a store while a zone that has a free node has fewer. A
-node without a zone counts as a zone of its own, so without zones only the hash decides.
+Invariant: a store's next replica goes to a zone with the fewest replicas of that store, among the
+zones that have a free node. A node without a zone counts as its own zone, so in a cluster without
+zones the hash alone decides.
 """
 
 from collections import Counter
@@ -19,13 +20,13 @@ _KNOWN_MAX = 100_000
 
 
 class Placement:
-    """The nodes of a cluster, as one of them sees it: `own`."""
+    """The placement of stores and logs on `nodes`, as computed by the node named `own`."""
 
     def __init__(self, nodes: Iterable[str], own: str, replicas: int) -> None:
         self.nodes = tuple(sorted(nodes))
         self.own = own
         self.replicas = replicas
-        """How many replicas a store has without the setting `replicas`."""
+        """The number of replicas for stores that do not set `replicas`."""
         self.rules = PlacementRules()
         self._known: dict[int, tuple[str, ...]] = {}
 
@@ -33,34 +34,38 @@ class Placement:
         """Place the stores by these rules from now on."""
         if rules != self.rules:
             self.rules = rules
-            self._known = {}  # last: see `_ranked`
+            self._known = {}  # must be assigned last: see `_ranked`
 
     def hosts(self, incarnation: int) -> tuple[str, ...]:
-        """The nodes that keep a store, in the order in which its calls try them.
+        """Return the nodes that keep a store, in the order in which calls are routed to them.
 
-        The incarnation decides, so a store that is recovered under another id stays.
+        Placement depends on the incarnation, so recovering a store under another id does not move
+        it.
         """
         if incarnation == 0:
             return self.nodes
         return self._ranked(incarnation)[: self.replicas_of(incarnation)]
 
     def replicas_of(self, incarnation: int) -> int:
-        """How many nodes have a replica of a store other than the catalog."""
+        """Return the number of replicas that a store should have. Not valid for the catalog."""
         wanted = self.rules.replicas.get(incarnation)
         return self.replicas if wanted is None else self._possible(wanted)
 
     def counts(self) -> set[int]:
-        """The numbers of replicas that stores have, and the default."""
+        """Return the distinct replica counts of all stores, including the default count."""
         return {self.replicas, *map(self._possible, set(self.rules.replicas.values()))}
 
     def _possible(self, wanted: int) -> int:
-        """No more replicas than there are nodes for: a backup or the trash may ask for more."""
+        """Limit a replica count to the largest odd number that the available nodes allow.
+
+        A store from a backup or from the trash may request more replicas.
+        """
         most = len(self.taking)
         return min(wanted, most - 1 + most % 2)
 
     @property
     def taking(self) -> Sequence[str]:
-        """The nodes that take stores."""
+        """The nodes that accept stores. Drained nodes are excluded, unless all are drained."""
         drained = self.rules.drained
         return [node for node in self.nodes if node not in drained] or self.nodes
 
@@ -69,8 +74,8 @@ class Placement:
         return self.own in self.hosts(incarnation)
 
     def _ranked(self, incarnation: int) -> tuple[str, ...]:
-        """All nodes that take stores. A store with n replicas is on the first n."""
-        known = self._known  # first, so that a result of old rules never enters the new cache
+        """Rank the nodes that accept stores. A store with n replicas is placed on the first n."""
+        known = self._known  # read first, so that a stale ranking never enters the new cache
         found = known.get(incarnation)
         if found is None:
             ranked = sorted(self.taking, key=lambda node: _weight(node, incarnation), reverse=True)
@@ -81,7 +86,7 @@ class Placement:
         return found
 
     def _spread(self, nodes: Sequence[str]) -> tuple[str, ...]:
-        """The first node of each zone, then the second of each, and so on."""
+        """Interleave the nodes by zone: the first node of each zone, then the second, and so on."""
         seen: Counter[str] = Counter()
         turns: dict[str, int] = {}
         for node in nodes:
@@ -91,7 +96,7 @@ class Placement:
         return tuple(sorted(nodes, key=turns.__getitem__))
 
     def _zone_of(self, node: str) -> str:
-        """Where a node is, in the words of a message."""
+        """Return a node's zone as messages name it. A node without a zone is its own zone."""
         zone = self.rules.zones.get(node)
         return f"zone {zone}" if zone else f"node {node}"
 
@@ -99,15 +104,15 @@ class Placement:
 
     @property
     def log_replicas_min(self) -> int:
-        """How many servers have the log of a store with one replica.
+        """The minimum number of log replicas, which applies even to a store with one replica.
 
-        JetStream replaces a lost only replica by an empty one, from which a node would make an
-        empty store.
+        If a log's only replica is lost, JetStream replaces it with an empty replica. A node would
+        then build an empty store from that log.
         """
         return min(3, len(self.nodes))
 
     def log_replicas(self, incarnation: int) -> int:
-        """How many servers have a log. The catalog's log has as many as any store."""
+        """Return a log's replica count. The catalog's log uses the highest count of any store."""
         copies = self.counts() if incarnation == 0 else [self.replicas_of(incarnation)]
         return max(*copies, self.log_replicas_min)
 
@@ -119,26 +124,26 @@ class Placement:
     def log_hosts(
         self, incarnation: int, count: int, order: Callable[[str], tuple[bool, ...]] | None = None
     ) -> tuple[str, ...]:
-        """The nodes for a log with this many replicas: the nodes of its store.
+        """Choose the nodes for a log with `count` replicas. By default they are its store's nodes.
 
-        `order`: which nodes of a zone to take first instead, as a key for sorting.
+        `order` is a sort key that overrides which nodes of each zone are preferred.
         """
         ranked = self._ranked(incarnation)
         return (ranked if order is None else self._spread(sorted(ranked, key=order)))[:count]
 
     def is_crowded(self, nodes: Collection[str], count: int) -> bool:
-        """Whether a zone has more of these nodes than a log with `count` replicas needs there."""
+        """True if a zone contains more of `nodes` than a log with `count` replicas needs there."""
         return self._fullest(nodes)[1] > self._fullest(self.log_hosts(0, count))[1]
 
     def _fullest(self, nodes: Iterable[str]) -> tuple[str, int]:
-        """The zone that has most of these nodes, and how many."""
+        """Return the zone that contains the most of these nodes, and their number in that zone."""
         counts = Counter(sorted(map(self._zone_of, nodes)))
         return counts.most_common(1)[0] if counts else ("", 0)
 
     # -- for the operator
 
     def warnings(self) -> tuple[str, ...]:
-        """Why the cluster may not survive the loss of a zone. Without zones: nothing."""
+        """Return the reasons why the cluster may not survive a zone outage; empty without zones."""
         if not self.has_zones:
             return ()
         found: list[str] = []
@@ -158,7 +163,7 @@ class Placement:
         return tuple(found)
 
     def _weakness(self, count: int) -> str:
-        """Why stores with this many replicas do not survive the loss of a zone; "" if they do."""
+        """Explain why stores with `count` replicas cannot survive a zone outage; "" if they can."""
         if count == 1:
             return "stores with one copy do not survive the loss of its zone"
         hosts = self.log_hosts(0, count)

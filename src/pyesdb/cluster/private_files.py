@@ -1,4 +1,4 @@
-"""Files that only their owner may read: they have passwords."""
+"""Writes files that contain passwords, readable only by their owner."""
 
 import os
 from pathlib import Path
@@ -9,11 +9,12 @@ from pyesdb.sqlite.flushing import flush
 
 
 def write_private(path: Path, text: str, *, replace: bool = True) -> None:
-    """Write a file durably: after a crash it has the former text or the new one.
+    """Write a file atomically and durably: after a crash it contains the old text or the new text.
 
-    Without `replace`, raises FileExistsError if there is one. Two processes may do this at once.
+    If `replace` is false and the file exists, raises FileExistsError. Two processes may write the
+    same file concurrently.
     """
-    # a directory recognizes its own temporary files by this prefix
+    # this prefix identifies temporary files in a database directory
     draft = path.with_name(f".pyesdb.{path.name}.{uuid4().hex}")
     descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:

@@ -1,7 +1,7 @@
-"""Everything that `pyesdb cluster status` tells an operator to do.
+"""All advice that `pyesdb cluster status` prints for an operator.
 
-Invariant: no remedy loses an event that any node has. Each one is followed in a test. The advice
-to renew a certificate is in `wire.certificates`, because a single server gives it, too.
+Invariant: no remedy loses an event that exists on any node. A test carries out each remedy. The
+advice to renew a certificate is in `wire.certificates`, because a single server also prints it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pyesdb.model.names import SYSTEM
 
 
 class Remedy(StrEnum):
-    """A piece of advice. Some have the placeholders {node} and {store}."""
+    """Advice for an operator. Some texts contain the placeholders {node} and {store}."""
 
     # -- nodes
     START_NODE = "see its log, and start it if it does not run"
@@ -65,14 +65,14 @@ class Remedy(StrEnum):
 
 
 def replacing(store_id: str, node: str) -> str:
-    """How a node gets another replica of a store, without the loss of its own."""
+    """Return the advice for replacing a node's replica of a store after saving that replica."""
     remedy = Remedy.SAVE_AND_REPLACE_ALL if store_id == SYSTEM else Remedy.SAVE_AND_REPLACE_COPY
     return remedy.format(node=node, store=store_id)
 
 
 def without_advice(error: str) -> str:
-    """The error of a replica without its advice, which is meant for a database without replicas.
+    """Remove the advice from a replica's error, because it applies only to unreplicated stores.
 
-    A backup that is restored over a store of a cluster would discard the newer events of all nodes.
+    Restoring a backup over a cluster's store would discard the newer events on all nodes.
     """
     return re.sub(r": (restore|put its own file back|upgrade pyesdb)\b.*", "", error)

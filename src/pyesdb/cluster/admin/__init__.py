@@ -1,1 +1,1 @@
-"""What an operator asks of a cluster: its status, an upgrade, new logs, a take-over."""
+"""Operator commands for a cluster: status, drain, upgrade, log recovery and take-over."""

@@ -1,4 +1,4 @@
-"""What an operator sees of a cluster: its nodes, and how far each of them has the stores."""
+"""Reports the status of a cluster: its nodes, and the progress of their store replicas."""
 
 from __future__ import annotations
 
@@ -56,13 +56,13 @@ if TYPE_CHECKING:
     from pyesdb.cluster.peers import Peers
 
 ASK_S = 3.0
-"""How long another node may take to answer."""
+"""Timeout for a request to another node."""
 COPIES_S = 15.0
-"""How long it may take to list its replicas, for which it may have to open a thousand files."""
+"""Timeout for a node to list its replicas. The node may have to open a thousand files."""
 WATCH_S = 5.0
-"""How often the other nodes are asked whether they run."""
+"""How often to poll the other nodes."""
 AGAIN_S = 1.0
-"""After this time a replica must have what the log had."""
+"""How long a lagging replica may take to catch up before it is reported as late."""
 
 
 class _Seen(NamedTuple):
@@ -71,7 +71,7 @@ class _Seen(NamedTuple):
     version: str
     clock_offset: float
     answered: int
-    """When it answered (us)."""
+    """When the node answered (us)."""
     machine: int
     certificate: CertificateState | None
 
@@ -93,7 +93,7 @@ class Overview:
         """The certificate that the server of this node uses."""
 
     def running(self) -> AbstractContextManager[None]:
-        """Ask the other nodes periodically, for the duration of a block."""
+        """Poll the other nodes, for the duration of a block."""
         return in_background(self._run, "pyesdb-overview", self._stopped)
 
     def _run(self) -> None:
@@ -106,7 +106,7 @@ class Overview:
         request: DescribeCluster | DrainNode | UpgradeCluster | VerifyCopy,
         on_progress: OnProgress | None = None,
     ) -> ClusterState | ClusterUpgrade | VerifyResult | None:
-        """The answer to a request about the cluster."""
+        """Handle a request about the cluster."""
         if isinstance(request, DescribeCluster):
             return self.describe(request.stores)
         if isinstance(request, DrainNode):
@@ -120,7 +120,7 @@ class Overview:
     def figures(
         self, own: list[StoreFigures], visible: Callable[[str], bool]
     ) -> list[StoreFigures]:
-        """The figures of all visible stores: the `own` ones, and what other nodes report."""
+        """Merge this node's figures (`own`) with the other nodes' figures for visible stores."""
         found = {each.store_id: each for each in own}
         if min(self._replication.placement.counts()) < len(self._cluster.members):
             wanted = ListFigures()
@@ -153,13 +153,13 @@ class Overview:
             raise RequestError(f"{node!r:.80} is not one of the nodes of this cluster: {known}")
 
     def describe(self, pattern: str) -> ClusterState:
-        """The state of the nodes, and of the stores whose ids match a pattern."""
+        """Return the state of the nodes, and of the stores whose ids match a pattern."""
         seen = ask_each(self._cluster.others, self._see, ASK_S)
         running = [one for one in self._cluster.others if isinstance(seen[one.name], _Seen)]
         logs: dict[int, LogSize] = {}
         problem, missing = "", f"it has no log. If that lasts, {Remedy.RECOVER}"
         before = self._ready()
-        try:  # before the replicas, so that they should have at least these entries
+        try:  # query the logs first, so that each replica should contain at least these entries
             logs = {log.incarnation: log for log in self._replication.sizes()}
         except Unavailable:
             missing = ""
@@ -170,7 +170,7 @@ class Overview:
         copies = self._copies(running)
         stores = self._stores(pattern, copies, logs, missing)
         if any(copy.problem for store in stores for copy in store.copies):
-            time.sleep(AGAIN_S)  # a replica that is only late has caught up then
+            time.sleep(AGAIN_S)  # give lagging replicas time to catch up
             copies = self._copies(running)
             stores = self._stores(pattern, copies, logs, missing)
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
@@ -200,7 +200,7 @@ class Overview:
         return ClusterState(self._cluster.name, tuple(nodes), stores, problem, warnings, machine)
 
     def _certificates(self, seen: Mapping[str, _Seen | PyesdbError]) -> dict[str, CertificateState]:
-        """The certificates of the nodes that have reported one, by name."""
+        """Return the certificate of each node that has reported a certificate, by node name."""
         found = {name: one.certificate for name, one in seen.items() if isinstance(one, _Seen)}
         found[self._cluster.node] = self.own_certificate()
         return {name: one for name, one in sorted(found.items()) if one is not None}
@@ -211,7 +211,7 @@ class Overview:
         return {record.incarnation for record in records if record.ready}
 
     def _short_of_nodes(self) -> list[str]:
-        """A warning for each store that has fewer replicas than its setting says."""
+        """Return a warning for each store that has fewer replicas than its setting requests."""
         placement = self._replication.placement
         return [
             f"store {record.store_id} has {found} of its {wanted} copies, because there are too "
@@ -223,7 +223,7 @@ class Overview:
         ]
 
     def _copies(self, others: Sequence[Member]) -> dict[str, list[CopyState] | PyesdbError]:
-        """The replicas of this node and of others, by node."""
+        """List the replicas of this node and of the nodes in `others`, by node."""
         asked = ListCopies(marks=True)
         found = ask_each(others, lambda one: self._peers.ask(one, asked, COPIES_S), COPIES_S)
         return {**found, self._cluster.node: self._backend(self._cluster.node).administer(asked)}
@@ -235,9 +235,9 @@ class Overview:
         logs: Mapping[int, LogSize],
         missing: str,
     ) -> tuple[ReplicatedStore, ...]:
-        """Compare the replicas of all nodes that have answered, and that keep a store or have it.
+        """Compare each store's replicas on the answering nodes that hold it or should hold it.
 
-        `missing`: what to say of a store without a log.
+        `missing` is the problem to report for a store without a log.
         """
         records = node_of(self._database).catalog.records().values()
         copies: dict[tuple[str, int], dict[str, CopyState]] = {
@@ -273,7 +273,7 @@ class Overview:
 
     def _node(self, member: Member, answer: _Seen | PyesdbError | None) -> NodeState:
         address = f"{in_url(member.host)}:{member.port}"
-        if answer is None:  # this one
+        if answer is None:  # the member is this node
             own = self._backend(member.name).administer(DescribeServer())
             return NodeState(member.name, address, None, own.version, 0.0, "", machine=own.machine)
         if isinstance(answer, PyesdbError):

@@ -1,1 +1,1 @@
-"""The replicated logs of the stores, as streams of JetStream."""
+"""The replicated logs of the stores, implemented as JetStream streams."""

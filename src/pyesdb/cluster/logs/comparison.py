@@ -1,7 +1,7 @@
-"""Compares the replicas that the nodes of a cluster have of a store, with its log and each other.
+"""Compares the replicas of a store with the store's log and with each other.
 
-Replicas of a store in use are never at the same entry. So each is compared with what the log had a
-moment before, and with the chains of the others at an entry that both have.
+The replicas of a busy store are rarely at the same entry. Each replica is therefore compared with
+the log's state from a moment earlier, and with each other replica's chain at a common entry.
 """
 
 from __future__ import annotations
@@ -27,9 +27,10 @@ def compared(
     problem: str,
     hosts: tuple[str, ...] = (),
 ) -> ReplicatedStore:
-    """A store (id and incarnation), of which the running `nodes` should have the `copies`.
+    """Build the status of a store, given as (id, incarnation), from its replicas and its log.
 
-    `problem`: what is wrong with the log if that is None. `hosts`: its nodes, running or not.
+    `nodes` are the running nodes that should have a replica, and `copies` are the replicas found.
+    `problem` is reported if `log` is None. `hosts` are all nodes of the store, running or not.
     """
     last = log.last if log else max([copy.entry for copy in copies.values()], default=0)
     found = [_compared(node, copies, last) for node in nodes]
@@ -81,7 +82,7 @@ def _compared(node: str, copies: Mapping[str, CopyState], last: int) -> NodeCopy
     if copy is None:
         return NodeCopy(node, 0, last, None, "there is no copy yet")
     lag = max(0, last - copy.entry)
-    same = {  # a replica that the log contradicts casts no doubt on others
+    same = {  # a replica that contradicts the log is no evidence against other replicas
         name: same_history(copy, other)
         for name, other in copies.items()
         if name != node and other.cause != CopyState.MISFIT
@@ -104,7 +105,7 @@ def _remedy_for(
     *,
     is_complete: bool,
 ) -> str:
-    """The remedy for a replica's problem. `is_complete`: all nodes of the store are `found`."""
+    """Choose the remedy for a replica. `is_complete`: `found` covers all nodes of the store."""
     cause = copies[one.node].cause
     has_whole = any(not other.problem for other in found)
     may_have_whole = any(other.entry and not other.cause for other in copies.values())
@@ -125,14 +126,14 @@ def _remedy_for(
 
 
 def has_all(one: CopyState, other: CopyState) -> bool:
-    """Whether a replica that can be used has every entry of another one."""
+    """True if the replica `one` is usable and contains every entry of the replica `other`."""
     if one.incarnation != other.incarnation or one.problem or one.entry < other.entry:
         return False
     return other.entry == 0 or bool(same_history(one, other))
 
 
 def same_history(one: CopyState, other: CopyState) -> bool | None:
-    """Whether two replicas have the same history; None: they have no entry to compare."""
+    """True if two replicas have the same history; None if they have no common entry to compare."""
     common = one.marks.keys() & other.marks.keys()
     if not common:
         return None

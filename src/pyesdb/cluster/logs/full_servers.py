@@ -1,7 +1,7 @@
-"""Which nodes have a nats-server whose logs have reached its size limit.
+"""Tracks the nodes whose nats-server has reached its size limit for logs.
 
-Such a server takes no entries and does not stand for election. A log on full servers therefore
-looks like one whose nodes are down. So each node announces it while its own server is full.
+A full server accepts no entries and does not stand for election. A log on full servers therefore
+looks as if its nodes were down. To distinguish the cases, a node announces that its server is full.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _SUBJECT = "pyesdb.full"
 EVERY_S = 1.0
 VALID_S = 5.0
-"""How long an announcement counts."""
+"""How long an announcement remains valid."""
 
 
 class FullServers:
@@ -36,7 +36,7 @@ class FullServers:
         """When each node last announced that it is full (monotonic seconds)."""
 
     def start(self, node: str, is_full: Callable[[], bool]) -> None:
-        """Run until the connection is closed. `is_full` must not block."""
+        """Start sending and receiving until the connection is closed. `is_full` must not block."""
         self._connection.call(self._connection.subscribe(_SUBJECT, self._receive), API_S)
         self._connection.start(self._announce(node, is_full))
 

@@ -1,4 +1,4 @@
-"""What the system user of the log servers may do: remove servers, and ask all for their time."""
+"""Requests that need nats-server's system user: removing a server, and reading all clocks."""
 
 import asyncio
 import json
@@ -15,9 +15,9 @@ TIMEOUT_S = 5.0
 
 
 def remove_server(kept: Kept, peer: str) -> str:
-    """Remove a server that will not come back; streams get another replica for it.
+    """Remove a server permanently. JetStream then replaces its replicas.
 
-    Returns "" or why it was not possible now.
+    Returns "" on success, or else the reason for the failure.
     """
     try:
         answer = asyncio.run(_remove(kept, peer))
@@ -27,9 +27,9 @@ def remove_server(kept: Kept, peer: str) -> str:
 
 
 def clocks(kept: Kept, count: int) -> dict[str, float]:
-    """How many seconds the clock of each server is ahead, by its name; waits for `count` answers.
+    """Return how many seconds each server's clock is ahead, by name. Waits for `count` answers.
 
-    A difference that the round trip could explain counts as 0.
+    A difference that the round-trip time could explain counts as 0.
     """
     try:
         return asyncio.run(_clocks(kept, count))
@@ -50,7 +50,7 @@ async def _clocks(kept: Kept, count: int) -> dict[str, float]:
             time, after = microseconds(server["time"]), now_us()
             found[server["name"]] = (min(0, time - before) + max(0, time - after)) / 1e6
     except TimeoutError:
-        pass  # a server has ended meanwhile
+        pass  # a server has stopped in the meantime
     finally:
         await client.close()
     return found

@@ -18,33 +18,34 @@ from pyesdb.model.access import Secret
 
 USER = "pyesdb"
 SYSTEM_USER = "system"
-"""May administer the servers, such as remove one from the cluster permanently."""
+"""The user that may administer the servers, for example to remove a server permanently."""
 
 NO_STREAMS = "!jetstream"
 """A server with this tag gets no new streams."""
 PAYLOAD_MAX = "8MB"
 _ROUNDS = 200_000
-"""The derived password can be read in the traffic between two nodes, so guessing the cluster secret
-from it must be slow."""
+"""The number of PBKDF2 rounds. The derived password is visible in the traffic between nodes, so
+guessing the cluster secret from the password must be slow."""
 
 
 class Kept(msgspec.Struct):
-    """What a node stores about its server, so that it can find the server again."""
+    """The content of server.json, which lets a node find its nats-server again after a restart."""
 
     server_name: str
-    """New when its streams were lost, or the others would assume that it has all entries."""
+    """Changes when the streams are lost. Otherwise other servers would assume that this server
+    still has all entries."""
     port: int
     monitor_port: int
     password: str
     system_password: str
     max_file: int
-    """Bytes that all streams together may have."""
+    """The size limit for all streams together, in bytes."""
     takes_no_logs: bool = False
-    """Whether its node is drained, so that no new streams are placed there."""
+    """Whether the node is drained, so that no new streams are placed on its server."""
     is_alone: bool | None = None
-    """Whether its cluster has one node. Its streams become unreadable if that changes."""
+    """Whether the cluster has only one node. The streams become unreadable if that changes."""
     generation: int = 1
-    """How often the logs of the cluster have begun, the first time included (`log_generation`)."""
+    """The generation of the cluster's logs, starting at 1 (`log_generation`)."""
 
     @property
     def url(self) -> str:
@@ -53,13 +54,13 @@ class Kept(msgspec.Struct):
 
     @property
     def monitor(self) -> Monitor:
-        """Its monitoring port. The path is derived, so the file needs no further field."""
+        """The monitoring endpoint. Its secret path is derived, so server.json need not store it."""
         digest = sha256(f"monitoring {self.system_password}".encode()).hexdigest()
         return Monitor(self.monitor_port, Secret(f"/{digest}"))
 
 
 def new_server_name(node: str) -> str:
-    """A name that no server of the node has had."""
+    """Generate a new, unique server name for a node."""
     return f"{node}-{secrets.token_hex(4)}"
 
 
@@ -69,9 +70,9 @@ def node_of(server_name: str) -> str:
 
 
 def only_on(hosts: Iterable[str], nodes: Iterable[str]) -> dict[str, list[str]]:
-    """The `placement` of a stream that is to be on these of all nodes.
+    """Return the stream `placement` that restricts a stream to `hosts`, a subset of `nodes`.
 
-    A server must match all tags of a stream, so they exclude the other nodes.
+    A server must match all tags of a stream, so the tags exclude the other nodes instead.
     """
     return {"tags": [f"!{_tag_of(node)}" for node in sorted(set(nodes).difference(hosts))]}
 
@@ -82,13 +83,13 @@ def _tag_of(node: str) -> str:
 
 @lru_cache(maxsize=8)
 def route_password(name: str, secret: str) -> str:
-    """The password with which servers authenticate to each other. It depends on name and secret."""
+    """Derive the password for routes between servers from the cluster's name and secret."""
     salt = f"pyesdb cluster {name}: routes of logs".encode()
     return pbkdf2_hmac("sha256", secret.encode("utf-8"), salt, _ROUNDS).hex()
 
 
 def configuration(cluster: Cluster, kept: Kept, folder: Path, streams: Path) -> str:
-    """The text of the file. It has passwords."""
+    """Return the text of the configuration file, which contains passwords."""
     text = f"""\
 # Written by pyesdb at each start: changes are lost.
 server_name: {_text(kept.server_name)}
@@ -126,7 +127,7 @@ jetstream {{
 
 
 def _routes(cluster: Cluster, generation: int) -> str:
-    # servers of another generation would bring back their logs, so they never connect
+    # servers of different generations must never connect, or abandoned logs would come back
     name = cluster.name if generation == 1 else f"{cluster.name}.{generation}"
     own, password = cluster.own, route_password(name, cluster.secret)
     routes = "\n".join(
@@ -151,7 +152,7 @@ cluster {{
 
 
 def _tls(tls: Tls | None) -> str:
-    """The TLS block of the routes. nats-server makes both sides show their certificate."""
+    """Return the TLS block for the routes. nats-server requires a certificate from both sides."""
     if tls is None:
         return ""
     ca = "" if tls.ca is None else f"    ca_file: {_text(tls.ca.absolute())}\n"
@@ -166,5 +167,5 @@ def _tls(tls: Tls | None) -> str:
 
 
 def _text(value: object) -> str:
-    """A quoted string of the configuration language."""
+    """Quote a value as a string in nats-server's configuration syntax."""
     return json.dumps(str(value), ensure_ascii=False)

@@ -1,7 +1,7 @@
 """Reads the state of a nats-server through its monitoring port on loopback.
 
-The port has no authentication, and it shows the ids of all stores. So the server answers only below
-a secret path, which other users of the machine do not know.
+The port has no authentication, and it exposes the ids of all stores. The server therefore answers
+only under a secret path, which other users of the machine do not know.
 """
 
 import http.client
@@ -13,7 +13,7 @@ from pyesdb.model.access import Secret
 
 TIMEOUT_S = 5.0
 _ANSWERED = http.client.OK, http.client.SERVICE_UNAVAILABLE
-"""/healthz lists its errors with the second status."""
+"""/healthz reports its errors with the status SERVICE_UNAVAILABLE."""
 
 
 class Monitor(NamedTuple):
@@ -23,7 +23,7 @@ class Monitor(NamedTuple):
     base_path: Secret
 
     def ask(self, path: str) -> dict[str, Any] | None:
-        """The answer at a path such as /jsz; None if this server does not answer."""
+        """Fetch the JSON at a path such as /jsz. Return None if the server does not answer."""
         connection = http.client.HTTPConnection(LOOPBACK, self.port, timeout=TIMEOUT_S)
         try:
             connection.request("GET", self.base_path + path)

@@ -1,4 +1,4 @@
-"""Free ports on loopback."""
+"""Finds free ports on loopback."""
 
 import socket
 from contextlib import ExitStack
@@ -6,14 +6,14 @@ from random import choice
 
 LOOPBACK = "127.0.0.1"
 OF_NODES, OF_LOG_SERVERS = range(20_000, 26_000), range(26_000, 32_768)
-"""The ranges to choose from. Systems use higher ports for connections, at any moment, so a server
-that begins a little later, or starts again, would often find its port taken. For the same reason
-a log server does not choose its own ports in the range that a node may need later."""
+"""The port ranges to choose from. The operating system assigns higher ports to outgoing connections
+at any time, so a server that starts late or restarts would often find such a port taken. Log
+servers use a separate range, so that they do not occupy a port that a node needs later."""
 _TRIES = 100
 
 
 def free_ports(*wanted: int, among: range = OF_NODES) -> list[int]:
-    """Return the wanted ports, with a free one in place of each that is taken or 0."""
+    """Return the wanted ports, replacing each port that is in use or 0 with a free port."""
     with ExitStack() as stack:
         ports: list[int] = []
         for port in wanted:

@@ -1,10 +1,10 @@
-"""Decides when to restart a nats-server whose replica of a log has stopped.
+"""Decides when to restart a nats-server because one of its log replicas has stopped.
 
 After a write error (a quota, an I/O error, too many open files) nats-server stops that replica
 until it is restarted. The server keeps running, and only /healthz shows the error.
 
-Invariant: a restart never takes away the majority of the servers. So the others must be a majority
-without this one, and the nodes take turns by the clock, because one cause can hit all of them.
+Invariant: a restart never costs the servers their majority. The other servers must therefore form a
+majority without this server. One cause can affect all nodes, so they take turns by the clock.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ if TYPE_CHECKING:
     from pyesdb.cluster.nats.monitoring import Monitor
 
 CHECK_S = 2.0
-"""How often to ask a server that is healthy."""
+"""How often to poll a healthy server."""
 PAUSE_S, PAUSE_MAX_S = 10.0, 900.0
-"""The time between two restarts. It doubles while the error returns."""
+"""The first and the maximum delay between restarts. The delay doubles while the error recurs."""
 LASTING_S = 30.0
-"""How long a replica may be missing or not running. Both are normal while it is created."""
+"""How long a replica may be missing or not running. Both states are normal during its creation."""
 CONNECTED_S = 5.0
-"""How long another server must have been connected to count: it may just have restarted."""
+"""How long another server must have been connected before it counts. It may have just restarted."""
 TURN_S = 3
-"""The length of each node's turn. A restart begins only in its first second."""
+"""The length of each node's turn. A restart may begin only in the first second of the turn."""
 _WRITE_ERROR = re.compile(r"write error")
 _NOT_RUNNING = re.compile(
     r"not running|node missing|assignment error|stream not found|could not be recovered"
@@ -76,7 +76,10 @@ class StoppedReplicas:
         return True
 
     def _error(self, monitor: Monitor, now: float) -> str:
-        """Why a replica has stopped; "" if none has. One that is catching up has not stopped."""
+        """Return why a replica has stopped, or "".
+
+        A replica that is catching up has not stopped.
+        """
         found: list[dict[str, Any]] = (monitor.ask("/healthz?details=true") or {}).get("errors", [])
         errors = [str(each.get("error")) for each in found]
         self._since = {error: self._since.get(error, now) for error in errors}
@@ -87,7 +90,7 @@ class StoppedReplicas:
         return ""
 
     def _may_stop(self, monitor: Monitor, error: str) -> bool:
-        """True if the others are a majority without this server, or are none even with it."""
+        """True if the other servers form a majority without this server, or no majority exists."""
         answer = monitor.ask("/routez") if self._cluster.others else {}
         if answer is None:
             return False

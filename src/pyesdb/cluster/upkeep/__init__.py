@@ -1,1 +1,1 @@
-"""The periodic work of a node: it checks, shortens and moves logs and replicas."""
+"""A node's background tasks, which check, truncate and move logs and replicas."""

@@ -1,7 +1,7 @@
-"""Reads all pages of this node's replicas after its start and once a day, to find damage early.
+"""Reads all pages of this node's replicas after startup and once a day, to find damage early.
 
-No call meets damage in old events. Without this check it would stay until each replica has some,
-and then none could replace the others.
+Normal calls rarely read old events, so they do not detect damage there. Without this check, damage
+could accumulate until no intact replica is left to repair the others.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ if TYPE_CHECKING:
 
 EVERY_S = 24 * 3600.0
 AGAIN_S = 600.0
-"""How soon to repeat a check that could not be finished."""
+"""The delay before an unfinished check is retried."""
 LOOK_S = 5.0
 """How often to check for replicas that are due."""
 PAUSE_S = 0.05
-"""The pause after each MiB, so that calls get the disk and the interpreter."""
+"""The pause after each MiB, which leaves disk and interpreter time for client calls."""
 _SUSPECTS = 1000
-"""How many pages are read again at most. Pages that were being written look damaged at first."""
+"""The maximum number of pages to read again. A page looks damaged while it is being written."""
 
 
 class Scrubbing:
-    """A thread that checks one replica after the other. A damaged one is replaced by the node."""
+    """A thread that checks the replicas one at a time. The node replaces damaged replicas."""
 
     def __init__(self, node: Node, placement: Placement) -> None:
         self._placement = placement
@@ -88,7 +88,7 @@ class Scrubbing:
         if not found:
             return
         what = "page {}: {}".format(*found[0])
-        # the write-ahead log may have the page whole, or only its checksum is missing
+        # the write-ahead log may hold an intact version, or the page may only lack its checksum
         is_certain = pages.UNREADABLE in what
         if not is_certain and copy.peek(lambda reader: verify(reader, copy.path, {}, go_on)).ok:
             return

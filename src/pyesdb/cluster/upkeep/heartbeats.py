@@ -1,8 +1,8 @@
-"""Counts the nodes that this one cannot reach through the log servers.
+"""Counts the nodes that this node cannot reach through the log servers.
 
-A node whose log server hangs, or is cut off from others, still answers its clients, but cannot
-store their events. The node reports this number to them, and they move to a node with a lower one.
-A node whose clock is wrong adds one to the number, so that its clients move, too.
+If a node's log server hangs or is partitioned, the node still answers its clients but cannot store
+their events. The node therefore reports the count to its clients, which move to a node with a lower
+count. A node with a wrong clock adds one to the count, so that its clients also move.
 """
 
 from __future__ import annotations
@@ -23,11 +23,12 @@ if TYPE_CHECKING:
 _SUBJECT = "pyesdb.heartbeat"
 BEAT_S = 1.0
 MISSED_MAX = 3
-"""Beats are counted instead of time, because a paused node has received nothing meanwhile."""
+"""A node is unreachable after more missed heartbeats than this. A timeout would not work: a paused
+node receives nothing, so it would consider all nodes unreachable when it resumes."""
 
 
 class Heartbeats:
-    """Sends the beats of this node, and counts the missed ones of all nodes, its own too."""
+    """Sends this node's heartbeats, and counts the missed heartbeats of every node."""
 
     def __init__(self, connection: NatsConnection, cluster: Cluster) -> None:
         self._connection = connection
@@ -35,15 +36,16 @@ class Heartbeats:
         self._missed = {member.name.encode(): MISSED_MAX + 1 for member in cluster.members}
         self._tell: Callable[[int], None] = lambda _: None
         self.is_clock_wrong = False
-        """Whether other nodes are better for clients. It counts from the next beat on."""
+        """True if clients should prefer other nodes. A change is reported with the next
+        heartbeat."""
 
     def start(self) -> None:
-        """Beat until the connection is closed."""
+        """Start sending heartbeats. They stop when the connection is closed."""
         self._connection.call(self._connection.subscribe(_SUBJECT, self._heard), API_S)
         self._connection.start(self._beat())
 
     def report_to(self, tell: Callable[[int], None]) -> None:
-        """Call a function with the number of unreachable nodes, now and at each beat."""
+        """Call `tell` with the number of unreachable nodes, now and at each heartbeat."""
         self._tell = tell
         self._connection.soon(self._report)
 

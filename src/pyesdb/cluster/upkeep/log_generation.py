@@ -1,8 +1,9 @@
-"""Lets a node delete its logs when an operator has created new ones on another node (`lost_logs`).
+"""Deletes a node's logs after an operator has created new logs on another node (`lost_logs`).
 
-Each generation of logs has log servers of its own, which never connect to another generation's
-servers. So a node that was away cannot bring back logs that were given up. Only nodes with the same
-database count: one of an earlier cluster, with the same name and secret, must not end these logs.
+Each generation of logs has its own log servers, which never connect to servers of another
+generation. A node that was offline therefore cannot bring back abandoned logs. Only nodes with the
+same database identity are considered, so that a node of an earlier cluster with the same name and
+secret cannot cause the deletion of the current logs.
 """
 
 from __future__ import annotations
@@ -28,10 +29,7 @@ _ASK_S = 3.0
 
 
 class LogGeneration:
-    """Compares the generation of the logs with the other nodes' generation.
-
-    `base`: the directory of this node.
-    """
+    """Compares this node's log generation with the other nodes. `base` is the node's directory."""
 
     def __init__(self, base: Path, server: LogServer, peers: Peers) -> None:
         self._base = base

@@ -1,8 +1,8 @@
-"""Reads all logs after the start of a node and once a day, to find entries that a replica has lost.
+"""Reads all logs after startup and once a day, to find entries that a log replica has lost.
 
-nats-server leaves out an entry whose checksum is wrong. It neither reports nor restores that entry.
-Such a gap does no harm while other replicas have the entry, or when no node needs it any more. So
-it is reported, and the log is shortened past it as soon as all nodes have applied that entry.
+nats-server silently skips an entry whose checksum is wrong, and does not restore it. The gap is
+harmless while other replicas contain the entry, or once no node needs it. This module therefore
+reports the gap, and truncates the log past it once all nodes have applied the entry.
 """
 
 from __future__ import annotations
@@ -24,16 +24,17 @@ EVERY_S = 24 * 3600.0
 CHECK_S = 30.0
 """The delay before the first check, and between retries."""
 REPAIR_AGAIN_S = 600.0
-"""All nodes examine all their copies for each attempt, and a node may be down for days."""
+"""The delay between repair attempts. It is long because each attempt makes all nodes examine all
+their replicas, and a node may be down for days."""
 READS = 4
-"""How often each part of a log is read for each of its replicas. A random one answers, so one
-pass of one node misses a replica in about one of a hundred cases."""
+"""How many times each part of a log is read, per replica. A random replica answers each read, so
+one pass by one node misses a given replica in about 1 % of cases."""
 PAUSE_S = 0.05
-"""The pause before each read, which has 1 MiB at most."""
+"""The pause before each read. A read returns at most 1 MiB."""
 
 
 class LogScrubbing:
-    """A thread that checks one log after the other."""
+    """A thread that checks the logs one at a time."""
 
     def __init__(self, replication: Replication, truncation: Truncation) -> None:
         self._replication = replication
@@ -65,7 +66,7 @@ class LogScrubbing:
         """Read all logs, and report their gaps."""
         for log in self._replication.sizes(self._replication.streams(whole=True)):
             gap = self._last_gap(log)
-            # a log that was shortened meanwhile seems to have one
+            # a log that was truncated during the read only appears to have a gap
             if gap and gap >= self._replication.first_entry(log.incarnation):
                 self._gaps[log.incarnation] = gap
                 logger.error(
@@ -76,9 +77,9 @@ class LogScrubbing:
                 )
 
     def _last_gap(self, log: LogSize) -> int:
-        """The last entry that a replica leaves out although it has a later one; 0: none."""
+        """Return the last entry that a replica skips although it has a later entry, or 0."""
         gap, first = 0, max(1, log.first)
-        replicas = max(1, len(log.nodes))  # the log of a node that is alone names none
+        replicas = max(1, len(log.nodes))  # a single-node cluster's log lists no nodes
         while first <= log.last:
             reached = first - 1
             for _ in range(READS * replicas):
@@ -93,7 +94,7 @@ class LogScrubbing:
         return gap
 
     def repair(self) -> None:
-        """Shorten the logs past their gaps, as far as that is possible now."""
+        """Truncate each log past its gap, unless a node may still need the missing entry."""
         logs = self._replication.sizes(self._replication.streams(whole=True))
         gaps = {log: self._gaps.get(log.incarnation, -1) for log in logs}
         left = self._truncation.remove_up_to({log: n for log, n in gaps.items() if n >= log.first})
@@ -101,7 +102,7 @@ class LogScrubbing:
 
 
 def last_gap(first: int, numbers: list[int]) -> int:
-    """The last number that is missing in a list which should count up from `first`; 0: none."""
+    """Return the last number missing from a list that should count up from `first`, or 0."""
     expected = [first, *[number + 1 for number in numbers]]
     pairs = zip(numbers, expected, strict=False)
     return max([number - 1 for number, wanted in pairs if number > wanted], default=0)

@@ -1,15 +1,16 @@
-"""Keeps the logs on the servers that should have them.
+"""Moves log replicas to the servers where they belong.
 
-The replicas of a log leave a node that is drained, their number follows the setting `replicas`,
-and they are spread over the zones. A log that was made while nodes were missing gets its other
-replicas when they are back. Each node does this for the logs that its server leads.
+This module moves log replicas off drained nodes, keeps their number in line with the `replicas`
+setting, and spreads them over the zones. A log that was created while nodes were down gains its
+missing replicas when those nodes return. Each node manages the logs that its server leads.
 
-Without zones JetStream chooses the servers. With zones the `placement` of a stream names them. A
-change of it makes JetStream move the log: it adds the new replicas before it removes others.
+Without zones, JetStream chooses the servers. With zones, the stream's `placement` selects them.
+When `placement` changes, JetStream moves the log, adding new replicas before it removes old ones.
 
-Invariants: a replica leaves a drained node only if two others remain, and all have the whole log; a
-log moves and grows only to servers that are connected; its number of replicas changes only by the
-newest catalog.
+Invariants:
+- A replica leaves a drained node only if two other replicas remain and all others are current.
+- New replicas are placed only on connected servers.
+- The number of replicas changes only after this node has caught up with the catalog.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 
 EVERY_S = 3.0
 SETTLED_S = 60.0
-"""How often to list the logs while none has to move: every server works for each list."""
+"""How often to list the logs while no log has to move. Each listing puts load on every server."""
 _REPLICAS_TO_LEAVE = 3
 
 
@@ -51,7 +52,8 @@ class MovingLogs:
         self._node = node
         self._settled_until = 0.0
         self._settled_for: tuple[PlacementRules, set[str]] | None = None
-        """The rules and the running nodes with which no log had to move."""
+        """The placement rules and the running nodes at the last check that found nothing to
+        move."""
 
     def move(self) -> None:
         """Make the next change to each log that this node's server leads."""
@@ -71,7 +73,7 @@ class MovingLogs:
             led = [one for one in streams if one.get("cluster", {}).get("leader") == own]
             if not all(self._has_its_replicas(one, running) for one in led):
                 self._node.system.catch_up(API_S)  # this node's catalog may lag
-                rules = self._node.catalog.placement()  # which the placement follows now
+                rules = self._node.catalog.placement()  # the placement now uses the same rules
             for stream in led:
                 self._fit(stream, running)
             if is_whole and not drained and all(self._is_settled(one, running) for one in streams):
@@ -81,7 +83,7 @@ class MovingLogs:
             logger.debug("the logs are not moved now: %s", error)
 
     def step_down(self) -> None:
-        """Let other servers lead the logs that this node's server leads."""
+        """Hand over the leadership of all logs that this node's server leads."""
         try:
             for stream in self._replication.streams():
                 group = stream.get("cluster", {})
@@ -91,7 +93,10 @@ class MovingLogs:
             logger.debug("leadership cannot be handed over now: %s", error)
 
     def _streams(self) -> tuple[list[dict[str, Any]], bool]:
-        """The logs that answer, and whether all do. A silent log does not hold up the others."""
+        """Return the logs that answer, and whether all did.
+
+        A silent log must not block the rest.
+        """
         try:
             return self._replication.streams(whole=True), True
         except Unavailable:
@@ -116,7 +121,7 @@ class MovingLogs:
             ):
                 self._ask(f"STREAM.PEER.REMOVE.{config['name']}", {"peer": leaving})
                 logger.info("the log %s leaves the server %s", config["name"], leaving)
-        except StreamError as error:  # there is no other server for it yet
+        except StreamError as error:  # no other server can host the log yet
             logger.info("the log %s stays where it is: %s", config["name"], error)
 
     def _ask(self, what: str, body: dict[str, Any]) -> None:
@@ -124,7 +129,7 @@ class MovingLogs:
 
 
 def is_misplaced(stream: dict[str, Any], placement: Placement) -> bool:
-    """Whether a log has to move to servers that its tags name."""
+    """True if the cluster has zones and the log must move to other servers."""
     nodes, count = nodes_of(stream), stream["config"]["num_replicas"]
     if len(placement.nodes) == 1:
         return False
@@ -138,7 +143,7 @@ def is_misplaced(stream: dict[str, Any], placement: Placement) -> bool:
 def possible_replicas(
     stream: dict[str, Any], placement: Placement, running: Collection[str]
 ) -> int:
-    """How many replicas a log should have now: it gets new ones only on nodes that run."""
+    """Return how many replicas a log should have now. Only running nodes can add a replica."""
     nodes = nodes_of(stream).union(set(running).intersection(placement.taking))
     most = max(stream["config"]["num_replicas"], len(nodes))
     return min(placement.log_replicas(incarnation_of(stream)), most)
@@ -147,9 +152,9 @@ def possible_replicas(
 def next_change(
     stream: dict[str, Any], placement: Placement, running: Collection[str]
 ) -> dict[str, Any] | None:
-    """The settings of a log's stream that must change now; None if there are none.
+    """Return the stream settings that must change next, or None if no change is due.
 
-    JetStream refuses to move a stream and to change its number of replicas at once.
+    JetStream refuses to move a stream and change its number of replicas in the same update.
     """
     config, incarnation, nodes = stream["config"], incarnation_of(stream), nodes_of(stream)
     tags = config.get("placement", {}).get("tags")
@@ -166,15 +171,15 @@ def next_change(
     if len(hosts) < replicas or not set(hosts).issubset(running):
         return None
     wanted = only_on(hosts, [*placement.nodes, *placement.rules.zones])
-    return {"placement": None if wanted["tags"] == tags else wanted}  # only a change moves it
+    return {"placement": None if wanted["tags"] == tags else wanted}  # a move needs new tags
 
 
 def leaving_server(stream: dict[str, Any], drained: Collection[str]) -> str | None:
-    """The server that a log leaves next: a drained node's server, if all others have the log.
+    """Return the next drained server to remove from a log, if all other replicas are current.
 
-    One after the other: a new replica must have the log before the next one leaves. A log with
-    fewer than three must grow first. JetStream would replace an only replica by an empty one, and
-    would let the last of two commit entries alone.
+    Servers are removed one at a time, because each new replica must catch up first. A log with
+    fewer than three replicas must grow first: JetStream would replace a sole replica with an empty
+    replica, and would let the survivor of two replicas commit entries alone.
     """
     group = stream["cluster"]
     replicas: list[dict[str, Any]] = group.get("replicas") or []

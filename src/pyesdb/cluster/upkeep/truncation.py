@@ -1,12 +1,12 @@
-"""Removes entries from the logs that every node has applied.
+"""Truncates the logs, removing entries that the nodes have already applied.
 
-A log only carries entries to the stores. So it is shortened when it has grown, and once a day,
-because it may have events that were erased from the stores since. That makes them unreadable, but
-nats-server may keep their bytes. The log of the catalog stays whole while it is small, so that a
-new node can read it from the beginning.
+A log only transports entries to the stores, so it is truncated when it grows large. It is also
+truncated once a day, because it may contain events that were since erased from the stores.
+Truncation makes erased events unreadable, but their bytes may remain in nats-server's files. The
+catalog's log is not truncated while it is small, so that a new node can replay it from the start.
 
-Invariant: what is removed has been applied and synced by a majority of the nodes that keep the
-store, and below STUCK_BYTES by all of them that run.
+Invariant: an entry is removed only after a majority of the store's nodes has applied and synced it.
+While the log is smaller than STUCK_BYTES, every running node of the store must have done so.
 """
 
 from __future__ import annotations
@@ -33,26 +33,28 @@ if TYPE_CHECKING:
 EVERY_S = 30.0
 TURN_US = 60_000_000
 GROWN_BYTES = 16 << 20
-"""A log that is larger than this is shortened."""
+"""A log larger than this is truncated."""
 FULL_BYTES = 256 << 20
-"""Up to this size a log keeps the entries that a stopped node needs. Beyond it, such a node copies
-the store from another one when it is back."""
+"""Up to this size, a log retains the entries that a stopped node needs. Beyond this size, the
+stopped node must copy the store from another node when it returns."""
 STUCK_BYTES = 4 << 30
-"""The limit for a running node. That node may be copying a large store; but if its replica has
-stopped, the log must not fill the disks of all nodes."""
+"""Up to this size, a log retains the entries that a running node needs. The node may be busy
+copying a large store. But its replica may also have stopped, and then the log must not fill every
+disk."""
 CATALOG_BYTES = 64 << 20
-"""When the log of the catalog is shortened. Each lookup of a missing store adds an entry to it."""
+"""The catalog's log is truncated above this size. Each lookup of a missing store adds an entry."""
 KEPT = 1_000
 """How many applied entries a log keeps, so that a slightly lagging node need not copy the store."""
 PAUSE_US = 600_000_000
-"""The pause before a smaller log that could not be shortened is tried again: all nodes examine all
-their replicas for that. A node may be down for days, and a removed store in the trash for weeks."""
+"""The delay before a failed truncation is retried, for logs smaller than FULL_BYTES. Each attempt
+makes all nodes examine all their replicas. The cause can last: a node may be down for days, and a
+removed store may stay in the trash for weeks."""
 AGE_US = 24 * 3600 * 1_000_000
-"""Entries of this age are removed, however small the log is."""
+"""A log whose first entry is older than this is truncated, regardless of its size."""
 
 
 class Truncation:
-    """A thread that shortens the logs which are this node's task."""
+    """A thread that truncates the logs for which this node is currently responsible."""
 
     def __init__(
         self, cluster: Cluster, replication: Replication, peers: Peers, database: Database
@@ -63,10 +65,10 @@ class Truncation:
         self._database = database
         self._stopped = threading.Event()
         self._later: dict[int, int] = {}
-        """When (us) to retry a log that could not be shortened, by incarnation."""
+        """When (us) to retry each log that could not be truncated, by incarnation."""
 
     def running(self) -> AbstractContextManager[None]:
-        """Shorten logs periodically, for the duration of a block."""
+        """Truncate logs periodically, for the duration of a block."""
         return in_background(self._run, "pyesdb-truncation", self._stopped)
 
     def _run(self) -> None:
@@ -79,7 +81,7 @@ class Truncation:
                 logger.exception("shortening the logs")
 
     def truncate(self) -> None:
-        """Shorten all logs that are due, and that are this node's task now."""
+        """Truncate each log that is due, if it is this node's turn for that log."""
         now = now_us()
         self._later = {incarnation: time for incarnation, time in self._later.items() if time > now}
         due = [
@@ -102,7 +104,10 @@ class Truncation:
                 del self._later[log.incarnation]
 
     def remove_up_to(self, entries: Mapping[LogSize, int]) -> list[LogSize]:
-        """Shorten each log past its entry; returns the logs whose entry a node may still need."""
+        """Truncate each log past the given entry.
+
+        Return the logs where that entry is still needed.
+        """
         applied = self._applied()
         left: list[LogSize] = []
         for log, entry in entries.items():
@@ -118,7 +123,7 @@ class Truncation:
         logger.info("the log of store %s begins with entry %d now", log.store_id, first)
 
     def _is_mine(self, log: LogSize) -> bool:
-        """Whether this node shortens a log. Nodes take turns, so none has to run for it."""
+        """True if it is this node's turn for the log. Turns rotate, so any node may be down."""
         members = [member.name for member in self._cluster.members]
         if log.incarnation == 0 and len(members) == 1:
             return False  # a damaged catalog could not be copied from another node
@@ -126,7 +131,7 @@ class Truncation:
         return members[turn % len(members)] == self._cluster.node
 
     def _applied(self) -> dict[str, dict[int, int]]:
-        """What each node that answers has applied and synced, by incarnation."""
+        """Return the last applied and synced entry of each replica, by node and incarnation."""
         own: DatabaseBackend = self._database._backend  # pyright: ignore[reportPrivateUsage]
         found = {self._cluster.node: _entries(own.administer(ListCopies(durable=True)))}
         for member in self._cluster.others:
@@ -140,7 +145,10 @@ def _entries(copies: list[CopyState]) -> dict[int, int]:
 
 
 def needed_from(log: LogSize, hosts: Collection[str], applied: dict[str, dict[int, int]]) -> int:
-    """The first entry that a log must keep. `applied`: what each running node has applied."""
+    """Return the first entry that a log must retain, or 0 if it must retain all entries.
+
+    `applied` contains the last applied entry of each replica, by running node and incarnation.
+    """
     entries = {
         node: found.get(log.incarnation, 0)
         for node, found in applied.items()
@@ -156,7 +164,7 @@ def needed_from(log: LogSize, hosts: Collection[str], applied: dict[str, dict[in
 
 
 def is_due(log: LogSize, now: int) -> bool:
-    """Whether a log has something to remove."""
+    """True if a log is large enough or old enough to be truncated."""
     if log.incarnation == 0:
         return log.bytes > CATALOG_BYTES
     old = log.last > log.first and now - log.began > AGE_US

@@ -1,7 +1,7 @@
-"""Records the zone of a node in the catalog, and logs a layout that a lost zone would stop.
+"""Records a node's zone in the catalog, and warns if the cluster cannot survive a zone outage.
 
-Each node knows only its own zone, from `--zone`. Through the catalog all nodes learn of it at once,
-so they agree on where stores are, even in the middle of a rolling restart.
+A node is configured only with its own zone (`--zone`). All nodes read the zones from the catalog,
+so they agree on the placement of stores even during a rolling restart.
 """
 
 from __future__ import annotations
@@ -30,14 +30,17 @@ class Zones:
         self._said: tuple[str, ...] = ()
 
     def record(self) -> None:
-        """Record the zone of this node if the catalog has another one, and a majority answers."""
+        """Record this node's zone in the catalog if it has changed. This requires a majority."""
         try:
             set_zone(self._node, self._cluster.node, self._cluster.zone)
         except PyesdbError as error:
             logger.warning("the zone of this node will be recorded later: %s", error)
 
     def check(self) -> None:
-        """Record the zone, and log new warnings. The catalog may have been stale at the start."""
+        """Log new warnings.
+
+        Also record the zone again, in case the catalog was stale at startup.
+        """
         self.record()
         warnings = self._placement.warnings()
         for warning in warnings:
