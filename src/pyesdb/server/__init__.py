@@ -1,6 +1,6 @@
-"""`pyesdb serve`: offers the stores of a directory to other processes and machines.
+"""`pyesdb serve`: serves the stores of a directory to other processes and machines.
 
-`app(database)` is an ASGI application, which another one can mount.
+`app(database)` returns an ASGI application, which you can mount in another application.
 """
 
 from pyesdb.server.app import app

@@ -13,7 +13,7 @@ Send = Callable[[Message], Awaitable[None]]
 
 
 def address_of(scope: Scope) -> str:
-    """Return the host and port of the other end, which may be a proxy."""
+    """Return the host and port of the peer, which may be a proxy."""
     host, port = scope.get("client") or ("", 0)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     from pyesdb.server.calls.shared import Shared
 
 FRESH_S = 1.0
-"""How long the result of a check is used."""
+"""How long the result of a check is cached."""
 PATIENCE_S = 5.0
 
 
 class Health:
     """Checks what all clients need: the thread pool, the directory and the catalog.
 
-    A failed store or a full disk does not count, because other stores and reads still work.
+    A failed store or a full disk does not fail the check: other stores and reads still work.
     """
 
     def __init__(self, shared: Shared) -> None:
@@ -60,7 +60,7 @@ class Health:
         return check
 
     def _examine(self) -> str:
-        """Run on the query pool, so that the check waits as long as a query would."""
+        """Check the directory and the catalog. Runs on the query pool, to wait as a query would."""
         node = self._shared.database.node
         try:
             if not node.layout.file(SYSTEM).exists():

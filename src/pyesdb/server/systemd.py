@@ -7,7 +7,7 @@ from pyesdb.telemetry.log import logger
 
 
 def notify(state: str) -> None:
-    """Send a state, such as "READY=1". Without such a supervisor nothing happens."""
+    """Send a state, such as "READY=1". Does nothing if NOTIFY_SOCKET is not set."""
     path = os.environ.get("NOTIFY_SOCKET", "")
     if not path:
         return

@@ -13,21 +13,21 @@ from pyesdb.wire.certificates import Checked, expiry_warning
 class _Switch(ssl.SSLContext):
     """A context that delegates each new connection to the current context.
 
-    A port keeps its context permanently, and a context cannot drop a certificate. It keeps one for
-    each kind of key, so it would still offer the old one after the kind has changed.
+    A listening socket cannot change its context, and a context keeps one certificate per key type.
+    After a change of key type, a reused context would therefore still offer the old certificate.
     """
 
     current: ssl.SSLContext
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
-        """Begin a connection of asyncio."""
+        """Wrap a new asyncio connection with the current context."""
         return self.current.wrap_bio(*args, **kwargs)
 
 
 class Certificate:
-    """The certificate that new connections get.
+    """The certificate that the server presents to new connections.
 
-    `load` reads and checks the files, at the start and at each reload. It raises RequestError.
+    `load` reads and checks the files, at startup and at each reload. It raises RequestError.
     """
 
     def __init__(self, load: Callable[[], Checked]) -> None:
@@ -42,7 +42,7 @@ class Certificate:
         return CertificateState(self._checked.expires, self._refused)
 
     def reload(self) -> None:
-        """Read the files again. Files that do not pass the check change nothing."""
+        """Reread the files. If they fail the check, keep the current certificate."""
         try:
             self._checked = self._load()
         except RequestError as error:
@@ -55,7 +55,7 @@ class Certificate:
         self.warn()
 
     def warn(self) -> None:
-        """Log why clients refuse the certificate, or soon will."""
+        """Log the reasons why clients refuse the certificate or will soon refuse it."""
         for warning in self._checked.warnings:
             logger.warning("%s", warning)
         if warning := expiry_warning(self._checked.expires):

@@ -1,5 +1,5 @@
-"""Who a client is, and what it may do and see."""
+"""Authenticates clients, and controls what each client may do and see."""
 
 from pyesdb.server.access.rights import Identity
 
-__all__ = ["Identity"]  # what the `authenticate` function of `pyesdb.server.app` returns
+__all__ = ["Identity"]  # returned by the `authenticate` function of `pyesdb.server.app`

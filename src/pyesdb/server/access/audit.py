@@ -1,7 +1,7 @@
 """Records refused requests in the audit, merged so that refusals cannot fill the disk.
 
-The first refusal of a client is recorded at once. Later ones are merged into one event after a
-pause that grows from a second to an hour. All clients without a valid token count as one.
+The first refusal of a client is recorded at once. Later refusals are merged into one event, written
+after a pause that grows from a second to an hour. All unauthenticated clients count as one client.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ REFUSED = "AccessRefused"
 PREFIX = "$refused-"
 FIRST_S, LONGEST_S = 1.0, 3600.0
 _DETAILS = 20
-"""How many hosts and reasons one event names."""
+"""The maximum number of distinct hosts, and of distinct reasons, in one event."""
 _OTHERS = "others"
 
 
 @dataclass
 class _Client:
-    """The refusals of a client since its last event."""
+    """The refusals of a client since its last audit event."""
 
     count: int = 0
     since: datetime | None = None
@@ -49,7 +49,7 @@ class _Client:
 
 
 class Refusals:
-    """The refusals of one server. Any thread may add one."""
+    """Collects and records the refusals of one server. Any thread may call `add`."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

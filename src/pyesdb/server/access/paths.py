@@ -1,7 +1,7 @@
 """Removes the server's paths from errors and answers, for clients that are not administrators.
 
-The library's messages name files and processes, because a local reader can act on them. A remote
-client cannot, and does not need to know where the files are.
+The library's messages name files and processes, because a local user can act on them. A remote
+client cannot access them, and does not need to know where the files are.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ class Paths:
                 return answer
 
     def _event(self, event: RecordedEvent, identity: Identity) -> RecordedEvent:
-        """Clean an audit event, whose reason may say why a store could not be created."""
+        """Remove paths from an audit event's reason, which may quote a failed store creation."""
         if b'"reason"' not in event.data:
             return event
         data: dict[str, Any] = event.json()

@@ -21,7 +21,7 @@ def hidden_templates(node: Node, identity: Identity) -> set[str | None]:
 
 
 def check_template(node: Node, identity: Identity, name: str) -> None:
-    """Raise the same error for a missing and a hidden template, without naming any other."""
+    """Raise the same error for a missing and a hidden template, and name no other template."""
     if "admin" in identity.rights:
         return
     found = node.catalog.template(name)

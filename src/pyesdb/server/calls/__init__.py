@@ -1,1 +1,1 @@
-"""The entry to the server that every protocol uses: rights, limits, threads and forwarding."""
+"""Handles calls for every protocol: checks rights and limits, runs calls, and forwards them."""

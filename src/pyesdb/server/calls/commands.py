@@ -1,6 +1,6 @@
 """Puts the commands of a client into the write queues of their stores, in the order of arrival.
 
-The leader of a queue answers them, so a command needs no thread and many clients share a commit.
+The queue's leader answers the commands, so they need no threads and many clients share a commit.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class ClientCommands:
         """On a thread: close other stores if necessary, so that the event loop never has to."""
         try:
             store.runtime.make_room()
-        finally:  # after an error, the leader tries again and fails the commands with it
+        finally:  # after an error, the leader retries, and fails the commands with its own error
             self._client.loop.call_soon_threadsafe(self._queue_all, store)
 
     def _queue_all(self, store: EmbeddedStore) -> None:
@@ -96,7 +96,7 @@ class ClientCommands:
         store.runtime.queue.post_on(client.loop, queued, client.share.pace)
 
     def _settled(self, commands: list[_Queued]) -> None:
-        """On the leader's thread: take the results of a commit, except for forwarded commands."""
+        """On the leader's thread: deliver a commit's results, except for forwarded commands."""
         for queued in commands:
             if queued.error is not None:
                 queued.store.runtime.queue.on_error(queued.error)

@@ -39,7 +39,7 @@ VALUE_BYTES = 8 << 10
 SLOW_S, PAUSE_FACTOR = 0.001, 20
 """After a query slower than SLOW_S, threads answer all queries for PAUSE_FACTOR times as long."""
 TURN_S = 0.002
-"""The time for quick queries in one turn of the loop. Threads answer the rest."""
+"""The time budget for quick queries in one turn of the loop. Threads answer further queries."""
 QUICK_CALLS = 8
 """Threads answer all queries of a client that has more calls in flight than this."""
 
@@ -48,12 +48,12 @@ _OF_ONE_ROW = q.LastVersion, q.Head, q.Progress, q.TrackedPosition, q.SnapshotTo
 
 
 class ClientQueries:
-    """The queries of one client."""
+    """Runs the queries of one client."""
 
     def __init__(self, quick: QuickQueries) -> None:
         self._quick = quick
         self._catching_up: set[asyncio.Task[None]] = set()
-        """A task for each query that waits for log entries, so that it occupies no thread."""
+        """One task per query that waits for log entries, so that waiting occupies no thread."""
 
     def start(self, call: ClientCall) -> None:
         """Answer a query at once if it is quick, and otherwise on a thread."""
@@ -75,7 +75,7 @@ class ClientQueries:
         query = call.value(codec.decode_query)
         call.client.guard(needs(query, call.sent.store))
         store = call.store()
-        if call.sent.applied > store.runtime.applier.newest:  # the client saw more on another node
+        if call.sent.applied > store.runtime.applier.newest:  # the client saw a later log entry
             call.on_loop(self._after_catching_up, store, query)
         else:
             _ask(call, store, query)
@@ -168,7 +168,7 @@ class QuickQueries:
 
 
 def bounded(answer: Any) -> Any:
-    """Cut an answer with large events to one message. The client asks for the rest."""
+    """Truncate an answer so that its events fit in one message. The client requests the rest."""
     match answer:
         case q.Examined(events=events) if (count := fitting(events)) < len(events):
             last = events[count - 1].position

@@ -1,7 +1,7 @@
-"""Reserves disk space for the backups that clients fetch and send, so they never fill the disk.
+"""Reserves disk space for backup downloads and uploads, so that they never fill the disk.
 
 A backup claims its space before it begins, because concurrent backups would each see the same free
-space. While it is written, only the reserve is checked: the events of others may need the rest.
+space. During writing only the reserve is checked, because other clients' events may need the rest.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ class SpaceClaim:
 
     def __init__(self, owner: str, *, is_limited: bool) -> None:
         self.owner = owner
-        """The name of its token."""
+        """The name of the token that owns the backup."""
         self.is_limited = is_limited
-        """True if the owner must share the space with others. An administrator does not."""
+        """True if the per-token limit applies. Administrators are exempt."""
         self.size = 0
-        """How many bytes the backup has."""
+        """The size of the backup in bytes."""
         self.needed = 0
         self.used = 0
         """The bytes that are already written."""
@@ -45,7 +45,7 @@ class Space:
         self._claims: set[SpaceClaim] = set()
 
     def _room(self) -> int:
-        """Bytes that may still be written."""
+        """Return the number of bytes that may still be written."""
         with typed_errors(self._folder):
             disk = disk_usage(self._folder)
         kept = min(RESERVE_BYTES, disk.total // RESERVE_PART) if self.kept is None else self.kept

@@ -28,10 +28,10 @@ if TYPE_CHECKING:
     from pyesdb.server.calls.shared import Shared
 
 DEFAULT = "default"
-"""The default store of a client that may not know which one the server has."""
+"""The default store that is reported to a client that may not see the server's default store."""
 _RECOVERED_AS = re.compile(r"recovered as '([^']*)'")
 _OTHER_ID = ("as", "from")
-"""Fields of StoreRecovered with the id that the store has now, or had before."""
+"""The fields of StoreRecovered that hold the store's new id and its former id."""
 
 
 def administer(
@@ -84,7 +84,7 @@ def _templates(node: Node, identity: Identity) -> dict[str, dict[str, Any]]:
 
 
 def _summary(node: Node, identity: Identity) -> CatalogSummary:
-    """The summary of the catalog without tokens, and without the stores of other clients."""
+    """Return the catalog summary without tokens and without stores that the client may not see."""
     erased = {
         id_: found for id_, found in node.catalog.purged_by_id().items() if identity.sees(id_)
     }

@@ -1,4 +1,4 @@
-"""The thread pool for queries. With `ThreadPoolExecutor`, a short query costs a tenth more."""
+"""The thread pool for queries. `ThreadPoolExecutor` would add 10 % to a short query's cost."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Work = Callable[[], object]
 
 
 class Workers:
-    """At most `most` threads, which are started when there is more work than threads."""
+    """A pool of up to `most` threads. A thread is started when work arrives and none is idle."""
 
     def __init__(self, most: int) -> None:
         self._most = most
@@ -50,12 +50,12 @@ class Workers:
                 work()
             except BaseException:  # noqa: BLE001  (the thread has other work, too)
                 logger.exception("work on a thread for queries")
-            del work  # what it refers to may be large
+            del work  # it may reference large objects
             with self._mutex:
                 self._free += 1
 
     def close(self) -> None:
-        """End the threads after the queued work."""
+        """Stop the threads once they have finished the queued work."""
         with self._mutex:
             self._closed = True
         for _ in self._threads:

@@ -1,1 +1,1 @@
-"""What operators see of a server: metrics, traces and logging."""
+"""Provides a server's metrics, traces and logs."""

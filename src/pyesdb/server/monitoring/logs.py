@@ -1,4 +1,4 @@
-"""The logging of `pyesdb serve` to stderr: a line of text or a JSON object for each record.
+"""Writes the log of `pyesdb serve` to stderr, as one line of text or one JSON object per record.
 
 Applications that mount the server configure logging themselves.
 """
@@ -21,7 +21,7 @@ def _when(record: logging.LogRecord) -> str:
 
 
 class Text(logging.Formatter):
-    """Time, level and message, on one line; then the traceback, if there is one."""
+    """Formats the time, level and message on one line, followed by any traceback."""
 
     def format(self, record: logging.LogRecord) -> str:
         """See logging.Formatter."""
@@ -30,7 +30,7 @@ class Text(logging.Formatter):
 
 
 class Json(logging.Formatter):
-    """One object per line. Each item of `extra` becomes a field."""
+    """Formats each record as one JSON object per line. Each item of `extra` becomes a field."""
 
     def format(self, record: logging.LogRecord) -> str:
         """See logging.Formatter."""

@@ -1,10 +1,10 @@
-"""What a server counts, and the metrics that Prometheus reads at /metrics.
+"""Counts a server's calls, and builds the metrics that Prometheus scrapes at /metrics.
 
 Invariants:
 - Counting is cheap and needs no lock: calls are counted on the event loop, and readers take copies.
 - The number of series is bounded, whatever clients do.
-- A client gets the metrics of the stores that it may read, and those of the server only if it may
-  read all stores.
+- A client gets the metrics of the stores that it may read, and the server-wide metrics only if it
+  may read all stores.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from pyesdb.server.access.rights import Identity
 
 STORES_MAX = 1000
-"""The number of stores with their own series: used stores first, then by id."""
+"""The maximum number of stores with their own series. Used stores come first, then order by id."""
 SUBSCRIPTIONS_MAX = 2000
-"""Subscriptions with series of their own."""
+"""The maximum number of subscriptions with their own series."""
 _BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
-"""The buckets of the latency, in seconds."""
+"""The bucket bounds of the latency histogram, in seconds."""
 
 _GAUGES: dict[str, tuple[str, Callable[[StoreFigures], float]]] = {
     "events": ("Visible events.", lambda f: f.events),
@@ -54,7 +54,7 @@ class _Calls:
 
 
 class ListedClient(Protocol):
-    """A connection."""
+    """A connection that appears in the list of clients."""
 
     def figures(self) -> ClientFigures:
         """Return the client's row in the list of clients."""
@@ -62,7 +62,7 @@ class ListedClient(Protocol):
 
 
 class Meter:
-    """Counts the calls of all clients. `stores`: the ids of the stores that clients have found."""
+    """Counts the calls of all clients. `stores` has the ids of the stores that clients found."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class Meter:
         self.unheard: int | None = None
         """The number of unreachable nodes; None outside a cluster."""
         self.certificate = certificate
-        """The certificate in use; None: this server has no TLS."""
+        """The certificate in use; None if the server does not use TLS."""
         self.errors: Counter[str] = Counter()
         """Errors by code, including commands that a store refused."""
 
@@ -136,7 +136,7 @@ class Meter:
 def answer(
     database: EmbeddedDatabase, meter: Meter, identity: Identity, accept: str
 ) -> tuple[bytes, str]:
-    """Return a client's answer at /metrics, and its content type. It may take seconds."""
+    """Return the /metrics response for a client, and its content type. May take seconds."""
     from prometheus_client.exposition import choose_encoder
 
     own = database.figures(identity.sees)
@@ -150,7 +150,7 @@ def answer(
 
 
 class Metrics:
-    """One answer at /metrics; a collector of prometheus_client."""
+    """A prometheus_client collector that produces one /metrics response."""
 
     def __init__(
         self, meter: Meter, figures: Iterable[StoreFigures], base: str, *, clients: int | None
@@ -174,7 +174,7 @@ class Metrics:
 
 
 def _shown(figures: list[StoreFigures], meter: Meter) -> list[StoreFigures]:
-    """The stores with series of their own."""
+    """Return the stores that get their own series."""
     if len(figures) <= STORES_MAX:
         return figures
     return sorted(figures, key=lambda f: (f.store_id not in meter.stores, f.store_id))[:STORES_MAX]

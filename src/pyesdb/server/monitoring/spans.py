@@ -1,4 +1,4 @@
-"""A span for each call of a client, if OpenTelemetry is installed and collects them."""
+"""Records a span for each client call, if OpenTelemetry is installed and configured."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def tracer() -> Tracer | None:
 def record(
     to: Tracer, operation: str, store_id: str, traceparent: str, seconds: float, code: str
 ) -> None:
-    """Record a call that has just ended as a part of the client's trace."""
+    """Record a finished call as a span in the client's trace."""
     from opentelemetry.trace import SpanKind, Status, StatusCode
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 

@@ -1,6 +1,6 @@
 """Sends the answers of one connection as fast as the client reads them, and applies backpressure.
 
-Answers that become ready in one turn of the event loop travel as one message.
+Answers that become ready in one turn of the event loop are sent as one message.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ class Direct(Protocol):
     """A connection that receives and sends messages on the event loop, without a task."""
 
     def take_with(self, take: Callable[[bytes], bool]) -> None:
-        """Offer each message to `take` first. If it returns False, the application receives it."""
+        """Offer each message to `take` first. If `take` returns False, pass it on through ASGI."""
 
     def send_now(self, data: bytes) -> bool:
-        """Send a message, unless others wait to be sent. Returns True if it was sent."""
+        """Send a message, unless earlier data is still buffered. Returns True if it was sent."""
         ...
 
     def unsent_bytes(self) -> int:
-        """Return the number of bytes that wait for the network."""
+        """Return the number of buffered bytes that have not been sent yet."""
         ...
 
 
@@ -63,7 +63,7 @@ class Sender:
         self._sending: float | None = None
         """When the server began to wait for the client to read."""
         self._unsent = 0
-        """Bytes that waited for the network at the last check."""
+        """The number of unsent bytes at the last check."""
 
     @property
     def is_slow(self) -> bool:
@@ -127,14 +127,14 @@ class Sender:
             self._filled.set()
 
     def check_room(self) -> None:
-        """Stop receiving from a client that does not read or ignores its limits, or resume."""
+        """Pause receiving while the client does not read or exceeds its limits; else resume."""
         if self._caller.is_overloaded or self._owed >= limits.CLIENT_UNREAD_BYTES_MAX:
             self.room.clear()
         else:
             self.room.set()
 
     def is_stuck(self, now: float) -> bool:
-        """True if the client has read nothing for too long. Part of a long message counts."""
+        """True if the client has read nothing for too long. A partial read counts as progress."""
         before, self._unsent = self._unsent, self.direct.unsent_bytes() if self.direct else 0
         if self._sending is not None and self._unsent < before:
             self._sending = now
@@ -146,7 +146,7 @@ class Sender:
             frame, size = await self._next_frame()
             self._sending = self._client.loop.time()
             await send(frame)
-            if size > SMALL_BYTES:  # a send waits until the client has read the previous one
+            if size > SMALL_BYTES:  # a send blocks until the client has read the previous frame
                 await send(m.frame([]))
             self._sending = None
             self._was_read(size)

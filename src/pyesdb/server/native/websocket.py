@@ -1,7 +1,7 @@
-"""The WebSockets of `pyesdb serve`: uvicorn's, with a fast path that needs no task.
+"""Extends uvicorn's WebSocket protocol for `pyesdb serve` with a fast path that needs no task.
 
-An ASGI application gets each message from a queue, and awaits each one that it sends. That costs
-three turns of the event loop for a call. A `Session` may therefore take small messages as they
+An ASGI application gets each message from a queue, and awaits each send. Together these cost
+three turns of the event loop per call. A `Session` may therefore handle small messages as they
 arrive, and send small answers at once. Everything else goes through the application.
 """
 
@@ -22,15 +22,15 @@ from pyesdb.server.native.sending import DIRECT
 from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, binary
 
 FRAGMENTS_MAX = 4096
-"""How many parts a message may have."""
+"""The maximum number of fragments in a message."""
 _LINGER_S = 10.0
 """How long a client may take to read the last message."""
 _ALIVE_S = 1.0
-"""The interval of pings to a client whose own pings are stuck after its long message."""
+"""The interval of pings to a client whose own pings are queued after a long message."""
 
 
 class ServerWebSocket(WebSocketsSansIOProtocol):
-    """A connection of a client."""
+    """The WebSocket connection of one client."""
 
     listener: Listener
     """Notified when a token is accepted."""
@@ -38,7 +38,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        self.conn.debug = False  # its log of the handshake would have the token
+        self.conn.debug = False  # the debug log of the handshake would contain the token
         self._incoming = Frames(masked=True)
         self._take: Callable[[bytes], bool] | None = None
         self._heard = False
@@ -81,7 +81,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
                 self.send_receive_event_to_app()
 
     def start_keepalive(self) -> None:
-        """Called after the handshake."""
+        """Mark the connection as authenticated after the handshake, and start the keepalive."""
         self.listener.admit(self.transport)
         super().start_keepalive()
 
@@ -93,14 +93,14 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
             self.transport.write(b"".join(self.conn.data_to_send()))
 
     def send_keepalive_ping(self) -> None:
-        """Called by the keepalive."""
+        """Send a ping, and start tracking whether the client sends anything in response."""
         self._heard = False
         super().send_keepalive_ping()
 
     def keepalive_timeout(self) -> None:
-        """Called if a pong is late. It may be queued after a long message, so any byte counts.
+        """Handle a late pong. Any received byte counts, as a long message may delay the pong.
 
-        While the server does not read, `Session.check_progress` decides.
+        While reading is paused, `Session.check_progress` decides whether to close the connection.
         """
         if self._heard or self.read_paused:
             self.stop_keepalive()
@@ -109,7 +109,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
             super().keepalive_timeout()
 
     def handle_cont(self, event: Frame) -> None:
-        """Take the next part of a message. Each needs memory, even an empty one."""
+        """Accept the next fragment, up to a limit, because even an empty fragment uses memory."""
         if len(self.frames) >= FRAGMENTS_MAX:
             self.conn.fail(CloseCode.MESSAGE_TOO_BIG, "too many fragments")
             self.handle_parser_exception()
@@ -117,7 +117,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
             super().handle_cont(event)
 
     async def run_asgi(self) -> None:
-        """Serve the connection, then abort it, or a client that does not read keeps it open."""
+        """Serve the connection, then abort it. Otherwise a stalled client could keep it open."""
         cast("dict[str, Any]", self.scope)["state"][DIRECT] = self
         try:
             await super().run_asgi()
@@ -126,7 +126,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
 
 
 def websockets_of(listener: Listener) -> type[WebSocketsSansIOProtocol]:
-    """The WebSockets of one port."""
+    """Return the WebSocket protocol class for one listener."""
 
     class Accepted(ServerWebSocket):
         pass
