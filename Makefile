@@ -14,7 +14,7 @@ AS_BYTES ?= $(patsubst %,tests/contract/test_%.py,append audit conditions consum
 ON_NODES ?= tests/cluster/test_replication.py tests/cluster/test_forwarding.py tests/cluster/test_local_cluster.py \
         tests/cluster/test_chaos.py
 # What depends most on the version of Python: threads, event loops, forks and annotations.
-ON_PYTHONS ?= $(CONTRACT) tests/unit/model tests/unit/golden tests/unit/server/test_lane.py tests/process/server/test_serve.py
+ON_PYTHONS ?= $(CONTRACT) tests/unit/model tests/unit/golden tests/unit/server/test_blocking_connection.py tests/process/server/test_serve.py
 PROJECTIONS = tests/unit/projections tests/process/projections
 VENV    := .venv
 BIN     := $(VENV)/bin
@@ -192,7 +192,7 @@ lowest: .venv-lowest/.made nats ## what uses each library, with the oldest relea
 	.venv-lowest/bin/python $(TESTS) -q tests/unit/cli tests/process/cli tests/unit/eventsourcing tests/process/eventsourcing \
 		tests/unit/projections/test_calls.py tests/unit/projections/test_contract.py tests/unit/projections/test_locked.py \
 		tests/contract/test_data_kinds.py tests/contract/test_types.py tests/unit/transfer \
-		tests/unit/server/test_frames.py tests/unit/server/test_lane.py tests/process/server/test_lost_connections.py \
+		tests/unit/server/test_frames.py tests/unit/server/test_blocking_connection.py tests/process/server/test_lost_connections.py \
 		tests/process/server/test_serve.py tests/cluster/test_log_server.py tests/cluster/test_replication.py \
 		tests/unit/cluster/test_stream_log.py
 

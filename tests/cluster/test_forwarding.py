@@ -26,7 +26,7 @@ from pyesdb.node.replicas import copies
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import App
 from pyesdb.server.calls import forwarding
-from pyesdb.server.calls.forwarding import Forwarder, Forwarding, may_be_forwarded
+from pyesdb.server.calls.forwarding import Forwarded, Forwarder, Forwarding, may_be_forwarded
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.cluster.copies import last_entry
@@ -160,7 +160,7 @@ def test_the_caller_has_its_own_rights_and_name_on_another_node(served: Served) 
 
 
 def test_only_nodes_speak_for_others(served: Served) -> None:
-    caller = m.Caller("root", ("*",), ("admin",), "", None)
+    caller = m.ForwardedClient("root", ("*",), ("admin",), "", None)
     with pyesdb.open(served.url(0)) as db:
         token = operations.add_token(db, "ada", stores=["tenant-1"], may=["read"])
     address = Address(
@@ -300,13 +300,14 @@ def test_nothing_more_is_asked_for_a_client_that_is_gone() -> None:
     async def leave() -> None:
         forwarder = Forwarder(Forwarding(silent), Identity("ada"))
         ended = asyncio.get_running_loop().create_future()
-        found = forwarder.call(
+        found = Forwarded(
+            forwarder,
+            silent(5),
             m.Call(1, "command", "shop", 5, 600_000, b""),
             600,
             lambda *answer: ended.set_result(answer),
             lambda *_: None,
             patient=True,
-            incarnation=5,
         )
         found.start()
         forwarder.close()

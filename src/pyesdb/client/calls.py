@@ -32,7 +32,7 @@ _STEPS = 1_000
 """How many progress reports may wait for a slow callback. Older ones are dropped."""
 
 
-class Reply:
+class AwaitedAnswer:
     """The answer to a call that a thread waits for."""
 
     def __init__(self) -> None:
@@ -96,7 +96,7 @@ def call(
             if again and left <= 0:
                 raise late(sent)
             sent = sent._replace(timeout_s=max(left, _BRIEF_S))
-    reply = Reply()
+    reply = AwaitedAnswer()
     told = reply.told if on_progress else None
     if ahead is None:
         cancel = connection.call(sent, reply.done, told, again=again)

@@ -121,7 +121,7 @@ class RemoteConnection:
         address: Address,
         loop: Loop,
         running: asyncio.AbstractEventLoop,
-        caller: m.Caller | None = None,
+        caller: m.ForwardedClient | None = None,
     ) -> None:
         self.address = address
         self.loop = loop

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import msgspec
 
 from pyesdb.client.blocking import BlockingConnection
-from pyesdb.client.calls import Reply, Value, call, call_async, on_worker
+from pyesdb.client.calls import AwaitedAnswer, Value, call, call_async, on_worker
 from pyesdb.client.connection import Known, RemoteConnection
 from pyesdb.client.link import OutgoingCall
 from pyesdb.client.loop_thread import LoopThread
@@ -128,7 +128,7 @@ class RemoteDatabase:
 
     def _begin(self, request: Request[T]) -> Callable[[], T]:
         """Send a request; the function that is returned waits for the answer."""
-        reply = Reply()
+        reply = AwaitedAnswer()
         self.connection.call(self._request(request), reply.done)
         return lambda: self._answer(request, reply.wait(None))
 

@@ -149,7 +149,7 @@ class Link:
         on_changed: Callable[[m.Changed], None],
         on_connected: Callable[[Link], None],
         on_ended: Callable[[Link, PyesdbError], None],
-        caller: m.Caller | None = None,
+        caller: m.ForwardedClient | None = None,
     ) -> None:
         self.loop = loop
         self.reconnector = Reconnector(address, self, caller)

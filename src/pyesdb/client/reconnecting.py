@@ -54,7 +54,7 @@ class Reconnector:
     With `caller` it connects only once, because another node can answer forwarded calls.
     """
 
-    def __init__(self, address: Address, calls: Calls, caller: m.Caller | None) -> None:
+    def __init__(self, address: Address, calls: Calls, caller: m.ForwardedClient | None) -> None:
         self.address = address
         self._calls = calls
         self._caller = caller

@@ -23,7 +23,6 @@ from pyesdb.cluster.members import (
     check_members,
     cluster_of,
     in_url,
-    is_loopback,
 )
 from pyesdb.cluster.nats.ports import LOOPBACK, free_ports
 from pyesdb.cluster.nats.process import PID, process_of
@@ -31,6 +30,7 @@ from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.supervisor import end_left_server
 from pyesdb.cluster.private_files import write_private
 from pyesdb.model.errors import Fault, InvalidTarget, RequestError
+from pyesdb.wire.local import is_loopback
 
 NAME = "local"
 NODES = 3

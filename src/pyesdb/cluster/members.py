@@ -10,6 +10,7 @@ from typing import NamedTuple
 from pyesdb.cluster.certificates import Tls
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import RequestError
+from pyesdb.wire.local import is_loopback
 
 PORT = 2115
 """Clients and other nodes connect to it."""
@@ -210,14 +211,6 @@ def _can_bind(address: str) -> bool:
     except OSError:
         return False
     return True
-
-
-def is_loopback(host: str) -> bool:
-    """Whether an address is one that only programs of the same machine reach."""
-    try:
-        return host == "localhost" or ip_address(host).is_loopback
-    except ValueError:
-        return False
 
 
 def _member(text: str) -> Member:

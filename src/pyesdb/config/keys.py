@@ -219,5 +219,3 @@ _READERS: dict[str, Callable[[Any], Reader]] = {
     "key_env": _variable,
     "key": _function,
 }
-NO_KEYS = KeySource(lambda _: None, "encryption")
-"""The source of a database that was opened without one."""

@@ -15,6 +15,7 @@ from pyesdb.model.config import Origin, StoreConfig
 from pyesdb.model.durations import seconds, timeout_s
 from pyesdb.model.errors import InvalidConfig, PyesdbError
 from pyesdb.model.names import check_tags
+from pyesdb.model.subscriptions import int_setting
 
 
 class Setting(NamedTuple):
@@ -58,14 +59,7 @@ def _dedup_window(value: object) -> float:
 
 
 def _number(name: str, least: int, most: int) -> Callable[[object], int]:
-    def check(value: object) -> int:
-        if type(value) is not int or not least <= value <= most:
-            raise InvalidConfig(
-                f"{name} must be an int from {least} to {most:,}, not {value!r:.60}"
-            )
-        return value
-
-    return check
+    return lambda value: int_setting(value, name, least, most)
 
 
 def _age(value: object) -> float:

@@ -130,14 +130,15 @@ def delivered(event: RecordedEvent, attempt: int, reason: str, lease: Lease) -> 
 
 
 def _retries(value: object) -> int:
-    return _whole(value, "max_retries", 0, limits.SUBSCRIPTION_RETRIES_MAX)
+    return int_setting(value, "max_retries", 0, limits.SUBSCRIPTION_RETRIES_MAX)
 
 
 def _window(value: object) -> int:
-    return _whole(value, "window", 1, limits.SUBSCRIPTION_WINDOW_MAX)
+    return int_setting(value, "window", 1, limits.SUBSCRIPTION_WINDOW_MAX)
 
 
-def _whole(value: object, name: str, least: int, most: int) -> int:
+def int_setting(value: object, name: str, least: int, most: int) -> int:
+    """Check a setting that is an int within bounds. Raises InvalidConfig."""
     if type(value) is not int or not least <= value <= most:
         raise InvalidConfig(f"{name} must be an int from {least} to {most:,}, not {value!r:.60}")
     return value

@@ -6,10 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Unpack
 
 from pyesdb.embedded.database import EmbeddedDatabase
-from pyesdb.model.errors import (
-    PyesdbError,
-    RequestError,
-)
+from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.server.access.tokens import Access
 from pyesdb.server.asgi import Receive, Scope, Send, status_of
 from pyesdb.server.calls.service import Service

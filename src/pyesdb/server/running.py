@@ -8,8 +8,8 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 import uvicorn
 
@@ -22,7 +22,6 @@ from pyesdb.wire.messages import FRAME_BYTES_MAX
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
     from pyesdb.cluster.join import Joined
-    from pyesdb.server.access.tokens import Access
     from pyesdb.server.tls import Certificate
 
 
@@ -33,41 +32,29 @@ WARN_EVERY_S = 86_400.0
 """How often warnings about the certificate are repeated."""
 
 
-class ServerOptions(NamedTuple):
-    """Everything that `pyesdb serve` decides about a server."""
-
-    access: Access
-    connections_max: int
-    max_transfer_bytes: int | None
-    keep_free_bytes: int | None
-    backups: Mapping[str, float] | None
-    certificate: Certificate | None
-    joined: Joined | None
-    """The cluster, if this server is one of its nodes."""
-
-
 class Server:
-    """The server of a database, on the port of `listener`."""
+    """The server of a database, on the port of `listener`. A node of a cluster has `joined`."""
 
-    def __init__(self, database: Database, listener: Listener, options: ServerOptions) -> None:
-        certificate, joined = options.certificate, options.joined
-        service = ServiceOptions(
-            options.access,
-            connections_max=options.connections_max,
-            max_transfer_bytes=options.max_transfer_bytes,
-            keep_free_bytes=options.keep_free_bytes,
-            backups=options.backups,
+    def __init__(
+        self,
+        database: Database,
+        listener: Listener,
+        options: ServiceOptions,
+        certificate: Certificate | None,
+        joined: Joined | None,
+    ) -> None:
+        options = options._replace(
             certificate=certificate.state if certificate else lambda: None,
             overview=joined and joined.overview,
             recovery=joined and joined.recovery,
             nodes=joined and joined.peers.addresses,
             places=joined and joined.peers.places,
         )
-        self._application = App(database, service)
+        self._application = App(database, options)
         self._listener, self._certificate = listener, certificate
         listener.strangers_max = max(1, min(listener.strangers_max, options.connections_max // 4))
         if joined is not None:
-            joined.overview.own_certificate = service.certificate
+            joined.overview.own_certificate = options.certificate
             joined.heartbeats.report_to(self._application.service.report_unreachable)
 
     def run(self, on_ready: Callable[[], None]) -> None:

@@ -182,7 +182,7 @@ class StoreRuntime:
 
         The file of a local store has it already.
         """
-        if isinstance(self.queue, Proposer):
+        if self._shares_log:
             try:
                 self.queue.submit(self.queue.barrier(), timeout_s)
             except OutcomeUnknown as error:
@@ -190,7 +190,7 @@ class StoreRuntime:
 
     async def catch_up_async(self, timeout_s: float, loop: AbstractEventLoop) -> None:
         """Do the same without blocking `loop`, the running one."""
-        if isinstance(self.queue, Proposer):
+        if self._shares_log:
             try:
                 await self.queue.submit_async(self.queue.barrier(), timeout_s, loop)
             except OutcomeUnknown as error:
@@ -218,7 +218,7 @@ class StoreRuntime:
     @property
     def problem(self) -> PyesdbError | None:
         """Why a replicated store does not apply the entries of its log at the moment."""
-        return self.queue.problem if isinstance(self.queue, Proposer) else None
+        return self.queue.problem
 
     @property
     def stopped(self) -> PyesdbError | None:
@@ -239,7 +239,7 @@ class StoreRuntime:
     @property
     def log_state(self) -> State:
         """The state of the shared log. The file of a local store is always open to entries."""
-        return self.queue.log_state if isinstance(self.queue, Proposer) else State.OPEN
+        return self.queue.log_state
 
     @property
     def newer_entry(self) -> NewerFormat | None:
@@ -379,7 +379,7 @@ class StoreRuntime:
         self.used = time.monotonic()
         try:
             return self.readers.read(question)
-        except (Corrupt, NewerFormat, StoreFailed) as error:
+        except _OF_THE_FILE as error:
             self._set_failure(error)
             raise
 
@@ -400,7 +400,7 @@ class StoreRuntime:
         """Do the same, but not as a use of the store: an idle one is closed soon."""
         try:
             return self.readers.read(question)
-        except (Corrupt, NewerFormat, StoreFailed) as error:
+        except _OF_THE_FILE as error:
             self._set_failure(error)
             raise
 

@@ -7,11 +7,20 @@ so a program that listens on another address of this machine never receives the 
 import os
 from collections.abc import Generator
 from contextlib import contextmanager
+from ipaddress import ip_address
 from pathlib import Path
 
 from pyesdb.model.access import Secret, new_secret
 
 _NAMES = {"localhost": ("127.0.0.1", "::1")}
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only programs of this machine reach an address. A name may lead anywhere."""
+    try:
+        return host == "localhost" or ip_address(host).is_loopback
+    except ValueError:
+        return False
 
 
 def _path(host: str, port: int) -> Path:

@@ -34,7 +34,7 @@ MESSAGES_MAX = 4096
 Kind = Literal["command", "query", "request", "job", "find", "watch"]
 
 
-class Caller(msgspec.Struct, frozen=True, array_like=True):
+class ForwardedClient(msgspec.Struct, frozen=True, array_like=True):
     """The client on whose behalf a node of a cluster connects to another one."""
 
     name: str
@@ -51,7 +51,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     protocol: int
     version: str
     """The version of the client's package."""
-    caller: Caller | None = None
+    caller: ForwardedClient | None = None
     """The original client, if this connection is from a node that forwards its calls."""
 
 

@@ -221,13 +221,13 @@ def test_a_lost_client_can_go_on_for_a_while(
         transfer = sent(db, backup)
         (found,) = server.app.service.shared.transfers._known.values()
         proxy.cut()
-        until(lambda: found.connection.closed)
+        until(lambda: found.client.closed)
         rest = files.part(files.PART_BYTES, backup.read_bytes()[files.PART_BYTES :][:1000])
         size = db._backend.administer(files.SendPart(transfer, rest))
         assert size == files.PART_BYTES + 1000
         proxy.target = 1
         proxy.cut()
-        until(lambda: found.connection.closed)
+        until(lambda: found.client.closed)
         assert len(list(drafts.iterdir())) == 2
         monkeypatch.setattr(transfers, "AWAY_S", 0.0)
         until(lambda: not list(drafts.iterdir()))

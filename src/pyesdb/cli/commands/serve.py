@@ -6,7 +6,6 @@ from collections.abc import Generator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from importlib.util import find_spec
-from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -23,6 +22,7 @@ from pyesdb.config.load import Loaded, load
 from pyesdb.config.paths import from_home
 from pyesdb.opening import target_of
 from pyesdb.telemetry.log import logger
+from pyesdb.wire.local import is_loopback, local_token
 
 if TYPE_CHECKING:
     from pyesdb.cluster.join import Joined
@@ -80,11 +80,11 @@ def serve(
     if find_spec("uvicorn") is None:
         raise click.UsageError('pyesdb serve needs more packages: pip install "pyesdb[server]"')
     from pyesdb import operations
+    from pyesdb.server.calls.shared import ServiceOptions
     from pyesdb.server.listening import listen, raise_descriptors
     from pyesdb.server.monitoring.logs import logging_to_stderr
-    from pyesdb.server.running import Server, ServerOptions
+    from pyesdb.server.running import Server
     from pyesdb.server.systemd import notify
-    from pyesdb.wire.local import local_token
 
     settings = load(current().config, os.environ)
     cluster = cluster_given(tls_cert, tls_key)
@@ -115,16 +115,14 @@ def serve(
             "names": _names(names, cluster) if names or here or unguarded else None,
         }
         schedule = _backup_schedule(db, settings)
-        options = ServerOptions(
+        options = ServiceOptions(
             access=access | _access_of(cluster, insecure=insecure),
             connections_max=clients_max,
             max_transfer_bytes=settings.process("max_transfer_bytes"),
             keep_free_bytes=settings.process("keep_free_bytes"),
             backups=None if schedule is None else schedule.newest,
-            certificate=certificate,
-            joined=joined,
         )
-        server = stack.enter_context(closing(Server(db, listener, options)))
+        server = stack.enter_context(closing(Server(db, listener, options, certificate, joined)))
 
         def ready() -> None:
             url = f"pyesdb://[{address}]:{port}" if ":" in address else f"pyesdb://{address}:{port}"
@@ -245,11 +243,3 @@ def _backup_schedule(db: pyesdb.Database, settings: Loaded) -> "BackupSchedule |
         return None
     every, keep = settings.process("backup_every"), settings.process("backup_keep")
     return BackupSchedule(db, from_home(directory), every_s=every, keep=keep)
-
-
-def is_loopback(host: str) -> bool:
-    """Whether only programs of this machine reach an address. A name may lead anywhere."""
-    try:
-        return host == "localhost" or ip_address(host).is_loopback
-    except ValueError:
-        return False

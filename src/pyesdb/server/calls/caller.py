@@ -24,8 +24,7 @@ from pyesdb.telemetry.clock import now_us
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
-    from pyesdb.embedded.database import EmbeddedDatabase
-    from pyesdb.server.calls.shared import ServiceOptions, Shared
+    from pyesdb.server.calls.shared import Shared
 
 
 class Observer:
@@ -52,12 +51,6 @@ class CommonHandlers(NamedTuple):
     quick: QuickQueries
     requests: RequestRunner
     forwarding: Forwarding | None
-
-    @classmethod
-    def of(cls, database: EmbeddedDatabase, options: ServiceOptions) -> CommonHandlers:
-        """Create the state for one server."""
-        forwarding = options.nodes and Forwarding(options.nodes)
-        return cls(QuickQueries(), RequestRunner(database), forwarding)
 
 
 class Caller:
@@ -160,18 +153,15 @@ class Caller:
         if self._router is not None:
             self._router.forwarder.resume()
 
-    def speak_for(self, other: m.Caller) -> None:
+    def speak_for(self, other: m.ForwardedClient) -> None:
         """Adopt the identity of a client of another node, whose calls that node forwards."""
         client = self.client
         if not client.identity.speaks_for_others:
             raise AccessDenied(
                 "Access denied: only the nodes of a cluster may forward the calls of other clients."
             )
-        rights, digest, rate = (
-            frozenset(other.rights),
-            client.identity.digest,
-            other.calls_per_second,
-        )
+        rights, rate = frozenset(other.rights), other.calls_per_second
+        digest = client.identity.digest
         client.identity = Identity(
             other.name, other.stores, rights, other.host, digest, rate, is_forwarded=True
         )

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec.structs import replace
 
-from pyesdb.client.connection import RemoteConnection
+from pyesdb.client.connection import OnDone, RemoteConnection
 from pyesdb.client.link import OutgoingCall
 from pyesdb.client.store import RemoteStore
 from pyesdb.concurrency.loops import Loop
@@ -47,6 +47,7 @@ from pyesdb.wire import codec, files
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
+    from pyesdb.api.backend import OnProgress
     from pyesdb.client.address import Address
     from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.server.access.rights import Identity
@@ -72,8 +73,6 @@ ELSEWHERE_S, ELSEWHERE_MAX = 5.0, 10_000
 
 Nodes = Callable[[int | None], Sequence["Address"]]
 """The other nodes, in the order in which they are asked for the store of an incarnation."""
-OnAnswer = Callable[[bytes, int, PyesdbError | None], None]
-OnStep = Callable[[int, int], None]
 
 
 def may_be_forwarded(request: a.Request[Any]) -> bool:
@@ -185,14 +184,16 @@ class Router:
             is_begun = error is not None and getattr(error, "begun", True)
             sent = replace(call.encoded(), again=call.sent.again or is_begun)
         tried = bool(elsewhere or (error and not isinstance(error, StoreStarting)))
+        incarnation = elsewhere.incarnation if elsewhere else sent.incarnation
         self._client.deadlines.discard(call)
-        call.pending = forwarded = self.forwarder.call(
+        call.pending = forwarded = Forwarded(
+            self.forwarder,
+            self.forwarder.nodes_for(sent, incarnation),
             sent,
             _left_s(call),
             partial(call.attempt, partial(self._answered, tried=tried)),
             call.report_progress,
             patient=elsewhere is not None,
-            incarnation=elsewhere.incarnation if elsewhere else sent.incarnation,
         )
         forwarded.start(
             error if isinstance(error, PyesdbError) else None, lambda: call.reply.is_slow
@@ -289,7 +290,7 @@ class Forwarder:
 
     def __init__(self, forwarding: Forwarding, client: Identity) -> None:
         self.all = forwarding
-        self._caller = m.Caller(
+        self._caller = m.ForwardedClient(
             client.name, client.stores, tuple(client.rights), client.host, client.calls_per_second
         )
         self._open: dict[Address, asyncio.Task[RemoteConnection]] = {}
@@ -302,27 +303,12 @@ class Forwarder:
         """The number of queries in flight."""
         self.closed = False
 
-    def call(
-        self,
-        call: m.Call,
-        timeout_s: float,
-        on_answer: OnAnswer,
-        on_step: OnStep,
-        *,
-        patient: bool,
-        incarnation: int | None,
-    ) -> Forwarded:
-        """Prepare a call, which `start` sends to other nodes.
-
-        If `patient`, it waits for an unreachable replica, because this node has none.
-        `incarnation` identifies its store, if known.
-        """
+    def nodes_for(self, call: m.Call, incarnation: int | None) -> list[Address]:
+        """Return the node with the file of a transfer, or otherwise the nodes to ask, in order."""
         transfer = self._transfer_of(call)
         if transfer in self._transfers:
-            nodes = [self._transfers[transfer]]
-        else:
-            nodes = self.all.nodes(incarnation)
-        return Forwarded(self, nodes, call, timeout_s, on_answer, on_step, patient=patient)
+            return [self._transfers[transfer]]
+        return self.all.nodes(incarnation)
 
     def has_file_of(self, request: a.Request[Any]) -> bool:
         """True if a request belongs to a transfer whose file is on another node."""
@@ -404,7 +390,10 @@ def _is_usable(made: asyncio.Task[RemoteConnection]) -> bool:
 
 
 class Forwarded:
-    """A call in flight to other nodes."""
+    """A call to other nodes, which `start` sends.
+
+    If `patient`, it waits for an unreachable replica, because this node has none.
+    """
 
     def __init__(
         self,
@@ -412,8 +401,8 @@ class Forwarded:
         nodes: Sequence[Address],
         call: m.Call,
         timeout_s: float,
-        on_answer: OnAnswer,
-        on_step: OnStep,
+        on_answer: OnDone,
+        on_step: OnProgress,
         *,
         patient: bool,
     ) -> None:

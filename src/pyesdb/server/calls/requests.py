@@ -26,12 +26,12 @@ from pyesdb.node.lifecycle.repeated import FINISH_S, RequestEvent, finish_reques
 from pyesdb.server.access.rights import needs
 from pyesdb.server.calls import visible
 from pyesdb.server.calls.forwarding import Router, catch_up_for, may_be_forwarded, needs_newer_copy
-from pyesdb.server.calls.transfers import TransferClient
 from pyesdb.store.reading import answers
 from pyesdb.store.reading.read import AllRead
 from pyesdb.wire import codec, files
 
 if TYPE_CHECKING:
+    from pyesdb.api.backend import OnProgress
     from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.server.calls.call import ClientCall
 
@@ -40,7 +40,6 @@ KEPT_S = 900.0
 KEPT_MAX = 10_000
 
 OnValue = Callable[[Any, BaseException | None], None]
-OnStep = Callable[[int, int], None]
 
 
 class RequestRunner:
@@ -111,12 +110,11 @@ def _is_for_others(call: ClientCall, request: a.Request[Any], router: Router | N
     return is_late
 
 
-def _administer(call: ClientCall, request: a.Request[Any], on_step: OnStep) -> Any:
+def _administer(call: ClientCall, request: a.Request[Any], on_step: OnProgress) -> Any:
     client, identity = call.client, call.client.identity
     with on_behalf_of(identity.name, identity.host, f"pyesdb {client.version}", call.sent.id.hex()):
         if isinstance(request, files.TransferRequest):
-            owner = TransferClient(identity, client, client.guard)
-            return client.shared.transfers.answer(owner, request, on_step)
+            return client.shared.transfers.answer(client, request, on_step)
         return visible.administer(client.shared, identity, request, on_step)
 
 
@@ -227,13 +225,13 @@ class RunningRequest:
 
     def __init__(self) -> None:
         self._mutex = threading.Lock()
-        self._waiting: list[tuple[OnValue, OnStep]] = []
+        self._waiting: list[tuple[OnValue, OnProgress]] = []
         self._answer: tuple[Any, BaseException | None] | None = None
         self.answered = 0.0
         """When it was answered, in monotonic seconds; 0 while it runs."""
         self.cancelled = False
 
-    def wait(self, on_value: OnValue, on_step: OnStep) -> None:
+    def wait(self, on_value: OnValue, on_step: OnProgress) -> None:
         """Call `on_value(value, error)` with the answer, now or later."""
         with self._mutex:
             if self._answer is None:

@@ -12,6 +12,9 @@ from pyesdb.model.access import UNKNOWN
 from pyesdb.model.errors import AccessDenied, Ended, PyesdbError, Unauthenticated, Unavailable
 from pyesdb.server.access.tokens import Tokens
 from pyesdb.server.calls.caller import Caller, CommonHandlers, Observer
+from pyesdb.server.calls.forwarding import Forwarding
+from pyesdb.server.calls.queries import QuickQueries
+from pyesdb.server.calls.requests import RequestRunner
 from pyesdb.server.calls.shared import ServiceOptions, Shared
 from pyesdb.telemetry.log import logger
 
@@ -37,7 +40,8 @@ class Service:
         self.ready = True
         """False once the server accepts no new clients."""
         self._authenticate = options.authenticate
-        self._handlers = CommonHandlers.of(database, options)
+        forwarding = options.nodes and Forwarding(options.nodes)
+        self._handlers = CommonHandlers(QuickQueries(), RequestRunner(database), forwarding)
         self._watching: asyncio.Task[None] | None = None
 
     async def identify(self, scope: Scope) -> Identity:

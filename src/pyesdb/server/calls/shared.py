@@ -9,10 +9,7 @@ from msgspec.structs import replace
 
 from pyesdb.model import administration as a
 from pyesdb.model import limits
-from pyesdb.model.errors import (
-    StoreNotFound,
-    StoreRemoved,
-)
+from pyesdb.model.errors import StoreNotFound, StoreRemoved
 from pyesdb.model.names import SYSTEM
 from pyesdb.node.replicas import copies
 from pyesdb.server.access.audit import Refusals

@@ -9,10 +9,10 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Generator, Iterable
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec.structs import replace
 
@@ -48,20 +48,16 @@ COPIES = 2
 """The copies of a backup on disk: the backup and its store, or a copy and its compacted form."""
 
 
-class TransferConnection(Protocol):
-    """The connection of the client that uses a transfer."""
+class TransferClient(Protocol):
+    """The connected client that uses a transfer."""
 
+    identity: Identity
     closed: bool
     gone: bool
     """True if the client will not reconnect."""
 
-
-class TransferClient(NamedTuple):
-    """The client of a call. `guard` raises AccessDenied unless it has the given rights."""
-
-    identity: Identity
-    connection: TransferConnection
-    guard: Callable[[list[Need]], None]
+    def guard(self, needs: list[Need]) -> None:
+        """Raise AccessDenied unless the client has these rights."""
 
 
 class Transfer:
@@ -71,7 +67,7 @@ class Transfer:
         self.mutex = threading.Lock()
         self.used = time.monotonic()
         """When its client last made a call, or lost its connection."""
-        self.connection = client.connection
+        self.client = client
         self.over = False
         """True if the file is deleted, or will be once it is no longer in use."""
         self.restoring = False
@@ -92,8 +88,8 @@ class Transfer:
         """True if the client will probably not resume."""
         if self.restoring:
             return False
-        if self.connection.closed:
-            return self.connection.gone or now >= self.used + AWAY_S
+        if self.client.closed:
+            return self.client.gone or now >= self.used + AWAY_S
         return now >= self.used + UNUSED_S and not self.mutex.locked()
 
     def read(self, offset: int) -> files.Part:
@@ -253,7 +249,7 @@ class Transfers:
         found = self._known.get(key)
         if found is None:
             raise self._why_over(key)
-        found.connection, found.used = client.connection, time.monotonic()
+        found.client, found.used = client, time.monotonic()
         with found.mutex:
             if found.over:
                 raise self._why_over(key)
@@ -279,13 +275,13 @@ class Transfers:
             if self._known.get(key) is found:
                 del self._known[key]
 
-    def left(self, connection: TransferConnection) -> None:
+    def left(self, client: TransferClient) -> None:
         """On the event loop: note that a connection has ended."""
         now = time.monotonic()
         for transfer in list(self._known.values()):
-            if transfer.connection is connection:
+            if transfer.client is client:
                 transfer.used = now
-        if connection.gone:
+        if client.gone:
             self._end_unused()
 
     def _end_unused(self) -> None:

@@ -120,9 +120,7 @@ class Session(Observer):
             case m.Call() if self._protocol is not None:
                 if message.n in calls:
                     raise RequestError(f"call {message.n} has not been answered yet")
-                if (
-                    not self.caller.over.done()
-                ):  # otherwise the client resends it after reconnecting
+                if not self.caller.over.done():  # else the client resends it after reconnecting
                     calls[message.n] = self.caller.start(message, self.sender)
             case m.Cancel():
                 if message.n in calls:

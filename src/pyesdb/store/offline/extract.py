@@ -10,7 +10,6 @@ Invariants:
 
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec.structs import astuple, replace
 
@@ -38,7 +37,6 @@ from pyesdb.store.reader import Reader
 from pyesdb.store.reading.read import AllRead, OneConnection
 from pyesdb.store.writing.applier import Applier
 
-T = TypeVar("T")
 _APPEND_EVENTS = 1000
 _APPEND_BYTES = 1 << 20
 _BATCH_ENTRIES = 2000

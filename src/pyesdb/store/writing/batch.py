@@ -56,22 +56,13 @@ class WriteBatch:
     def _fail_after(self, error: Exception) -> None:
         match error:
             case MovedError():
-                self.fail(self._moved_error())
+                self.fail(moved_error(self._on_moved))
             case CommitInDoubtError():
                 self._answer_from_records(error)
             case PyesdbError():
                 self.fail(error)
             case _:
                 self.fail(internal(error))
-
-    def _moved_error(self) -> PyesdbError:
-        """Ask the catalog why the file is gone. That may fail, too."""
-        try:
-            return self._on_moved()
-        except PyesdbError as error:
-            return error
-        except Exception as error:  # noqa: BLE001  (every call must get an answer)
-            return internal(error)
 
     def _commit_each(self) -> bool:
         """Commit each command as an entry of its own; only the one that fails gets the error."""
@@ -168,6 +159,16 @@ def _first_answers(found: dict[bytes, Outcome | None]) -> dict[bytes, Outcome]:
         for id_, outcome in found.items()
         if outcome is not None
     }
+
+
+def moved_error(on_moved: Callable[[], PyesdbError]) -> PyesdbError:
+    """Ask the catalog why the file or the log is gone. That may fail, too."""
+    try:
+        return on_moved()
+    except PyesdbError as error:
+        return error
+    except Exception as error:  # noqa: BLE001  (every call must get an answer)
+        return internal(error)
 
 
 def internal(error: BaseException) -> Internal:

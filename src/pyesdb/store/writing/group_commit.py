@@ -23,6 +23,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from pyesdb.concurrency.threads import run_despite_signals, run_on_thread, start_thread
+from pyesdb.log.contract import State
 from pyesdb.model import limits
 from pyesdb.model.commands import Barrier, Command, Entry, with_digest
 from pyesdb.model.errors import DeadlineExceeded, PyesdbError
@@ -185,6 +186,8 @@ class WriteQueue(WaitingCalls):
     """
 
     halted = needs_copy = False
+    log_state = State.OPEN
+    problem: PyesdbError | None = None
     stopped: PyesdbError | None = None
     """As in `Proposer`. A local store has no replicated log that it could fall behind."""
 

@@ -40,7 +40,7 @@ from pyesdb.model.outcomes import Appended, Outcome
 from pyesdb.sqlite.errors import MovedError
 from pyesdb.sqlite.forking import in_sqlite
 from pyesdb.store.writing.applier import Applier, CommitInDoubtError
-from pyesdb.store.writing.batch import internal
+from pyesdb.store.writing.batch import internal, moved_error
 from pyesdb.store.writing.group_commit import Pause, WaitingCalls
 from pyesdb.store.writing.pending import (
     DONE,
@@ -288,7 +288,7 @@ class Proposer(WaitingCalls):
                 "`pyesdb cluster status` names the nodes that need space."
             )
         if state is State.GONE:
-            return self._moved_error()
+            return moved_error(self._on_moved)
         if state is State.BEHIND:
             return StoreStarting(
                 "This node is copying the store from another node. Nothing was stored. Try "
@@ -465,7 +465,7 @@ class Proposer(WaitingCalls):
         """Decide what follows from an entry that could not be applied."""
         match error:
             case MovedError():
-                found = self._moved_error()
+                found = moved_error(self._on_moved)
                 if isinstance(found, Unavailable):  # it is back, or will be
                     self._reopen(entry, found)
                 else:
@@ -505,7 +505,7 @@ class Proposer(WaitingCalls):
         try:
             self._alone(self._follow)
         except MovedError:
-            return self._moved_error()
+            return moved_error(self._on_moved)
         except Corrupt as error:  # only a copy of another node helps
             logger.error("the file of a store cannot be opened: %s", error)
             self._stop(error)
@@ -551,7 +551,7 @@ class Proposer(WaitingCalls):
                 if self._follow() >= entry.seq:
                     self._trouble = None
             except MovedError:
-                found = self._moved_error()
+                found = moved_error(self._on_moved)
                 if isinstance(found, Unavailable):
                     continue
                 self._stop(found)
@@ -561,15 +561,6 @@ class Proposer(WaitingCalls):
                 logger.warning("a store's file cannot be opened yet: %s", again)
                 continue
             return
-
-    def _moved_error(self) -> PyesdbError:
-        """Ask the catalog why the file or the log is gone. That may fail, too."""
-        try:
-            return self._on_moved()
-        except PyesdbError as error:
-            return error
-        except Exception as error:  # noqa: BLE001  (every call must get an answer)
-            return internal(error)
 
     def _halt(self, entry: Entry, error: Exception) -> None:
         """Stop at an entry that cannot be applied."""
