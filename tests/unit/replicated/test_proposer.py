@@ -72,7 +72,7 @@ def test_the_calls_of_one_turn_of_a_server_share_a_batch(cluster: Cluster) -> No
         for numbers in range(1, 6), range(6, 9):
             for number in numbers:
                 call = RemoteCall(appending(number), lambda _: None)
-                queue.post_on(asyncio.get_running_loop(), call)
+                queue.post_on(asyncio.get_running_loop(), call, lambda: 1)
             await asyncio.sleep(0)
 
     asyncio.run(serve())
