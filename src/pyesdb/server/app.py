@@ -34,7 +34,7 @@ class App:
                 "A server needs a local directory, not an address. Open the database by its path."
             )
         self.database = database
-        """Kept because a database without references is closed."""
+        """Keeps the database open, because an unreferenced database is closed."""
         self.service = Service(backend, options)
         self._health = Health(self.service.shared)
 
@@ -79,7 +79,7 @@ class App:
         await _reply(send, 200, *found)
 
     def close(self) -> None:
-        """End the threads, and record the last refusals."""
+        """Stop the threads, and write pending refusals to the audit."""
         self.service.close()
 
 
@@ -103,7 +103,7 @@ async def _reply(
 def app(
     database: Database, authenticate: Authenticate | None = None, **access: Unpack[Access]
 ) -> App:
-    """Return an ASGI application that serves an open database to clients with its access tokens.
+    """Return an ASGI application that serves an open database to holders of its access tokens.
 
     If given, `authenticate(scope)` replaces the tokens: it returns the client's `Identity`.
     """

@@ -26,14 +26,14 @@ if TYPE_CHECKING:
 
 
 SWITCH_S = 0.0005
-"""How long a thread keeps the GIL while others wait. A call changes threads ten times or more, and
-with Python's default of 5 ms, the large reads of one tenant would delay it at each change."""
+"""How long a thread keeps the GIL while others wait. A call switches threads ten times or more.
+With Python's default of 5 ms, one tenant's large reads would delay the call at each switch."""
 WARN_EVERY_S = 86_400.0
 """How often warnings about the certificate are repeated."""
 
 
 class Server:
-    """The server of a database, on the port of `listener`. A node of a cluster has `joined`."""
+    """Serves a database on the port of `listener`. A node of a cluster has `joined`."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class Server:
             signal.signal(signal.SIGTERM, before)
 
     def close(self) -> None:
-        """End the threads, and record the last refusals."""
+        """Stop the threads, and write pending refusals to the audit."""
         self._application.close()
 
 
@@ -103,7 +103,7 @@ class _Uvicorn(uvicorn.Server):
             self._on_ready()
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
-        """End all connections, after the answers to calls in flight."""
+        """Answer the calls in flight, then close all connections."""
         await self._application.service.drain(lambda: self.force_exit)
         await super().shutdown(sockets)
 
@@ -112,13 +112,13 @@ class _Uvicorn(uvicorn.Server):
         asyncio.get_running_loop().call_later(WARN_EVERY_S, self._warn, certificate)
 
     def _reload(self) -> None:
-        """Called by SIGHUP, which supervisors send to every server that they reload."""
+        """Reload the certificate on SIGHUP. Supervisors also send it to servers without TLS."""
         if self._certificate is not None:
             self._certificate.reload()
 
 
 def configured(application: App, listener: Listener) -> uvicorn.Config:
-    """How uvicorn runs the application."""
+    """Return the uvicorn configuration for the application."""
     return uvicorn.Config(
         application,
         log_config=None,
@@ -138,6 +138,6 @@ def configured(application: App, listener: Listener) -> uvicorn.Config:
 def _receive_on_the_heap() -> None:
     """Keep glibc from mapping and unmapping the 256 KB buffer that asyncio allocates per message.
 
-    glibc does that until a large block has been freed once. It costs a tenth of a small call.
+    glibc does that until a large block has been freed once. The cost is 10 % of a small call.
     """
     bytearray(1 << 20)

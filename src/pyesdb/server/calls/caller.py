@@ -1,4 +1,4 @@
-"""One client of any protocol. It applies the rate limit, then routes each call by its kind."""
+"""Handles one client of any protocol: applies the rate limit, then routes each call by kind."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Observer:
-    """Events that concern a whole connection. A protocol overrides the ones that it needs."""
+    """Callbacks that concern a whole connection. A protocol overrides the methods that it needs."""
 
     @property
     def has_unsent(self) -> bool:
@@ -75,7 +75,7 @@ class Caller:
         self._requests = handlers.requests
         self._history = HistoryCheck(self._dispatch)
         self._router: Router | None = None
-        # A peer asks about the replicas of this node, or forwards calls: neither is forwarded.
+        # A peer's calls concern this node's replicas or are already forwarded. Never forward them.
         forwarding = None if identity.speaks_for_others else handlers.forwarding
         self._watches = ClientWatches(client, forwarding and self.start)
         if forwarding is not None:
@@ -148,7 +148,7 @@ class Caller:
         return bool(self.client.calls) or self.observer.has_unsent
 
     def resume(self) -> None:
-        """Continue the calls that waited because their reply was slow."""
+        """Resume the calls that were paused because the client had too many unread answers."""
         self.client.resume()
         if self._router is not None:
             self._router.forwarder.resume()
@@ -170,7 +170,7 @@ class Caller:
         client.share = share
 
     def welcome(self, protocol: int) -> m.Welcome:
-        """Describe the database and the limits, as far as this client may know them."""
+        """Describe the database and the limits, omitting what this client may not see."""
         shared, identity = self.client.shared, self.client.identity
         return m.Welcome(
             protocol,

@@ -4,8 +4,8 @@ This node may have no replica of a store, or one that is damaged or stopped. The
 unchanged to one node after another until one answers. A command keeps its id and its expiry, so it
 is stored once, however many nodes receive it.
 
-Each client has its own connections to other nodes, which carry its identity. The other node checks
-its rights, applies its limits, names it in the audit, and ends its work when it disconnects.
+Each client has its own connections to other nodes, which carry its identity. The receiving node can
+therefore check the client's rights, apply its limits, audit it, and end its work on disconnect.
 
 All forwarding runs on the event loop. Invariants:
 - A call that was forwarded is not forwarded again.
@@ -58,25 +58,25 @@ CONNECT_S = 2.0
 PAUSE_S, PAUSE_MAX_S = 0.1, 1.0
 """The first and the longest pause between rounds over unreachable nodes. The pause doubles."""
 PATIENCE_S = 120.0
-"""The longest time for all rounds: the lifetime of a command. A job's deadline may be days away."""
+"""The time limit for all rounds: a command's lifetime. A job's deadline may be days away."""
 SILENT_S = 1.0
 """How long an unreachable node is tried last."""
 
 CATCH_UP_S = 10.0
-"""How long a backup or a copy waits for the log of its store: enough for an election."""
+"""How long a backup or a copy waits for its replica to catch up. This covers an election."""
 
 QUERIES_MAX = 16
-"""The number of forwarded queries in flight for one client. Each answer may have megabytes."""
+"""The limit on one client's forwarded queries in flight. Each answer may be several megabytes."""
 
 ELSEWHERE_S, ELSEWHERE_MAX = 5.0, 10_000
 """How long a node remembers that it has no replica of a store, and for how many stores."""
 
 Nodes = Callable[[int | None], Sequence["Address"]]
-"""The other nodes, in the order in which they are asked for the store of an incarnation."""
+"""Returns the other nodes, in the order in which to try them for a store's incarnation."""
 
 
 def may_be_forwarded(request: a.Request[Any]) -> bool:
-    """True if any node can run a request. Some concern this node, or a file on it."""
+    """True if any node can run a request. Some requests concern only this node or its files."""
     if isinstance(request, files.TransferRequest):
         return isinstance(request, files.WriteBackup)
     return request.CHANGES and not isinstance(request, (a.RecoverLogs, a.SetCopyAside))
@@ -100,7 +100,7 @@ def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last
     """Wait until this replica has all acknowledged events, before a backup or a copy.
 
     Raises StoreStarting if that fails, so that another node is tried. If the store has no majority,
-    or no other node can help (`is_last`), a backup is needed most and uses what this node has.
+    or no other node is left (`is_last`), a backup matters most, so it uses this node's replica.
     """
     match request:
         case files.WriteBackup(store_id=store_id) | a.CopyStore(source=store_id):
@@ -151,7 +151,7 @@ class Router:
         self._begin_here, self._watch = begin_here, watch
 
     def forwards_at_once(self, call: ClientCall) -> bool:
-        """Forward a call if this node is known to have no working replica. Returns True if so."""
+        """Forward a call if this node is known to lack a working replica. True if forwarded."""
         elsewhere = self._forwarding.elsewhere(call.sent.incarnation)
         store = self._client.shared.known(call.sent.store, call.sent.incarnation)
         if elsewhere is None and (store is None or not store.runtime.halted):
@@ -160,7 +160,7 @@ class Router:
         return True
 
     def forward(self, call: ClientCall, error: BaseException | None) -> None:
-        """Ask other nodes. `error` says why this node could not answer."""
+        """Forward a call to other nodes. `error` says why this node could not answer."""
         if call.forward is None or self._client.closed:
             return
         call.forward = None
@@ -254,7 +254,7 @@ _found = msgspec.msgpack.Decoder(m.Found)
 
 
 class Forwarding:
-    """What all clients of this node share: the other nodes, and which of them are unreachable."""
+    """Tracks the other nodes and their reachability, for all clients of this node."""
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
@@ -264,7 +264,7 @@ class Forwarding:
         """Stores without a replica here, by incarnation, and when each entry expires."""
 
     def nodes(self, incarnation: int | None) -> list[Address]:
-        """The nodes to ask, in order."""
+        """Return the nodes to try, in order."""
         now = asyncio.get_running_loop().time()
         return sorted(self._nodes(incarnation), key=lambda one: self._silent.get(one, 0.0) > now)
 
@@ -295,7 +295,7 @@ class Forwarder:
         )
         self._open: dict[Address, asyncio.Task[RemoteConnection]] = {}
         self._transfers: dict[bytes, Address] = {}
-        """Which node has the file of a transfer."""
+        """The node that holds each transfer's file, by transfer id."""
         self._closing: set[asyncio.Task[None]] = set()
         self._queries: deque[Forwarded] = deque()
         """Queries that wait for their turn."""
@@ -340,7 +340,7 @@ class Forwarder:
             self._queries.popleft().ask_next()
 
     def query_ended(self) -> None:
-        """Free a query's place in the next turn of the loop, when its answer counts as unread."""
+        """Free a query's slot. Resume in the loop's next turn, when its answer counts as unread."""
         self._asked -= 1
         asyncio.get_running_loop().call_soon(self.resume)
 
@@ -354,7 +354,7 @@ class Forwarder:
         return found
 
     async def _connect(self, address: Address) -> RemoteConnection:
-        """Raise an error if the node is unreachable, or too old to accept forwarded calls."""
+        """Connect to a node. Raises if it is unreachable or too old to accept forwarded calls."""
         loop = Loop()
         connection = RemoteConnection(address, loop, loop.check(), self._caller)
         try:
@@ -392,7 +392,7 @@ def _is_usable(made: asyncio.Task[RemoteConnection]) -> bool:
 class Forwarded:
     """A call to other nodes, which `start` sends.
 
-    If `patient`, it waits for an unreachable replica, because this node has none.
+    If `patient`, the call waits for an unreachable replica, because this node has no replica.
     """
 
     def __init__(
@@ -411,7 +411,7 @@ class Forwarded:
         self._left = list(nodes)
         """The nodes that were not tried in this round."""
         self._answers = 0
-        """The number of nodes in this round whose error will not go away by waiting."""
+        """The number of nodes in this round that failed with an error that waiting will not fix."""
         self._doubtful = False
         """True if a node may have stored the command, but its answer was lost."""
         self._pause_s = PAUSE_S
@@ -446,7 +446,7 @@ class Forwarded:
         """The connection to that node."""
 
     def start(self, error: PyesdbError | None = None, is_slow: Callable[[], bool] = bool) -> None:
-        """Ask the first node. `error` says why this node could not answer."""
+        """Send the call to the first node. `error` says why this node could not answer."""
         self._error, self.is_slow = error, is_slow
         if self._call.kind == "query":
             self._forwarder.put(self)
@@ -454,7 +454,7 @@ class Forwarded:
             self.ask_next()
 
     def cancel(self) -> None:
-        """Withdraw the call: a command that is still queued there is not stored."""
+        """Withdraw the call. A command that is still queued on the other node is not stored."""
         self._cancelled = True
         if self._withdraw is not None:
             self._withdraw()
@@ -465,7 +465,7 @@ class Forwarded:
             self._forwarder.query_ended()
 
     def ask_next(self) -> None:
-        """Ask the next node, unless the call was withdrawn."""
+        """Send the call to the next node, unless the call was withdrawn."""
         is_gone = self._cancelled or self._forwarder.closed
         is_late = is_gone or self._loop.time() >= self._end
         if self._left and not is_late:
@@ -504,7 +504,7 @@ class Forwarded:
         if error is None or not isinstance(error, ERRORS_OF_ONE_NODE):
             self._end_with(value, applied, error)
             return
-        if isinstance(error, OutcomeUnknown):  # only another answer ends the doubt
+        if isinstance(error, OutcomeUnknown):  # only a later answer can settle the outcome
             self._again = self._doubtful = True
             self._error = error
         self._answers += not isinstance(error, (ConnectionLost, StoreStarting))
@@ -529,7 +529,7 @@ def _says_elsewhere(error: PyesdbError) -> bool:
 
 
 def _none_answers(store_id: str) -> LeaderUnavailable:
-    """The error for a store with no reachable replica. Its field makes followers keep waiting."""
+    """Return the error for a store with no reachable replica. Followers keep waiting after it."""
     return LeaderUnavailable(
         f"no node that has a copy of store {store_id!r} can be reached. Nothing was stored. Try "
         "again later.",

@@ -1,9 +1,9 @@
-"""Runs jobs and administrative requests. A request that changes something runs once.
+"""Runs jobs and administrative requests. A mutating request takes effect once.
 
 A client that lost its connection resends a request under the same id, and gets the answer to the
 first attempt, even if that is still running. If it resends to another node, either attempt may win.
-Only the winner changes the catalog, unless KEPT_MAX events lie between the two. A request that was
-refused, or had nothing to change, leaves no event, so the other node decides again.
+Only the winner changes the catalog, unless KEPT_MAX events separate the two attempts. A refused or
+no-op request leaves no event, so the other node evaluates the request again.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from pyesdb.server.calls.call import ClientCall
 
 KEPT_S = 900.0
-"""How long an answer is kept. A client repeats its request for a much shorter time."""
+"""How long an answer is kept. Clients stop resending a request much sooner."""
 KEPT_MAX = 10_000
 
 OnValue = Callable[[Any, BaseException | None], None]
@@ -71,7 +71,7 @@ class RequestRunner:
             call.on_thread(self._run, request, running)
 
     def _run(self, call: ClientCall, request: a.Request[Any], running: RunningRequest) -> None:
-        """On a thread. It runs even if the client is gone, which may reconnect for the answer."""
+        """On a thread: run a request, even after a disconnect, as the client may reconnect."""
         sent, shared, identity = call.sent, call.client.shared, call.client.identity
 
         def on_step(done: int, total: int) -> None:
@@ -126,7 +126,7 @@ def _deliver(call: ClientCall, answer: Any, error: BaseException | None) -> None
 
 
 def start_job(call: ClientCall) -> None:
-    """Run long work on one store. Unlike a request, it ends when its client disconnects."""
+    """Run a long job on one store. Unlike a request, a job ends when its client disconnects."""
     client, job = call.client, call.value(codec.decode_job)
     client.guard(needs(job, call.sent.store))
 
@@ -142,7 +142,7 @@ def start_job(call: ClientCall) -> None:
 
 
 def _check_wanted(call: ClientCall, *, cancelled: bool) -> None:
-    """End long work that was cancelled, or that would delay the end of the server."""
+    """Abort long work that was cancelled, or that would delay the server's shutdown."""
     if cancelled:
         raise Unavailable("The call was cancelled. Try again.")
     if call.client.shared.closed:
@@ -178,7 +178,7 @@ class RecordedRequests:
                 return _answer(self._database, request, known)
 
         def check() -> None:
-            """An event that is `known` belongs to an attempt that has failed."""
+            """Abort if another attempt has written an event. `known` is from a failed attempt."""
             if self._last_event(id_).position > known.position:
                 raise _RecordedElsewhere
 
@@ -228,7 +228,7 @@ class RunningRequest:
         self._waiting: list[tuple[OnValue, OnProgress]] = []
         self._answer: tuple[Any, BaseException | None] | None = None
         self.answered = 0.0
-        """When it was answered, in monotonic seconds; 0 while it runs."""
+        """When the request was answered, in monotonic seconds; 0 while it runs."""
         self.cancelled = False
 
     def wait(self, on_value: OnValue, on_step: OnProgress) -> None:
@@ -241,7 +241,7 @@ class RunningRequest:
 
     @property
     def is_postponed(self) -> bool:
-        """True if the answer was the advice to try again."""
+        """True if the request failed with StoreStarting, so the client will retry it."""
         return self._answer is not None and isinstance(self._answer[1], StoreStarting)
 
     def cancel(self) -> None:
@@ -263,12 +263,12 @@ class RunningRequest:
 
 
 class Requests:
-    """The requests of the last minutes, by client and id."""
+    """Recent requests, by client and id."""
 
     def __init__(self) -> None:
         self._mutex = threading.Lock()
         self._known: OrderedDict[tuple[str, bytes], RunningRequest] = OrderedDict()
-        """The oldest request first. A plain dict would scan its deleted entries to find that."""
+        """Oldest first. To find the oldest entry, a plain dict would scan its deleted entries."""
 
     def get(self, client: str, id_: bytes) -> tuple[RunningRequest, bool]:
         """Return the request with an id, and whether it is new, so that the caller must run it.

@@ -1,4 +1,4 @@
-"""The entry for all protocols: authenticates clients, connects them, and ends their connections."""
+"""The entry point for all protocols: authenticates, connects and disconnects clients."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _RETRY_S, _CHECK_S = 1.0, 5.0
 
 
 class Service:
-    """One database, offered to clients."""
+    """Serves one database to clients."""
 
     def __init__(self, database: EmbeddedDatabase, options: ServiceOptions) -> None:
         self.shared = Shared(database, options)
@@ -119,6 +119,6 @@ class Service:
             await asyncio.sleep(_DRAIN_CHECK_S)
 
     def close(self) -> None:
-        """End the threads, and record the last refusals."""
+        """Stop the threads, and write pending refusals to the audit."""
         self.shared.close()
         self.tokens.close()

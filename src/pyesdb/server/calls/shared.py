@@ -1,4 +1,4 @@
-"""What the calls of all clients share: the database, its stores, threads, limits and metrics."""
+"""The state that all clients share: the database, its stores, threads, limits and metrics."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ Authenticate = Callable[[Scope], Identity | None]
 """Returns the client that sent a request, or None if it is unknown."""
 
 FORGET_AT = 64
-"""The number of cached stores at which the server first checks for removed ones."""
+"""The number of cached stores at which the server first checks for removed stores."""
 _OF_CLUSTER = (a.DescribeCluster, a.DrainNode, a.UpgradeCluster, a.VerifyCopy)
 _OF_RECOVERY = a.DescribeLogs, a.ListLogServers, a.PlanRecovery, a.RecoverLogs, a.SetCopyAside
 
@@ -80,7 +80,7 @@ class Shared:
         self.stopping = False
         """True once new calls are refused."""
         self.closed = False
-        """True once long work must end, too."""
+        """True once long-running work must be aborted, too."""
 
     def known(self, store_id: str, incarnation: int | None) -> EmbeddedStore | None:
         """Return a cached store that is still running, or None if it must be looked up."""
@@ -92,7 +92,7 @@ class Shared:
     def find(
         self, store_id: str, timeout_s: float | None = None, *, copying: bool = True
     ) -> EmbeddedStore:
-        """Return the running store with an id. It may block while the store is created.
+        """Return the running store with an id. May block while the store is being created.
 
         If `copying`, it also waits for a copy from another node; otherwise it raises StoreStarting.
         """
@@ -106,7 +106,7 @@ class Shared:
         return found
 
     def find_newest(self, store_id: str, timeout_s: float, *, copying: bool) -> EmbeddedStore:
-        """Like `find`, but check the catalog, for a new handle.
+        """Like `find`, but check the catalog first. Used when a client creates a new handle.
 
         Another node may have removed the store, and recovered or replaced it, while it ran here.
         """
@@ -161,12 +161,12 @@ class Shared:
         return self.database.administer(request, told)
 
     def figures(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
-        """Return the figures of the stores that `visible` accepts, on all nodes."""
+        """Return statistics from all nodes for the stores that `visible` accepts."""
         own, overview = self.database.figures(visible), self.options.overview
         return own if overview is None else overview.figures(own, visible)
 
     def close(self) -> None:
-        """End the threads after their queries, and delete the files of transfers."""
+        """Stop the threads once their queries finish, and delete the transfers' files."""
         self.closed = True
         self.pool.close()
         self.refusals.close()

@@ -23,13 +23,13 @@ if TYPE_CHECKING:
     from pyesdb.server.calls.service import Service
 
 TURN_S = 0.002
-"""How long the calls of one message are started before other clients get a turn."""
+"""How long the server starts calls from one message before it yields to other clients."""
 AT_ONCE = 64
 """A message with more calls than this is handled by a task, which can yield to other clients."""
 _CLOSED = 1000
 """The close code of a client that disconnects on purpose."""
 _LAST_WORDS_S = 5.0
-"""How long a client may take to read why its connection ends."""
+"""How long a client may take to read the error that closes its connection."""
 
 
 async def connect(service: Service, scope: Scope, receive: Receive, send: Send) -> None:
@@ -149,7 +149,7 @@ class Session(Observer):
             self.caller.end(Unavailable(f"the client read nothing for {read_s:.0f} s"))
 
     def cluster_changed(self) -> None:
-        """Send Welcome, which has the number of unreachable nodes."""
+        """Send Welcome, which carries the number of unreachable nodes."""
         if self._protocol is not None:
             self.sender.put(m.encode(self.caller.welcome(self._protocol)))
 
@@ -166,9 +166,9 @@ def _decoded(data: bytes) -> list[m.ToServer]:
 
 
 async def _refuse(scope: Scope, receive: Receive, send: Send, error: PyesdbError) -> None:
-    """Answer the request for a WebSocket with a status and a sentence."""
+    """Reject a WebSocket request with an HTTP status and an error message."""
     if "websocket.http.response" not in scope.get("extensions", {}):
-        # This ASGI server could only answer with an empty 403, which looks like that of a proxy.
+        # This ASGI server could only answer with an empty 403, which looks like a proxy's refusal.
         await send({"type": "websocket.accept"})
         with suppress(TimeoutError):
             async with asyncio.timeout(_LAST_WORDS_S):
