@@ -131,7 +131,7 @@ def test_the_directory_must_be_given(monkeypatch: pytest.MonkeyPatch, tmp_path: 
     """PYESDB_DATA_DIR is a database, not a directory for nodes."""
     monkeypatch.setenv("PYESDB_DATA_DIR", str(tmp_path))
     answer = run_here("cluster", "dev")
-    assert (answer.code, "give --data DIRECTORY" in answer.err) == (2, True)
+    assert (answer.code, "--data is missing" in answer.err) == (2, True)
 
 
 @pytest.mark.parametrize(
@@ -166,4 +166,4 @@ def test_a_node_without_a_directory_is_refused(
     secret.write_text("a secret of sixteen characters\n")
     monkeypatch.setenv("PYESDB_CLUSTER_SECRET_FILE", str(secret))
     answer = run_here("serve", "--cluster", "shop", "--node", "a", "--nodes", "a=127.0.0.1:1:2")
-    assert (answer.code, "give --data DIRECTORY" in answer.err) == (2, True)
+    assert (answer.code, "--data is missing" in answer.err) == (2, True)

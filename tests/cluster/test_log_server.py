@@ -302,7 +302,7 @@ def test_a_server_that_lost_its_streams_joins_under_a_new_name(make: Make) -> No
         ("nats-server: v2.15.1-beta", "is nats-server v2.15.1-beta, which can lose"),
         ("nats-server: v2.15.1-preview.2", "is nats-server v2.15.1-preview.2, which can lose"),
         ("nats-server: v2.9.25", "install 2.15.1 or newer"),
-        ("hello", "is not a nats-server: it answers 'hello'"),
+        ("hello", "is not a nats-server: it printed 'hello'"),
     ],
 )
 def test_a_program_that_is_not_suitable_is_refused(tmp_path: Path, answer: str, said: str) -> None:

@@ -247,5 +247,5 @@ def test_the_directory_of_another_node_is_refused(
     options = ["--cluster", "shop", "--node", "a", "--nodes", "a=127.0.0.1:1:2"]
     answer = run_here("serve", "--data", str(data), *options)
     assert answer.code == 2
-    assert "belongs to node 'b' of cluster 'shop', not to node 'a' of 'shop': give" in answer.err
+    assert "belongs to node 'b' of cluster 'shop', not to node 'a' of 'shop': use" in answer.err
     assert [path.name for path in data.iterdir()] == ["cluster.json"]

@@ -135,7 +135,7 @@ def test_two_nodes_do_not_delete_their_copies_because_of_each_other(
 
 
 def test_a_directory_refuses_the_setting(tmp_path: Path) -> None:
-    said = "replicas is a setting of clusters"
+    said = "the replicas setting applies only to clusters"
     with pytest.raises(InvalidConfig, match=f"config=: {said}"):
         pyesdb.open(tmp_path / "data", config={"replicas": 3})
     assert not (tmp_path / "data").exists()

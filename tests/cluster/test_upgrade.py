@@ -70,7 +70,7 @@ def test_nothing_is_raised_until_all_nodes_know_it_and_the_operator_says_so(
         return real(member, request, timeout_s)
 
     for ask, error, words in (
-        (old, ConflictError, f"node c knows only {TODAY}"),
+        (old, ConflictError, f"node c supports only {TODAY}"),
         (down, Unavailable, "no answer from node b,"),
     ):
         monkeypatch.setattr(nodes, "ask", ask)
@@ -165,7 +165,7 @@ def test_the_last_node_gets_the_later_release(cluster: Cluster) -> None:
         assert "the nodes run different releases" in run_here("cluster", "status", "--url", url).out
         refused = run_here("cluster", "upgrade", "--url", cluster.url("c"))
         assert refused.code
-        assert f"node c knows only {TODAY}" in refused.err
+        assert f"node c supports only {TODAY}" in refused.err
 
         old.stop()
         cluster.begin("c", wrapper=AS_LATER).wait_until_ready()

@@ -281,11 +281,12 @@ def test_what_is_no_registered_object_is_refused_and_nothing_stored(shop: Any, c
 
 
 UNCLEAR: dict[str, tuple[NewEvent, str]] = {
-    "no version": (NewEvent("Paid", {"amount": 1}), "does not say its version"),
-    "beyond": (NewEvent("Paid", {}, metadata={"schema_version": 4}), "says 4"),
+    "no version": (NewEvent("Paid", {"amount": 1}), "has no schema_version"),
+    "beyond": (NewEvent("Paid", {}, metadata={"schema_version": 4}), "has schema_version 4"),
     "no number": (NewEvent("Paid", {}, metadata={"schema_version": "3"}), "not a version"),
     "not the object's": (
-        NewEvent("Paid", Renamed(1, "EUR"), metadata={"schema_version": 2}), "leave it out",
+        NewEvent("Paid", Renamed(1, "EUR"), metadata={"schema_version": 2}),
+        "remove schema_version",
     ),
 }  # fmt: skip
 
@@ -300,7 +301,7 @@ def test_a_new_event_of_unclear_version_is_refused(paid: Any, case: str) -> None
 
 def test_a_version_is_said_at_the_top_of_the_metadata_only(own_store: Any, paid: Any) -> None:
     inside = NewEvent("Paid", {"amount": 2}, metadata={"copied": {"schema_version": 3}})
-    with pytest.raises(pyesdb.InvalidEvent, match="does not say its version"):
+    with pytest.raises(pyesdb.InvalidEvent, match="has no schema_version"):
         paid.append("s", inside)
     own_store.append("s", inside)
     assert paid.read("s").first().body == Renamed(200, "CHF")

@@ -131,7 +131,8 @@ def _check_many(parts: list[c.StreamAppend]) -> None:
     for part in parts:
         if part.stream in seen:
             raise RequestError(
-                f"stream {part.stream!r} appears twice in one append_many: merge them"
+                f"stream {part.stream!r} appears twice in one append_many: merge the two Append "
+                "objects"
             )
         seen.add(part.stream)
     events = sum(len(part.events) for part in parts)
@@ -185,7 +186,7 @@ def _of_append(
     outcome: Outcome, streams: list[str], token: Token
 ) -> AppendResult | AppendManyResult:
     if not isinstance(outcome, Appended):
-        raise RequestError("this command id belongs to a call that was not an append")
+        raise RequestError("this command id belongs to a call that was not an append: use a new id")
     found = tuple(
         _part(stream, outcome, token, index)
         for index, stream in zip(range(len(outcome.results)), streams, strict=True)

@@ -53,7 +53,7 @@ class Binding(Generic[S]):
 
     def _replaced(self) -> StoreRemoved:
         return StoreRemoved(
-            f"store {self.store_id!r} was removed; another one with this id exists now: get a new "
+            f"store {self.store_id!r} was removed, and another store has its id now: get a new "
             "handle with store()"
         )
 

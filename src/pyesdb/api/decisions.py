@@ -46,7 +46,7 @@ def order_of(
     if isinstance(target, Selector):
         AppendCondition(target)  # raises what such a selector cannot guard
         if snapshot_every is not None:
-            raise RequestError("snapshots need a single stream as target: leave snapshot_every out")
+            raise RequestError("snapshots need a single stream as target: omit snapshot_every")
     else:
         check_target(target)
     repeated = command_id is not None
@@ -99,8 +99,8 @@ class Deadline:
         found = self._end - time.monotonic()
         if found <= 0:
             raise DeadlineExceeded(
-                "handle() timed out before its decision could be appended; nothing was stored: "
-                "give it a longer timeout, or speed up loading with snapshot_every"
+                "handle() timed out before its decision could be appended; nothing was stored: use "
+                "a longer timeout, or speed up loading with snapshot_every"
             )
         return found
 

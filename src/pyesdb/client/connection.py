@@ -85,9 +85,9 @@ class Known:
         if self.welcome is not None and self.welcome.database != welcome.database:
             self.end(
                 HistoryChanged(
-                    f"The server has another database now, so this handle of store "
-                    f"{self.store_id!r} cannot be used any more. Get a new one with store(), and "
-                    "read the store again."
+                    "The server has another database now, so this handle of store "
+                    f"{self.store_id!r} cannot be used any more. Get a new handle with store(), "
+                    "and read the store again."
                 )
             )
 

@@ -179,8 +179,8 @@ def _with_tls_advice(address: Address, error: Exception) -> str:
         return f"{what}. Check that the node runs, and that all nodes have the same TLS options"
     if isinstance(error, ssl.SSLCertVerificationError):
         return (
-            f"{what}. The certificate must be valid for this host. If a private authority has "
-            "signed it, add ?tls_ca=FILE to the address"
+            f"{what}. The certificate must be valid for this host. If a private certificate "
+            "authority has signed it, add ?tls_ca=FILE to the address"
         )
     if not address.tls:
         return (
@@ -203,13 +203,13 @@ def _refusal(address: Address, response: Response, token: Secret) -> PyesdbError
     why = " ".join(text.split())[:500]
     if not is_own:
         return ConnectionLost(
-            f"the answer was HTTP status {status}{f' ({why})' if why else ''} instead of a "
-            "WebSocket of PyESDB. Check the address and any proxy in between. A server below a "
-            "path prefix needs ?path=/PREFIX in the address"
+            f"the answer was HTTP status {status}{f' ({why})' if why else ''} instead of a PyESDB "
+            "WebSocket. Check the address and any proxy in between. A server under a path prefix "
+            "needs ?path=/PREFIX in the address"
         )
     if status == HTTPStatus.UNAUTHORIZED:
         return Unauthenticated(
-            f"{address} refused the connection: {why}. Give a token in the address "
+            f"{address} refused the connection: {why}. Specify a token in the address "
             "(pyesdb://TOKEN@host), in PYESDB_TOKEN or in a file that PYESDB_TOKEN_FILE names"
         )
     if status == HTTPStatus.FORBIDDEN:

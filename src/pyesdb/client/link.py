@@ -194,7 +194,9 @@ class Link:
         if self.forked:
             return Forked("this database was opened before a fork. Open it in the child process")
         if self.closed is None and self.loop.is_closed():
-            self.closed = DatabaseClosed("this database's event loop is closed. Open it again")
+            self.closed = DatabaseClosed(
+                "this database's event loop is closed. Open the database again"
+            )
         return self.closed
 
     @property
@@ -514,7 +516,7 @@ def _unknown(sent: OutgoingCall, why: str) -> OutcomeUnknown:
     if sent.kind == "request":
         return OutcomeUnknown(
             f"it is unknown whether the request was carried out ({why}). Check with list_stores() "
-            "or audit(), and repeat the call if it was not",
+            "or audit(), and repeat the call if it had no effect",
             command_id=command_id,
         )
     return OutcomeUnknown(

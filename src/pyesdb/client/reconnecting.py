@@ -157,7 +157,11 @@ class Reconnector:
         if self._calls.closed is not None or not self._started.done():
             return
         if not task.cancelled() or self._caller is not None:
-            self._calls.end(DatabaseClosed("this database's event loop is ending. Open it again"))
+            self._calls.end(
+                DatabaseClosed(
+                    "this database's event loop is shutting down. Open the database again"
+                )
+            )
             return
         self._next_host = self.address.hosts.index(self.place)
         self._was_cancelled = True

@@ -208,15 +208,15 @@ def _members(folder: Path, count: int | None) -> tuple[Member, ...]:
     except FileNotFoundError:
         if folder.exists() and any(folder.iterdir()):
             raise InvalidTarget(
-                f"{folder} has other files and no local cluster: give an empty directory"
+                f"{folder} has other files and no local cluster: specify an empty directory"
             ) from None
         plan = Plan({_LETTERS[number]: (0, 0) for number in range(count or NODES)})
     except (NotADirectoryError, msgspec.MsgspecError) as error:
-        raise InvalidTarget(f"{file} cannot be read ({error}): give another directory") from None
+        raise InvalidTarget(f"{file} cannot be read ({error}): specify another directory") from None
     if count not in (None, len(plan.ports)):
         raise RequestError(
-            f"{folder} has a cluster of {len(plan.ports)} nodes: leave --nodes out, or give "
-            "another directory"
+            f"{folder} has a cluster of {len(plan.ports)} nodes: omit --nodes, or specify another "
+            "directory"
         )
     taken = iter(free_ports(*[port for ports in plan.ports.values() for port in ports]))
     plan.ports = {name: (next(taken), next(taken)) for name in plan.ports}

@@ -190,15 +190,15 @@ def _check_settings(config: Config | None) -> None:
     settings = load(config, os.environ)
     if settings.encryption is not None:
         raise InvalidConfig(
-            "the settings have keys, and a cluster cannot have encrypted stores yet: its logs "
-            "would hold their events in clear. Remove [encryption] from the settings of this node, "
-            "and encrypt its disk instead. Keep encrypted stores on a single server"
+            "the settings contain encryption keys, and a cluster cannot have encrypted stores yet: "
+            "its logs would hold their events in clear. Remove [encryption] from the settings of "
+            "this node, and encrypt its disk instead. Keep encrypted stores on a single server"
         )
     durability = settings.effective("durability")
     if durability.value != "fsync":
         raise InvalidConfig(
-            f'{durability.origin}: a cluster has no durability "os", because it answers when a '
-            "majority of the nodes has the events on disk. Remove that setting"
+            f'{durability.origin}: a cluster has no durability "os", because it acknowledges '
+            "events only after a majority of the nodes has them on disk. Remove that setting"
         )
 
 
@@ -210,8 +210,8 @@ def _take_over(
         return None
     if not cluster.take_over:
         raise InvalidTarget(
-            f"{base} has a database of its own, not the copies of a node: give an empty directory; "
-            "or add --take-over, and a new cluster begins with these stores"
+            f"{base} has a database of its own, not the data of a cluster node: specify an empty "
+            "directory, or add --take-over to start a new cluster with these stores"
         )
     return TakeOver(base, config)
 
@@ -268,7 +268,7 @@ def _identify(cluster: Cluster, base: Path) -> None:
     if found != wanted:
         raise InvalidConfig(
             f"{base} belongs to node {found.node!r} of cluster {found.cluster!r}, not to node "
-            f"{wanted.node!r} of {wanted.cluster!r}: give this node its own directory"
+            f"{wanted.node!r} of {wanted.cluster!r}: use a separate directory for this node"
         )
 
 
@@ -289,7 +289,7 @@ def _compare(replication: Replication, database: str, base: Path) -> bool:
         )
     elif facts.get(DATABASE) != database:
         raise InvalidConfig(
-            f"{base} belongs to another cluster of the same name: give an empty directory, and "
-            "this node copies the stores of the others"
+            f"{base} belongs to another cluster of the same name: give an empty directory, into "
+            "which this node will copy the stores from the other nodes"
         )
     return facts is not None

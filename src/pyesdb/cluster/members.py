@@ -94,12 +94,13 @@ def cluster_of(
     if len(secret) < SECRET_MIN:
         raise RequestError(
             f"the cluster secret has {len(secret)} characters, and needs at least {SECRET_MIN}: "
-            "anyone who knows it can change every store. `openssl rand -hex 32` makes a good one"
+            "anyone who knows it can change every store. `openssl rand -hex 32` generates a "
+            "suitable secret"
         )
     if not (secret.isascii() and secret.isprintable()):
         raise RequestError(
             "the cluster secret must be one line of letters, digits and ASCII punctuation: clients "
-            "send it as an access token. `openssl rand -hex 32` makes a good one"
+            "send it as an access token. `openssl rand -hex 32` generates a suitable secret"
         )
     found = Cluster(name, node, checked, Secret(secret))
     return found._replace(replicas=_replicas(replicas, len(checked)))
@@ -111,7 +112,7 @@ def _replicas(wanted: int | None, nodes: int) -> int:
     if wanted % 2 == 0 or not 0 < wanted <= REPLICAS_MAX:
         raise RequestError(
             f"a store has 1, 3 or 5 copies, not {wanted}: more than half of them must answer, so "
-            "an even number survives no more failures than one less"
+            "an even number survives no more failures than the odd number below it"
         )
     if wanted > nodes:
         raise RequestError(
@@ -125,8 +126,8 @@ def check_zone(zone: str) -> str:
     """Return the name of a zone if it is valid; raises RequestError."""
     if not _ZONE.match(zone):
         raise RequestError(
-            f"the name of a zone must match [a-z0-9][a-z0-9._-]{{0,62}}, not {zone!r:.80}: give "
-            "the one zone that this node is in, such as eu-west-1a"
+            f"the name of a zone must match [a-z0-9][a-z0-9._-]{{0,62}}, not {zone!r:.80}: specify "
+            "the single zone of this node, such as eu-west-1a"
         )
     return zone
 
@@ -153,7 +154,7 @@ def check_members(members: Iterable[Member]) -> tuple[Member, ...]:
         more = (
             "stops as soon as one of them fails, as a single node does"
             if fewer == 1
-            else f"survives no more failures than one of {fewer}"
+            else f"survives no more failures than a cluster of {fewer}"
         )
         raise RequestError(
             f"a cluster of {len(checked)} nodes {more}, because more than half of the nodes must "
@@ -259,7 +260,7 @@ def _check_host(member: Member) -> None:
     if unspecified:
         raise RequestError(
             f"{member.host} stands for all addresses of a machine, and the other nodes need the "
-            f"one at which they reach {member.name}"
+            f"specific address at which they can reach {member.name}"
         )
 
 
@@ -267,7 +268,7 @@ def _check_distinct(members: tuple[Member, ...]) -> None:
     names = [member.name for member in members]
     for name in names:
         if names.count(name) > 1:
-            raise RequestError(f"two nodes have the name {name!r}: every node needs its own")
+            raise RequestError(f"two nodes have the name {name!r}: every node needs a unique name")
     taken: dict[tuple[str, int], str] = {}
     for member in members:
         for port in (member.port, member.log_port):
@@ -275,7 +276,8 @@ def _check_distinct(members: tuple[Member, ...]) -> None:
             if place in taken:
                 raise RequestError(
                     f"{in_url(member.host)}:{port} is given twice, for {taken[place]} and "
-                    f"{member.name}: every node needs two ports of its own, for clients and logs"
+                    f"{member.name}: every node needs two ports of its own, one for clients and "
+                    "one for logs"
                 )
             taken[place] = member.name
 
@@ -284,8 +286,8 @@ def _check_reachable(members: tuple[Member, ...]) -> None:
     here = [member for member in members if is_loopback(member.host)]
     if here and len(here) < len(members):
         raise RequestError(
-            f"{here[0].host} can be reached only from the same machine, and other nodes are "
-            f"elsewhere: give the address at which they reach {here[0].name}"
+            f"{here[0].host} can be reached only from the same machine, and other nodes are on "
+            f"other machines: specify the address at which they can reach {here[0].name}"
         )
 
 

@@ -93,7 +93,7 @@ class Peers:
             return
         raise Unavailable(
             f"no other node can provide its copy of store {store_id!r} at the moment: try again "
-            "when the others run"
+            "when the other nodes are running"
         )
 
     def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:

@@ -92,7 +92,7 @@ class KeySource:
         except Exception as error:  # a function of the user may raise anything
             raise AccessDenied(
                 f"the key of store {store_id!r} could not be read from {self._where} "
-                f"({type(error).__name__}): correct that, then call again"
+                f"({type(error).__name__}): correct the cause, then try again"
             ) from error
         return _parsed(found, f"the value from {self._where} for store {store_id!r}")
 
@@ -127,7 +127,7 @@ class KeySource:
         missing = f"store {store_id!r} has no key in {self._where}"
         if self._required:
             raise AccessDenied(
-                f"{missing}, but encryption is required: create one with `pyesdb key new`"
+                f"{missing}, but encryption is required: create a key with `pyesdb key new`"
             )
         if self._required is None and not callable(self._given):
             warnings.warn(

@@ -65,7 +65,7 @@ def check_not_an_address(path: str) -> None:
     if os.path.isdir(path):
         state = (
             "The working directory has a directory of that name, which may hold events that the "
-            "server lacks. Rename it, then export them"
+            "server lacks. Rename it, then export the events"
         )
     elif re.search(_CERTAIN, text):
         state = "Nothing was created"
@@ -81,7 +81,7 @@ def check_local_file(path: str) -> None:
     """
     if looks_like_an_address(path) and not os.path.isdir(os.path.dirname(path) or "."):
         raise RequestError(
-            "The path of the file is an address. Nothing was read or written. Give a local path."
+            "The path of the file is an address. Nothing was read or written. Use a local path."
         )
 
 
@@ -96,8 +96,8 @@ def _mistake(path: str, text: str) -> str:
     if not text.lower().startswith("pyesdb://"):
         if "pyesdb:/" in text.lower():
             return (
-                "the address of a server was changed into a path, for example by pathlib. Give it "
-                "as plain text that begins with pyesdb://"
+                "the address of a server was changed into a path, for example by pathlib. Pass the "
+                "address as plain text that begins with pyesdb://"
             )
         return "this looks like the address of a server. Write it as pyesdb://[TOKEN@]HOST[:PORT]"
     if text != path:

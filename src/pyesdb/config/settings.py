@@ -52,8 +52,8 @@ def _dedup_window(value: object) -> float:
     found = seconds(value, "dedup_window")
     if found < limits.DEDUP_WINDOW_MIN_S:
         raise InvalidConfig(
-            f"dedup_window must be at least {limits.DEDUP_WINDOW_MIN_S:.0f} s, not {found:g}: "
-            "a repeated command must find its record"
+            f"dedup_window must be at least {limits.DEDUP_WINDOW_MIN_S:.0f} s, not {found:g}: a "
+            "command's record must still exist when the command is repeated"
         )
     return found
 

@@ -244,8 +244,8 @@ def _reread(order: Order[S], fold: Fold[S], result: Result) -> Generator[Step, A
         yield Reread(fold, result)
     except Exception as error:
         error.add_note(
-            f"the decision is stored (command id {order.command_id}); the error came afterwards, "
-            "while its events were folded into the state: do not repeat the decision"
+            f"the decision is stored (command id {order.command_id}); the error occurred "
+            "afterwards, while its events were folded into the state: do not repeat the decision"
         )
         raise
 

@@ -110,8 +110,8 @@ class Keeping(Generic[S]):
         if kind not in self._kinds:
             known = ", ".join(sorted(self._kinds))
             raise RequestError(
-                f"the state is a {name_of(type(state))}, but snapshots can have {known}: annotate "
-                "evolve with its return type"
+                f"the state is a {name_of(type(state))}, but the type for snapshots is {known}: "
+                "annotate evolve with its return type"
             )
         data = {"kind": kind, "state": state}
         encoded = encoding.encode(data, "the state")

@@ -124,8 +124,8 @@ def _same(first: pyesdb.RecordedEvent, source: Source) -> bool:
     if first.json()["source"] == source.name:
         return True
     raise click.UsageError(
-        f"this directory has the demo with other {first.json()['title']}. Use another directory "
-        "for --data"
+        f"this directory contains a demo that was loaded with different {first.json()['title']}. "
+        "Use another directory for --data"
     )
 
 

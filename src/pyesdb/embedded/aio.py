@@ -47,7 +47,7 @@ class Cancellable:
     def check(self) -> None:
         """Raise Unavailable if the call was cancelled."""
         if self._ended.is_set():
-            raise Unavailable("the call was cancelled: call it again")
+            raise Unavailable("the call was cancelled: try again")
 
     def end(self) -> None:
         """Nobody waits for the work any more."""

@@ -195,7 +195,7 @@ class EmbeddedDatabase:
                 | a.SetCopyAside()
             ):
                 raise RequestError(
-                    "this database does not belong to a cluster: give the address of a node, "
+                    "this database does not belong to a cluster: use the address of a node, "
                     "pyesdb://HOST"
                 )
             case a.VerifyCatalog():

@@ -114,7 +114,7 @@ def closed_target(
     """A directory that is not opened, and the keys of its stores; raises InvalidTarget."""
     place = parse(target)
     if place == ":memory:":
-        raise InvalidTarget('":memory:" has no files to work on: give a directory')
+        raise InvalidTarget('":memory:" has no files to work on: specify a directory')
     loaded = load(config, os.environ)
     keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
     base = directory(place, depth=2)
@@ -137,8 +137,8 @@ def directory(place: str, depth: int = 1) -> Path:
         return home
     if is_database(home):
         raise InvalidTarget(
-            f"{place} may mean {home} or {literal}, and there is a database in both: give the "
-            "full path of the one that is meant"
+            f"{place} may mean {home} or {literal}, and there is a database in both: specify the "
+            "full path of the intended directory"
         )
     move = f"mv {shlex.quote(str(literal))} {shlex.quote(str(home))}"
     warnings.warn(
@@ -156,7 +156,7 @@ def _refuse_variable(place: str) -> None:
     if found and found[1] in os.environ:
         raise InvalidTarget(
             f"{place} begins with the variable {found[1]}, which only a shell expands: write the "
-            "path itself, or ~ for the home directory"
+            "expanded path, or ~ for the home directory"
         )
 
 

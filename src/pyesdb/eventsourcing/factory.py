@@ -181,7 +181,7 @@ class PyesdbFactory(
         if named and named[1] != derived:
             raise OSError(
                 f"the address ends with a store, but the application {self.env.name!r} would use "
-                f"the store {derived!r}: set {key}, or give the address without a store"
+                f"the store {derived!r}: set {key}, or remove the store from the address"
             )
         return None
 
@@ -216,8 +216,8 @@ class PyesdbFactory(
             if name != key or os.environ.get(key) != value:
                 raise OSError(
                     f"{key} is not a setting of an application; its settings are "
-                    f"{', '.join(sorted(known))}. Set others for the whole process, or change the "
-                    "store with update_store"
+                    f"{', '.join(sorted(known))}. Configure other settings for the whole process, "
+                    "or change the store with update_store"
                 )
 
     def _originator_id_type(self) -> OriginatorIdType:

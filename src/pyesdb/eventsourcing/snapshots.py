@@ -45,7 +45,8 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
         del kwargs  # a snapshot has no tracking record
         if len(stored_events) > 1:
             raise NotSupportedError(
-                "snapshots are recorded one per call: several could not be stored atomically"
+                "only one snapshot can be recorded per call, because several cannot be stored "
+                "atomically"
             )
         for snapshot in stored_events:
             self._record(snapshot)
@@ -62,7 +63,8 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
         version = snapshot.originator_version - base
         if version < 0:
             raise IntegrityError(
-                f"version {snapshot.originator_version} of {stream!r} is before its first one"
+                f"version {snapshot.originator_version} of {stream!r} is lower than the "
+                "aggregate's first version"
             )
         try:
             self.store.read_snapshot(SOURCE, stream, version)
@@ -70,7 +72,8 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
             pass
         else:
             raise IntegrityError(
-                f"there is a snapshot of {stream!r} at version {snapshot.originator_version}"
+                f"there is already a snapshot of {stream!r} at version "
+                f"{snapshot.originator_version}"
             )
         self.store.record_snapshot(
             SOURCE,

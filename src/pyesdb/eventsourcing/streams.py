@@ -89,7 +89,7 @@ class Streams:
         except ValueError:
             raise DataError(
                 f"stream {stream!r:.80} of store {self.store.id!r} is not named by a UUID: set "
-                "ORIGINATOR_ID_TYPE=text, or give the application its own store"
+                "ORIGINATOR_ID_TYPE=text, or use a separate store for this application"
             ) from None
 
     # -- writing
@@ -187,11 +187,13 @@ class Streams:
                 return StreamState.NO_STREAM
             raise IntegrityError(
                 f"{stream!r} has no events in store {self.store.id!r}, so version {first} cannot "
-                f"be the next one: an aggregate starts with version {FIRST} or 0"
+                f"be appended: an aggregate starts with version {FIRST} or 0"
             )
         before = first - base - 1
         if before < -1:
-            raise IntegrityError(f"version {first} of {stream!r} is before its first one")
+            raise IntegrityError(
+                f"version {first} of {stream!r} is lower than the aggregate's first version"
+            )
         return StreamState.NO_STREAM if before < 0 else before
 
     # -- versions

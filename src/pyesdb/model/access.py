@@ -107,7 +107,9 @@ def check_grant(
 ) -> tuple[tuple[str, ...], tuple[Right, ...]]:
     """Check what a token may do, and return it in order; raises RequestError."""
     if isinstance(stores, str) or isinstance(may, str):
-        raise RequestError('stores and may are lists: stores=["tenant-*"], may=["read"]')
+        raise RequestError(
+            'the arguments stores and may must be lists: stores=["tenant-*"], may=["read"]'
+        )
     patterns, wanted = tuple(dict.fromkeys(stores)), set(may)
     for pattern in patterns:
         if not isinstance(pattern, str) or not _PATTERN.match(pattern):  # pyright: ignore[reportUnnecessaryIsInstance]
@@ -120,7 +122,9 @@ def check_grant(
     if not wanted or not patterns or len(patterns) > _PATTERNS_MAX:
         raise RequestError(f"a token needs 1-{_PATTERNS_MAX} store patterns and at least one right")
     if "admin" in wanted and "*" not in patterns:
-        raise RequestError('"admin" is a right on the whole database: give it with the stores "*"')
+        raise RequestError(
+            '"admin" is a right on the whole database: grant it only with the store pattern "*"'
+        )
     if calls_per_second is not None and not 0 < calls_per_second <= 1_000_000:
         raise RequestError("calls_per_second must be from 1 to 1,000,000")
     return patterns, tuple([right for right in RIGHTS if right in wanted])

@@ -195,7 +195,7 @@ def _clauses(clauses: tuple[Clause, ...], *, payload: bool) -> None:
         names += len(clause.streams or ()) + len(clause.types or ()) + len(clause.tags)
         others = (clause.payload, clause.stream_patterns, clause.type_patterns)
         if any(others) and not payload:
-            raise RequestError("a condition selects by types, tags and streams only")
+            raise RequestError("a condition can select only by types, tags and streams")
         patterns = (*clause.stream_patterns, *clause.type_patterns)
         if any(not 0 < len(text) <= limits.STREAM_NAME_BYTES_MAX for text in patterns):
             raise RequestError(f"a pattern must have 1-{limits.STREAM_NAME_BYTES_MAX} characters")
@@ -218,7 +218,9 @@ def _stream_metadata(changes: dict[str, int | bytes | None]) -> None:
         elif name in ("max_age", "max_count") and isinstance(value, int | None):
             _int(1 if value is None else value, name, least=int(name == "max_count"), most=_INT_MAX)
         else:
-            raise RequestError(f"a stream has no metadata {name!r:.60} of this type")
+            raise RequestError(
+                f"stream metadata {name!r:.60} is unknown, or its value has the wrong type"
+            )
 
 
 def _snapshot(command: c.RecordSnapshot) -> None:

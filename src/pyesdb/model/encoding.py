@@ -128,7 +128,7 @@ def _check_json(data: bytes, content_type: str, what: str) -> None:
     if why is not None:
         raise InvalidEvent(
             f"{what} is declared as {content_type} but is not JSON ({why}): {data[:40]!r}; correct "
-            f"it, or leave content_type out, which makes it {OCTETS}"
+            f"it, or omit content_type to store it as {OCTETS}"
         )
 
 

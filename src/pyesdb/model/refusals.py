@@ -39,8 +39,8 @@ NAMES = ("stream", "source", "name")
 """Fields that quote a name, which may be personal data. A scavenge empties them."""
 
 _ERASED = (
-    "this call was refused before, and the reason was erased since: read again, then call with a "
-    "new command_id"
+    "this call was refused before, and the reason was erased since then: read again, then call "
+    "with a new command_id"
 )
 
 
@@ -73,24 +73,24 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
     ),
     "stream_not_found": lambda f: f"there is no stream {f['stream']!r}",
     "stream_deleted": lambda f: (
-        f"stream {f['stream']!r} was deleted; append with ANY brings it back"
+        f"stream {f['stream']!r} was deleted; an append with ANY recreates it"
     ),
     "stream_tombstoned": lambda f: f"stream {f['stream']!r} was tombstoned: use another name",
     "limit_exceeded": _limit,
     "tracking_conflict": lambda f: (
         f"source {f['source']!r} is recorded up to {f['recorded']}, so {f['position']} is stored "
-        "already: continue after it"
+        "already: continue after the recorded position"
     ),
     "condition_failed": lambda f: (
         f"an event at position {f['position']} matches the condition: read the events and decide "
         "again"
     ),
     "command_mismatch": lambda _: (
-        "this command id already succeeded with other content: use a new id (each new NewEvent "
-        "has a new id: repeat the call with the same NewEvents, or give them ids)"
+        "this command id already succeeded with other content: use a new id (each new NewEvent has "
+        "a new id: repeat the call with the same NewEvents, or set their ids explicitly)"
     ),
     "deadline_exceeded": lambda _: (
-        "the command arrived more than 120 s after it was made: nothing was stored, call again"
+        "the command arrived more than 120 s after it was created: nothing was stored; try again"
     ),
     "store_removed": lambda _: "the store was removed",
     "store_frozen": lambda _: "the store is frozen: it is read-only until you call thaw_store()",

@@ -136,7 +136,7 @@ def _named(names: Iterable[object], check: Callable[[object], str], what: str) -
     except TypeError:
         raise InvalidSelector(f"{what} names must be strings") from None
     if not found:
-        raise InvalidSelector(f"name at least one {what}, or use select.everything")
+        raise InvalidSelector(f"specify at least one {what}, or use select.everything")
     return found
 
 
@@ -179,7 +179,7 @@ class select:  # noqa: N801  (binding name: a namespace)
     def tags(*tags: str) -> Selector:
         """Events that carry all of these tags."""
         if not tags:
-            raise InvalidSelector("name at least one tag, or use select.everything")
+            raise InvalidSelector("specify at least one tag, or use select.everything")
         return Selector((Clause(tags=_tags(tags)),))
 
     @staticmethod
@@ -189,7 +189,7 @@ class select:  # noqa: N801  (binding name: a namespace)
         A pattern with text before its first * uses an index. Any other is a full scan.
         """
         if stream is None and type is None:
-            raise InvalidSelector("give a pattern for stream or type")
+            raise InvalidSelector("specify a pattern for stream or type")
         return Selector((Clause(stream_patterns=_pattern(stream), type_patterns=_pattern(type)),))
 
     @staticmethod
@@ -267,8 +267,8 @@ class AppendCondition:
         for clause in selector.clauses:
             if clause.payload or clause.stream_patterns or clause.type_patterns:
                 raise InvalidSelector(
-                    "a condition selects by types, tags and streams; patterns and payload fields "
-                    "cannot be checked while an append holds the store"
+                    "a condition can select only by types, tags and streams; patterns and payload "
+                    "fields cannot be checked while an append holds the store's write lock"
                 )
         if after is not None and (type(after) is not int or not 0 <= after < limits.POSITION_MAX):
             raise InvalidSelector(f"after must be a position (0, 1, 2, ...), not {after!r:.60}")

@@ -185,7 +185,9 @@ def checked_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
         if name not in _CHECKS:
             near = get_close_matches(name, _CHECKS, 1, 0.4)
             hint = (
-                f"; did you mean {near[0]!r}?" if near else f": it is one of {', '.join(_CHECKS)}"
+                f"; did you mean {near[0]!r}?"
+                if near
+                else f": the settings are {', '.join(_CHECKS)}"
             )
             raise InvalidConfig(f"a subscription has no setting {name!r}{hint}")
         found[name] = _CHECKS[name](value)

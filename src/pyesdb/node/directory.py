@@ -136,7 +136,7 @@ def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
     if found.format == CLUSTERED and not clustered:
         raise AccessDenied(
             f"{base} belongs to a node of a cluster ({MARKER}): use its server, pyesdb://HOST, and "
-            "`pyesdb store backup` for a copy that opens everywhere"
+            "`pyesdb store backup` for a copy that can be restored anywhere"
         )
     return found
 
@@ -149,8 +149,8 @@ def join(base: Path, database: str) -> None:
     found = _marker(base) or _make(base, Marker(CLUSTERED, database))
     if found != Marker(CLUSTERED, database):
         raise InvalidTarget(
-            f"{base} holds another database than this cluster. Start a new node with an empty "
-            "directory"
+            f"{base} holds a database that does not belong to this cluster. Start a new node with "
+            "an empty directory"
         )
 
 
@@ -309,7 +309,8 @@ def locked_by(base: Path, lock: LockFile) -> DatabaseLocked:
         pass
     return DatabaseLocked(
         f"{base} is in use by process {holder.pid} on {holder.host} ({holder.command}), and one of "
-        "the two opens is exclusive: stop it, or open without exclusive=True on both sides",
+        "the two processes needs exclusive access: stop it, or open without exclusive=True in both "
+        "processes",
         pid=holder.pid,
         host=holder.host,
         command=holder.command,

@@ -65,8 +65,8 @@ def check(base: Path, *, exists: bool, allowed: bool) -> None:
         )
         return
     raise UnsafeFileSystem(
-        f"{risk}: choose a local disk (in a container, a volume instead of a bind mount), or take "
-        'the risk with the setting file_system="any" (PYESDB_FILE_SYSTEM=any)'
+        f"{risk}: choose a local disk (in a container, a volume instead of a bind mount), or "
+        'accept the risk with the setting file_system="any" (PYESDB_FILE_SYSTEM=any)'
     )
 
 

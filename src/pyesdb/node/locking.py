@@ -107,6 +107,6 @@ def _timeout(lock: LockFile) -> Unavailable:
     if pid is None:
         return Unavailable("The store is busy. Try again.")
     return Unavailable(
-        f"Process {pid} ({command_of(pid)}) holds the lock of the store. Wait for it or stop it, "
-        "then try again."
+        f"Process {pid} ({command_of(pid)}) holds the lock of the store. Wait for that process or "
+        "stop it, then try again."
     )

@@ -68,10 +68,10 @@ def back_up(
     if type(keep) is not int or keep < 1:
         raise pyesdb.InvalidConfig(f"keep must be an int of at least 1, not {keep!r:.60}")
     if isinstance(stores, (str, bytes)):
-        raise pyesdb.RequestError("stores must be a list of ids, not one str")
+        raise pyesdb.RequestError("stores must be a list of ids, not a single str")
     if looks_like_an_address(str(fspath(directory))):
         raise pyesdb.RequestError(
-            "The directory for backups is an address. Nothing was written. Give a local path."
+            "The directory for backups is an address. Nothing was written. Use a local path."
         )
     ids = list(db.list_stores()) if stores is None else list(stores)
     for store_id in ids if stores is not None else ():

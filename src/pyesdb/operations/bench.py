@@ -97,7 +97,7 @@ def measure(
     place = Path(os.path.realpath(os.fspath(directory)))
     if not place.is_dir():
         raise pyesdb.InvalidTarget(
-            f"{os.fspath(directory)} is not a directory: name one on the disk to measure"
+            f"{os.fspath(directory)} is not a directory: specify a directory on the disk to measure"
         )
     others = Others()
     with scratch(place) as folder, ExitStack() as stack:
@@ -240,7 +240,7 @@ def _check_space(place: Path, wanted: float) -> None:
     if free < SPACE_LEFT + wanted:
         raise pyesdb.DiskFull(
             f"{free >> 20:,} MiB are free at {place}, but the benchmark may need "
-            f"{int(SPACE_LEFT + wanted) >> 20:,} MiB: nothing was left in the directory. Free "
+            f"{int(SPACE_LEFT + wanted) >> 20:,} MiB: no files were left in the directory. Free "
             "some space, or measure for fewer seconds"
         )
 

@@ -118,6 +118,6 @@ def read(directory: Path, database: str) -> CatalogRecord | None:
 def _damaged(path: Path, reason: str) -> pyesdb.Corrupt:
     return pyesdb.Corrupt(
         f"The record of templates and access tokens, {path}, is damaged ({reason}). Nothing was "
-        "restored. Replace the file with an intact copy. Or move it away to restore the stores "
-        "alone, and add access tokens before you start a server."
+        "restored. Replace the file with an intact copy. Alternatively, move the file away to "
+        "restore only the stores, and add access tokens before you start a server."
     )

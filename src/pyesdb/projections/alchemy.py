@@ -142,7 +142,7 @@ class AlchemyModel:
             await settled(self._connection.rollback())
             raise pyesdb.RequestError(
                 "with isolation_level='AUTOCOMMIT' every statement is a transaction of its own: "
-                "pass an engine without it"
+                "pass an engine without this setting"
             )
         schema = await self.fetch(postgres.SCHEMA)
         key = postgres.lock_key(schema[0], name, store)

@@ -129,8 +129,8 @@ class Checkpoint:
         """The error if another projector is running."""
         by = f" (last started by {owner})" if owner else ""
         return pyesdb.ProjectionBusy(
-            f"projection {self._key['name']!r} of store {self._key['store']!r}: {why}{by}; "
-            "let the other one run, or stop it first",
+            f"projection {self._key['name']!r} of store {self._key['store']!r}: {why}{by}; let the "
+            "other projector run, or stop it first",
             projection=self._key["name"],
             store=self._key["store"],
         )

@@ -37,7 +37,7 @@ class Declared:
     ) -> None:
         if not isinstance(name, str) or not name.isprintable() or not 0 < len(name) <= NAME_MAX:  # pyright: ignore[reportUnnecessaryIsInstance]
             raise pyesdb.RequestError(
-                f"a projection's name is 1-{NAME_MAX} printable characters, not {name!r:.60}"
+                f"a projection's name must have 1-{NAME_MAX} printable characters, not {name!r:.60}"
             )
         if select is not None and not isinstance(select, pyesdb.Selector):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise pyesdb.InvalidSelector(
@@ -155,8 +155,8 @@ class Declared:
         """The hook registered by `reset`, and whether it takes the store's id. RequestError."""
         if self._reset is None:
             raise pyesdb.RequestError(
-                f"projection {self.name!r} has no hook that empties its tables: register one with "
-                "`reset`, otherwise a rebuild would count every event twice"
+                f"projection {self.name!r} has no hook that empties its tables: register a hook "
+                "with `reset`. Without it, a rebuild would apply every event twice"
             )
         return self._reset, _takes_store(self._reset)
 

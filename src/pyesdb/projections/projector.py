@@ -339,8 +339,8 @@ class Work:
                 return position
         except pyesdb.HistoryChanged:
             raise pyesdb.HistoryChanged(
-                f"{self._what} is at {position}, but the store ends at {head}: it has lost events "
-                "that were projected, so rebuild() the projection"
+                f"{self._what} is at {position}, but the store ends at {head}: the store has lost "
+                "events that were projected, so rebuild() the projection"
             ) from None
 
     # -- events

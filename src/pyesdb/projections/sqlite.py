@@ -39,7 +39,7 @@ _WRITING = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE}
 """Actions that write. Creating or dropping a table is a write into the table of tables."""
 
 HINT = (
-    "handlers and hooks must not begin or end a transaction, and executescript() does: pass each "
+    "handlers and hooks must not begin or end a transaction, but executescript() does: pass each "
     "statement to execute()"
 )
 
@@ -92,8 +92,8 @@ class Place:
         if found != self._inode:
             raise pyesdb.Ended(
                 f"the file of the read model, {self._file!r}, was replaced or removed while a "
-                "projection ran: what it has committed is in the old file; run it again, and it "
-                "continues from the new file's checkpoint"
+                "projection ran: the committed changes are in the old file. Run the projection "
+                "again to continue from the new file's checkpoint"
             )
 
 

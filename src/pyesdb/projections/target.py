@@ -42,7 +42,8 @@ def _path(target: "str | os.PathLike[Any]") -> str:
     path: object = os.fspath(target)
     if not isinstance(path, str) or not path or path == ":memory:" or "\0" in path:
         raise pyesdb.RequestError(
-            f"the read model must be a file, not {path!r}: pass a connection for one in memory"
+            f"the read model must be a file, not {path!r}: for an in-memory database, pass a "
+            "connection"
         )
     return path
 
@@ -80,8 +81,8 @@ def _foreign(target: Target, *, is_async: bool) -> ReadModel:
                 f"{type(target).__name__} cannot be used with this class: use {half}"
             )
     raise pyesdb.RequestError(
-        f"{type(target).__name__} is not a read model: pass a path, a connection of sqlite3 or "
-        "psycopg, a psycopg pool, or an engine of SQLAlchemy"
+        f"{type(target).__name__} is not a read model: pass a path, a sqlite3 or psycopg "
+        "connection, a psycopg pool, or a SQLAlchemy engine"
     )
 
 

@@ -72,8 +72,8 @@ def listen(host: str, port: int) -> Listener:
         found.close()
         raise RequestError(
             f"the server cannot listen on {host}, port {port}: "
-            f"{getattr(error, 'strerror', None) or error}. Give another --host or --port, or stop "
-            "what listens there"
+            f"{getattr(error, 'strerror', None) or error}. Specify another --host or --port, or "
+            "stop the process that uses this port"
         ) from None
     return found
 

@@ -91,8 +91,8 @@ class FileSnapshot:
         """Raise Unavailable if pages of several moments may have been read; a retry succeeds."""
         if self._still and not files.never_written(self.path):
             raise Unavailable(
-                f"{self.path} was opened for writing for the first time, by another process, while "
-                "it was read: try again"
+                f"{self.path} was being read when another process opened it for writing for the "
+                "first time: try again"
             )
 
     def close(self) -> None:

@@ -120,7 +120,7 @@ def require(path: Path | None = None) -> None:
         what = "encrypted stores" if path is None else f"{path} is encrypted: such stores"
         raise AccessDenied(
             f"{what} need apsw with SQLite3 Multiple Ciphers, and the apsw of this Python "
-            f"({apsw.apsw_version()}) has none: run `{remedy()}`, then start again"
+            f"({apsw.apsw_version()}) does not include it: run `{remedy()}`, then start again"
         )
 
 

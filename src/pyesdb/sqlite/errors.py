@@ -69,8 +69,8 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
             return Corrupt(f"{path}: a page does not match its checksum: restore a backup")
         case apsw.ReadOnlyError() if index_is_not_ready(error):
             return Unavailable(
-                f"{path} is being opened for writing by another process: try again. If this "
-                "lasts, open the database once without read_only"
+                f"{path} is being opened for writing by another process: try again. If the error "
+                "persists, open the database once without read_only"
             )
         case apsw.ReadOnlyError() | apsw.PermissionsError() | apsw.AuthError() | PermissionError():
             return AccessDenied(f"{path} cannot be written: check its owner and mode ({error})")

@@ -67,8 +67,8 @@ class CopyCheck:
                 return Corrupt(
                     f"{self._path} was copied while it was in use, and the copy is inconsistent "
                     f"({problem}): make another copy with `pyesdb store backup --all --dir "
-                    "DIRECTORY`, or while no process has the database open. To read what this "
-                    "copy has, open it with read_only=True"
+                    "DIRECTORY`, or while no process has the database open. To read the contents "
+                    "of this copy, open it with read_only=True"
                 )
         if recorded != found:
             self._write(lock, found)

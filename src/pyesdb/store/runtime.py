@@ -199,8 +199,8 @@ class StoreRuntime:
     def _not_confirmed(self) -> LeaderUnavailable:
         """The error for a barrier whose outcome is unknown: its caller has sent nothing."""
         return LeaderUnavailable(
-            f"This node cannot confirm that it has all of store {self.store_id!r}, because its log "
-            "does not answer. Nothing was stored. Try again later."
+            f"This node cannot confirm that its copy of store {self.store_id!r} is up to date, "
+            "because the store's log does not answer. Nothing was stored. Try again later."
         )
 
     def barrier(self) -> None:

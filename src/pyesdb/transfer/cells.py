@@ -166,7 +166,7 @@ def json_text(text: str, name: str) -> bytes:
     """The JSON in a text column."""
     data = text.encode()
     if not is_json_text(data):
-        advice = "a text is stored unchanged if content_type is a text type, like text/plain"
+        advice = "text is stored unchanged if content_type is a text type, like text/plain"
         if text.lstrip()[:2] in ("{'", "['"):
             advice = "this is how Python prints a dict or list; use json.dumps to write JSON"
         raise pyesdb.InvalidEvent(f"{name} is text but not JSON: {text!r:.60}; {advice}")

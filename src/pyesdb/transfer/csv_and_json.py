@@ -251,7 +251,7 @@ def own_texts(raw: bytes, new: NewId) -> Row:
             "JSON"
         )
     if (cells.text("data") or "").startswith(("b'", 'b"')):
-        raise pyesdb.InvalidEvent("data is bytes as Python prints them: decode the column first")
+        raise pyesdb.InvalidEvent("data is bytes in Python's printed form: decode the column first")
     cells.needed("stream")
     return _own_row(_from_database(cells, "text"), new)
 
@@ -285,8 +285,9 @@ def _from_database(cells: Cells, columns: Literal["json", "text"] | None) -> exp
             data = json_text(text, "data")
         elif is_json_text(text.encode()):
             raise pyesdb.InvalidEvent(
-                f"data is a text that contains JSON ({text!r:.60}), and it is unclear which of "
-                "them is meant; for the JSON: jq -c '.data |= fromjson' FILE | pyesdb import -"
+                f"data is a text that contains JSON ({text!r:.60}), and it is unclear whether the "
+                "text or the JSON is meant; to import the JSON, run: jq -c '.data |= fromjson' "
+                "FILE | pyesdb import -"
             )
     packed = cells.text("data_base64")
     return export_format.Line(

@@ -110,7 +110,7 @@ class Writer:
         if recorded > self.recorded:
             raise pyesdb.TrackingConflict(
                 f"another import of {self.source!r} is running and has stored up to {recorded}: "
-                "wait until it ends, then repeat this one; each event is stored once",
+                "wait until it ends, then repeat this import; each event is stored once",
                 source=self.source,
                 position=self.recorded,
                 recorded=recorded,

@@ -42,7 +42,7 @@ def writing(target: Place, *, overwrite: bool) -> Generator[BinaryIO]:
             yield file
         return
     if not overwrite and os.path.lexists(path):
-        raise pyesdb.RequestError(f"{path} exists: give another name, or overwrite=True")
+        raise pyesdb.RequestError(f"{path} exists: choose another name, or pass overwrite=True")
     path = os.path.realpath(path)
     refuse_own(path)
     folder, name = os.path.split(path)
@@ -100,7 +100,9 @@ def refuse_own(path: str) -> None:
     place = Path(path)
     for base in place.parents:
         if place.relative_to(base).parts[0] in _OWN and (base / "pyesdb.json").is_file():
-            raise pyesdb.RequestError(f"{path} is one of a database's own files: give another name")
+            raise pyesdb.RequestError(
+                f"{path} is one of a database's own files: choose another name"
+            )
 
 
 def _sync_folder(folder: str) -> None:

@@ -133,7 +133,7 @@ def _kurrent(cells: Cells) -> Row:
     type_ = cells.needed("event_type", "type")
     if stream.startswith("$") or type_.startswith("$"):
         raise pyesdb.InvalidEvent(
-            f"{type_!r} of {stream!r} is a system event of KurrentDB: leave out those whose stream "
+            f"{type_!r} of {stream!r} is a system event of KurrentDB: omit the events whose stream "
             "or type begins with $"
         )
     metadata, content_type = cells.content("metadata", "meta_data", "custom_metadata")

@@ -16,7 +16,7 @@ from pyesdb.transfer.errors import InvalidExport, TruncatedExport
 from pyesdb.transfer.reading import Lines
 from pyesdb.transfer.visible import visible
 
-_TOO_OLD = "it was written by a newer version of pyesdb: update this one"
+_TOO_OLD = "it was written by a newer version of pyesdb: upgrade pyesdb"
 
 
 class Arrival(NamedTuple):
@@ -169,8 +169,8 @@ class ExportFile:
             raise self._broken(error) from None
         if (found.pyesdb_export_end, found.blake2b) != (count, digest):
             raise self.lines.invalid(
-                f"the file was changed after it was written: it has {count:,} events, "
-                f"{found.pyesdb_export_end:,} were written, or their digest differs: export it "
+                f"the file was changed after it was written: the number of events ({count:,} "
+                f"found, {found.pyesdb_export_end:,} written) or their digest differs: export it "
                 "again"
             )
         if not all(line.isspace() for line in self.lines):

@@ -110,9 +110,7 @@ class Codec:
 
     def _unfit(self, event: NewEvent, error: BaseException) -> InvalidEvent:
         reason = f"{type(error).__name__}: {error}"
-        return self._refused(
-            event, reason, "give every field a value of the type it is annotated with"
-        )
+        return self._refused(event, reason, "set every field to a value of its annotated type")
 
     def _refused(self, event: NewEvent, reason: str, advice: str) -> InvalidEvent:
         return InvalidEvent(
@@ -132,8 +130,8 @@ class Codec:
                 event,
                 stored,
                 f"{_where(event)} has schema_version {stored}, and {name_of(self.cls)} is "
-                f"registered at version {self.version}: newer code wrote it; use that code, or "
-                "register the newer class. Its data is in event.data",
+                f"registered at version {self.version}: newer code wrote it; read it with that "
+                "code, or register the newer class. The event's data is in event.data",
             )
         return stored
 
@@ -159,8 +157,8 @@ class Codec:
             event,
             stored,
             f"{_where(event)}{version} cannot be decoded as a {name_of(self.cls)} of version "
-            f"{self.version}: {reason}. Correct the class or its upcasters; its data is in "
-            "event.data, and event.json() decodes it without them",
+            f"{self.version}: {reason}. Correct the class or its upcasters; the stored data is in "
+            "event.data, and event.json() decodes it without the class",
         )
 
 
@@ -188,15 +186,14 @@ def _pydantic(cls: Any) -> Callable[[bytes], Any]:
     if cls.model_config.get("extra") == "forbid" and cls.model_computed_fields:
         computed = ", ".join(cls.model_computed_fields)
         raise NoCodec(
-            f"{name_of(cls)} forbids extra fields and stores computed ones ({computed}), so it "
+            f"{name_of(cls)} forbids extra fields and stores computed fields ({computed}), so it "
             'could not be read back: allow extra fields (extra="ignore")'
         )
     fields: dict[str, Any] = cls.model_fields
     if lost := [name for name, field in fields.items() if field.exclude and field.is_required()]:
         raise NoCodec(
             f"{name_of(cls)} does not store fields that it requires ({', '.join(lost)}: "
-            "exclude=True), so it "
-            "could not be read back: give it a default"
+            "exclude=True), so it could not be read back: give each of these fields a default"
         )
     aliased = [name for name, field in fields.items() if field.validation_alias]
     if aliased and not reads_names(cls) and not cls.model_config.get("populate_by_name"):
@@ -215,8 +212,9 @@ def _msgspec(cls: type) -> Callable[[bytes], Any]:
         reason = str(error).partition("\n")[0] or type(error).__name__
         if "takes_self" in reason:
             reason = (
-                "a default in it is computed from the object (`@field.default` or takes_self=True "
-                "of attrs). Give the field a plain default, and set it in __attrs_post_init__"
+                "the default of a field is computed from the instance (`@field.default` or "
+                "takes_self=True of attrs). Give the field a plain default, and set it in "
+                "__attrs_post_init__"
             )
         raise NoCodec(
             f"objects of {name_of(cls)} cannot be created from stored data: {reason}"

@@ -118,7 +118,7 @@ def _changed(back: object, given: object, where: Path) -> Difference:
     if isinstance(given, datetime) and (given.utcoffset() or _MINUTE) % _MINUTE:
         advice = f"give {field} in UTC, because JSON has time zones of whole minutes only"
     elif new == old:
-        advice = f"let the class keep {field} unchanged when an object is created again"
+        advice = f"make the class keep {field} unchanged when an object is created again"
     elif _kind(type(back)) and _kind(type(given)):
         advice = f"annotate {field} with {old}; among several classes, give each a discriminator"
     else:

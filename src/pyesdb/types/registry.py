@@ -64,7 +64,7 @@ class EventTypes:
 
         def registered(function: F) -> F:
             if not callable(function):
-                raise RequestError(f"an upcaster is a function, not {function!r:.60}")
+                raise RequestError(f"an upcaster must be a function, not {function!r:.60}")
             with self._lock:
                 if (name, from_version, function) not in self._upcasters:
                     self._upcasters.append((name, from_version, function))
@@ -175,7 +175,9 @@ class _Resolving:
             if len(found) > 1:
                 which = ", ".join(f"{name_of(cls)} at version {n}" for cls, n in found)
                 again = len({name_of(cls) for cls, _ in found}) < len(found)
-                advice = "create a new EventTypes where its class is created again" if again else ""
+                advice = (
+                    "create a new EventTypes wherever the event class is redefined" if again else ""
+                )
                 self._problem(
                     f"event type {name!r} is registered more than once ({which}): "
                     f"{advice or 'keep one'}"
@@ -214,7 +216,8 @@ class _Resolving:
                 )
             elif start in chains[name]:
                 self._problem(
-                    f"{where}: {called(chains[name][start])} converts the same version: keep one"
+                    f"{where}: {called(chains[name][start])} converts the same version: keep only "
+                    "one of the two upcasters"
                 )
             else:
                 chains[name][start] = function

@@ -81,23 +81,25 @@ class Resolved:
             if stated == codec.version:
                 return event
             raise InvalidEvent(
-                f"the event {event.type!r} is created from a {name_of(codec.cls)}, registered at "
-                f"version {codec.version}, but its metadata has schema_version {stated}: leave it "
-                "out"
+                f"the event {event.type!r} was created from a {name_of(codec.cls)}, registered at "
+                f"version {codec.version}, but its metadata has schema_version {stated}: remove "
+                "schema_version from the metadata"
             )
         if cls is not None and cls in self._by_class:
             raise InvalidEvent(
-                f"the event {event.type!r} is created from a {name_of(cls)}, but {event.type!r} is "
-                f"registered for {name_of(codec.cls)}: append the object itself, or use its name"
+                f"the event {event.type!r} was created from a {name_of(cls)}, but {event.type!r} "
+                f"is registered for {name_of(codec.cls)}: append the object itself, or use the "
+                "event type that is registered for its class"
             )
         if cls is not None and (base := self._base_of(cls)):
             raise _only_its_base(cls, base)
         if (stated or 1) > codec.version or (stated is None and codec.version > 1):
             raise InvalidEvent(
-                f"event type {event.type!r} is registered at version {codec.version}, and this "
-                f"event {'does not say its version' if stated is None else f'says {stated}'}: "
-                f"append a {name_of(codec.cls)}, or put its version, 1 to {codec.version}, into "
-                "the metadata as schema_version"
+                f"event type {event.type!r} is registered at version {codec.version}, but this "
+                "event "
+                f"{'has no schema_version' if stated is None else f'has schema_version {stated}'}: "
+                f"append a {name_of(codec.cls)}, or set schema_version in the metadata to the "
+                f"event's version (1 to {codec.version})"
             )
         return event
 
@@ -133,9 +135,8 @@ class Resolved:
 
 def _only_its_base(cls: type, base: type) -> InvalidEvent:
     return InvalidEvent(
-        f"{name_of(cls)} is not registered, only its base {name_of(base)} is: the fields that it "
-        "adds would "
-        "be lost when it is read; register it, too"
+        f"{name_of(cls)} is not registered, only its base {name_of(base)} is: the fields of the "
+        "subclass would be lost when the event is read. Register the subclass too"
     )
 
 

@@ -128,7 +128,8 @@ def _reading(*files: Path | None) -> Generator[None]:
     except (OSError, ValueError) as error:
         names = ", ".join([str(file) for file in dict.fromkeys(files) if file is not None])
         raise RequestError(
-            f"{names}: {error}. Give certificates and the key as PEM files, without a password"
+            f"{names}: {error}. Provide the certificates and the key as PEM files, without a "
+            "password"
         ) from None
 
 

@@ -85,7 +85,7 @@ def test_copies_that_a_cluster_cannot_have_are_refused(
         ("a=h,b=i,a=j", "two nodes have the name 'a'"),
         ("a=h,b=i,c=H:2116:2117", "H:2116 is given twice, for a and c"),
         ("a=h,b=i", "a cluster of 2 nodes stops as soon as one of them fails.*use 1 or 3 nodes"),
-        ("a=h,b=i,c=j,d=k", "of 4 nodes survives no more failures than one of 3.*use 3 or 5"),
+        ("a=h,b=i,c=j,d=k", "of 4 nodes survives no more failures than a cluster of 3.*use 3 or 5"),
     ],
 )
 def test_nodes_that_cannot_form_a_cluster_are_refused(text: str, said: str) -> None:

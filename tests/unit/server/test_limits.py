@@ -181,12 +181,12 @@ def test_connections_are_limited_and_one_token_gets_half(
     with ExitStack() as stack:
         for _ in range(2):
             stack.enter_context(pyesdb.open(server.url(token)))
-        with pytest.raises(pyesdb.Unavailable, match="half of what the server takes"):
+        with pytest.raises(pyesdb.Unavailable, match="half of the server's limit"):
             pyesdb.open(server.url(token))
         for _ in range(2):
             stack.enter_context(pyesdb.open(server.url(other)))
         third = operations.add_token(database, "third", stores=["*"], may=["read"])
-        with pytest.raises(pyesdb.Unavailable, match="as many connections as it takes"):
+        with pytest.raises(pyesdb.Unavailable, match="reached its connection limit"):
             pyesdb.open(server.url(third))
 
 
@@ -320,4 +320,4 @@ def test_watched_subscriptions_are_limited_in_all_stores_together(
                     elif isinstance(each, m.Failed):
                         ended[each.n] = each.message
     assert (ended[1], ended[2]) == ("", "")
-    assert "may watch 4,096" in ended[3]
+    assert "may watch at most 4,096" in ended[3]

@@ -224,6 +224,6 @@ def test_it_is_refused_when_others_can_read_it(
     if accepted:
         assert asyncio.run(asked).may("admin", "$system")
     else:
-        with pytest.raises(pyesdb.AccessDenied, match="give all nodes a new one"):
+        with pytest.raises(pyesdb.AccessDenied, match="configure a new secret on all nodes"):
             asyncio.run(asked)
     tokens.close()

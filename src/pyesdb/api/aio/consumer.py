@@ -70,7 +70,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
 
     def _started(self) -> ConsumerSteps:
         if self._steps is None:
-            raise RequestError("the consumer has not started: it has delivered nothing yet")
+            raise RequestError("the consumer has not started, so it has delivered no events yet")
         return self._steps
 
     async def _start(self) -> ConsumerSteps:

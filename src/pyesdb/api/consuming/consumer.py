@@ -174,7 +174,7 @@ class ConsumerSteps(Claims):
         if full and in_flight.held and in_flight.all_held_by(self._asking):
             raise WindowFull(
                 f"all {len(in_flight.held)} events of this consumer's window are unsettled, and "
-                "their holders are asking for more: settle some first (ack, nack), or consume "
+                "the code that holds them asks for more: ack or nack some events first, or consume "
                 "with a larger window"
             )
 
@@ -355,8 +355,8 @@ class ConsumerSteps(Claims):
     def _check_not_closed(self) -> None:
         if self.closed:
             raise RequestError(
-                "the consumer is closed: the events that it held were returned and are delivered "
-                "again, so it is too late to settle them"
+                "the consumer is closed: its events were released and will be delivered again, so "
+                "it is too late to ack or nack them"
             )
         if self.in_flight.closed:  # the database closed: nothing can be stored any more
             self._check_open()
@@ -419,7 +419,8 @@ class ConsumerSteps(Claims):
             why = self.store.blocked_by()
             raise DeadlineExceeded(
                 f"the deadline passed before all acks and nacks were stored{why and f' ({why})'}; "
-                "none is lost, and they are sent as soon as that is possible: flush again"
+                "none is lost, and they will be sent as soon as possible: flush again to wait for "
+                "them"
             )
         return Wait(_left(end))
 

@@ -270,10 +270,13 @@ class InFlight:
         """Check that this consumer delivered the event; raises RequestError."""
         if not isinstance(event, DeliveredEvent):
             raise RequestError(
-                f"a consumer settles the events that it delivered, not {type(event).__name__}"
+                "a consumer can ack or nack only the events that it delivered, not "
+                f"{type(event).__name__}"
             )
         if event._lease.consumer != self.lease.consumer:  # pyright: ignore[reportPrivateUsage]
-            raise RequestError(f"{event!r} was delivered by another consumer: settle it there")
+            raise RequestError(
+                f"{event!r} was delivered by another consumer: ack or nack it on that consumer"
+            )
         return event
 
     def _settle(self, event: DeliveredEvent) -> bool:

@@ -70,8 +70,9 @@ class _Unawaited(BaseException):
 
 def _awaits(handler: Handler) -> RequestError:
     return RequestError(
-        f"{handler!r:.60} returns an awaitable, and nothing here awaits it, so no event would be "
-        "handled: use a consumer of a database from open_async(), or make it a plain function"
+        f"{handler!r:.60} returns an awaitable, which a synchronous consumer cannot await, so no "
+        "event would be handled: open the database with open_async(), or make the handler a plain "
+        "function"
     )
 
 

@@ -45,7 +45,7 @@ def _signals_interrupt() -> Generator[None]:
     help="How long each case is measured, all rounds together.",
 )
 @bench_data_option
-@refuse_url("it measures a disk: run it on the server's machine, with --data")
+@refuse_url("the benchmark measures a local disk: run it on the server's machine, with --data")
 @json_option
 def bench(seconds: float) -> None:
     """Measure whether the disk is fast enough.

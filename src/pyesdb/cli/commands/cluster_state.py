@@ -31,7 +31,7 @@ SHOWN = 20
 
 def _pattern(value: str | None) -> str:
     if value == "":
-        raise click.UsageError("--store is empty: give a pattern, or leave it out")
+        raise click.UsageError("--store is empty: specify a pattern, or omit the option")
     return value or "*"
 
 

@@ -150,7 +150,7 @@ def _certificate(
     from pyesdb.wire.certificates import check_for_clients
 
     if tls_key and not tls_cert:
-        raise click.UsageError("--tls-key is the key of a certificate: give --tls-cert, too")
+        raise click.UsageError("--tls-key needs a certificate: add --tls-cert")
     if cluster is not None and cluster.tls is not None:
         is_alone = not cluster.others
         return Certificate(partial(check_tls, cluster.tls, cluster.own.host, is_alone=is_alone))
@@ -160,9 +160,10 @@ def _certificate(
     open_places = [place for place in places if not is_loopback(place)]
     if open_places and not insecure:
         raise click.UsageError(
-            f"{open_places[0]} can be reached from other machines, and without TLS everyone "
-            "between could read tokens and events. Give --tls-cert and --tls-key; or --insecure, "
-            "if a proxy in front of this port does that, or all machines are in a private network"
+            f"{open_places[0]} can be reached from other machines, and without TLS tokens and "
+            "events could be read in transit. Specify --tls-cert and --tls-key. Use --insecure "
+            "instead if a proxy in front of this port terminates TLS, or if all machines are in a "
+            "private network"
         )
     return None
 
@@ -223,7 +224,9 @@ def _joined(cluster: "Cluster") -> Generator["Joined"]:
 
     directory = target_of(directory_here())
     if directory is None:
-        raise click.UsageError("give --data DIRECTORY, in which this node keeps its copies")
+        raise click.UsageError(
+            "--data is missing: specify the directory for this node's copies of the stores"
+        )
     # joining waits for other nodes: a signal must end that, and the log server with it
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:

@@ -127,7 +127,9 @@ def cluster_given(tls_cert: str | None, tls_key: str | None) -> "Cluster | None"
         found = found._replace(zone=check_zone(given["zone"]))
     if tls_cert is None:
         if "tls_ca" in given:
-            raise click.UsageError("--tls-ca is for nodes with a certificate: add --tls-cert")
+            raise click.UsageError(
+                "--tls-ca applies only to nodes with a certificate: add --tls-cert"
+            )
         return found
     authority = Path(given["tls_ca"]) if "tls_ca" in given else None
     tls = Tls(Path(tls_cert), Path(tls_key or tls_cert), authority)

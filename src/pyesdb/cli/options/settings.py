@@ -93,7 +93,9 @@ def _option(*names: str, **attributes: Any) -> Callable[[F], F]:
     return click.option(*names, expose_value=False, **attributes)
 
 
-ON_ITS_MACHINE = "it needs the files of the database: run it on the server's machine, with --data"
+ON_ITS_MACHINE = (
+    "this command needs the files of the database: run it on the server's machine, with --data"
+)
 NO_DATABASE = "it uses no database. Omit --url"
 
 

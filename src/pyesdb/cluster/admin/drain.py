@@ -18,7 +18,7 @@ def drain(node: Node, cluster: Cluster, placement: Placement, name: str, *, drai
     replicas = max(cluster.replicas, placement.log_replicas_min)
     if drained and len(left) < replicas:
         raise RequestError(
-            f"stores or their logs have {replicas} copies, and without node {name} only "
+            f"some stores or their logs have {replicas} copies, and without node {name} only "
             f"{len(left)} nodes are left: add nodes first"
         )
     for record in node.catalog.records().values() if drained else ():

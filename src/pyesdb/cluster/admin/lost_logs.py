@@ -115,8 +115,9 @@ class Recovery:
         if missing := self._server.group.missing():
             names = " and ".join([member.name for member in missing])
             raise Unavailable(
-                f"no connection to {names}, and the logs may be there: start all nodes first. If a "
-                "machine is lost, start a new node with the same name and an empty directory"
+                f"no connection to {names}, and the logs may be stored there: start all nodes "
+                "first. If a machine is lost, start a new node with the same name and an empty "
+                "directory"
             )
         existing = self._existing()
         return self._planned(existing or set(), all_anew=existing is None)

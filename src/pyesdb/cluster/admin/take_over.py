@@ -89,7 +89,8 @@ class TakeOver:
         except DatabaseLocked as error:
             raise DatabaseLocked(
                 f"{base} is in use by process {error.pid} on {error.host} ({error.command}): stop "
-                "all programs that use it, then start this node again. Later they use the cluster",
+                "all programs that use it, then start this node again. After that, the programs "
+                "must connect to the cluster",
                 pid=error.pid,
                 host=error.host,
                 command=error.command,
@@ -136,9 +137,10 @@ class TakeOver:
             found.append(Taken(record.store_id, record.incarnation, file))
         if encrypted:
             raise InvalidTarget(
-                f"{self._base} has encrypted stores, and a cluster cannot have them yet: "
-                f"{_names(encrypted)}. Move them to a directory of their own by `pyesdb store "
-                "backup` and `pyesdb store restore`, then remove them here with --purge"
+                f"{self._base} has encrypted stores, and a cluster does not support them yet: "
+                f"{_names(encrypted)}. Move them to a directory of their own with `pyesdb store "
+                "backup` and `pyesdb store restore`, then remove them from this directory with "
+                "--purge"
             )
         if broken:
             raise InvalidTarget(
@@ -224,8 +226,8 @@ def give_back(base: Path) -> None:
         return
     _give_back(base, marker.database)
     raise InvalidTarget(
-        f"the cluster could not begin with the stores of {base}, so programs can open it again as "
-        "before: give this node an empty directory, or add --take-over to try again"
+        f"the cluster could not take over the stores of {base}, so programs can open it again as "
+        "before: start this node with an empty directory, or add --take-over to try again"
     )
 
 
@@ -249,8 +251,8 @@ def check_new(
         raise _has_stores(base)
     if others := others_with_stores(connection, cluster, _ANSWER_S):
         raise InvalidConfig(
-            f"there are stores on {' and '.join(others)}, too, and a cluster can begin with those "
-            "of one directory only: start the other nodes with empty ones"
+            f"there are stores on {' and '.join(others)}, too, and a cluster can take over the "
+            "stores of only one directory: start the other nodes with empty directories"
         )
     delete_logs(replication, left_logs(replication))
 
@@ -258,9 +260,9 @@ def check_new(
 def _has_stores(base: Path) -> InvalidConfig:
     """The error for a cluster that has stores already."""
     return InvalidConfig(
-        f"the cluster has stores already, so it cannot begin with those of {base}. Start all other "
-        "nodes with empty directories; or bring the stores in by `pyesdb store backup` and `pyesdb "
-        "store restore`, and give this node an empty directory, too"
+        f"the cluster has stores already, so it cannot take over the stores of {base}. Start all "
+        "other nodes with empty directories. Alternatively, import the stores with `pyesdb store "
+        "backup` and `pyesdb store restore`, and start this node with an empty directory"
     )
 
 

@@ -38,10 +38,11 @@ def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrad
     before = node.machine()
     newest = max(before, *[found.machine for found in known.values()])
     if old := [name for name, found in known.items() if found.machine < newest]:
-        what = [f"node {name} knows only {known[name].machine}" for name in old]
+        what = [f"node {name} supports only {known[name].machine}" for name in old]
         raise ConflictError(
-            f"other nodes know machine version {newest}, but {' and '.join(what)}. Nothing was "
-            "changed. Install the new release there, and try again when all nodes run it"
+            f"other nodes support machine version {newest}, but {' and '.join(what)}. Nothing was "
+            "changed. Install the new release on the older nodes, and try again when all nodes run "
+            "it"
         )
     if newest > before:
         node.system.submit(required(RaiseMachine, (node.database, 0), newest, newest), _TIMEOUT_S)
@@ -54,9 +55,9 @@ def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, Se
     answers = ask_each(cluster.others, lambda one: peers.ask(one, DescribeServer(), _ASK_S), _ASK_S)
     if silent := [name for name, found in answers.items() if isinstance(found, PyesdbError)]:
         raise Unavailable(
-            f"there is no answer from {' and '.join(f'node {name}' for name in silent)}, so it is "
-            "unknown which machine version all nodes know. Nothing was changed. Try again when "
-            "`pyesdb cluster status` says that all nodes run"
+            f"there is no answer from {' and '.join(f'node {name}' for name in silent)}, so it "
+            "is unknown which machine version all nodes support. Nothing was changed. Try again "
+            "when `pyesdb cluster status` shows that all nodes are running"
         )
     own = database._backend.administer(DescribeServer())  # pyright: ignore[reportPrivateUsage]
     others = {name: found for name, found in answers.items() if isinstance(found, ServerState)}

@@ -75,7 +75,10 @@ def _others(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> l
         if not silent:
             return [found[member.name] for member in cluster.others]
         if time.monotonic() >= end:
-            raise Unavailable(f"no answer from {' and '.join(sorted(silent))}: see the log there")
+            raise Unavailable(
+                f"no answer from {' and '.join(sorted(silent))}: see the log of each node that "
+                "does not answer"
+            )
 
 
 def find_catalog(replication: Replication) -> dict[str, str] | None:
@@ -111,7 +114,8 @@ def _make_catalog(replication: Replication, cluster: Cluster) -> str:
         first = cluster.members[0].name
         if cluster.node != first:  # two nodes could delete new logs of the same names
             raise Unavailable(
-                f"node {first} has to delete the logs of an earlier cluster: see its log"
+                f"node {first} has to delete the logs of an earlier cluster: see the log messages "
+                "of that node"
             )
         delete_logs(replication, left)
     facts = {DATABASE: str(uuid4()), BEGINS: str(random_beginning())}

@@ -478,6 +478,7 @@ def _lost(stream: str, applied: int, last: int) -> StoreFailed:
 
 def _other(stream: str, applied: int) -> StoreFailed:
     return StoreFailed(
-        f"the log {stream} has another entry {applied} than this node has applied: the log was "
-        "lost and began again. This node keeps its copy, which may have events that no other has"
+        f"the log {stream} has a different entry {applied} than the one that this node applied: "
+        "the log was lost and created again. This node keeps its copy, which may contain events "
+        "that no other node has"
     )

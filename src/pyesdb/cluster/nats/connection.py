@@ -73,7 +73,7 @@ class NatsConnection:
         try:
             self.call(self._connect(timeout_s), timeout_s + API_S)
         except (OSError, nats.errors.Error) as error:
-            raise Unavailable(f"the log's server at {self._url} does not answer: {error}") from None
+            raise Unavailable(f"the log server at {self._url} does not answer: {error}") from None
 
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)
@@ -120,9 +120,9 @@ class NatsConnection:
             return found.result(timeout_s)
         except TimeoutError:
             found.cancel()
-            raise Unavailable("the log's server does not answer: try again") from None
+            raise Unavailable("the log server does not answer: try again") from None
         except CancelledError:
-            raise Unavailable("the node is shutting down: use another one") from None
+            raise Unavailable("the node is shutting down: use another node") from None
 
     def soon(self, function: Callable[..., None], *args: Any) -> None:
         """Call a function on the connection's thread. Does nothing after `close`."""
@@ -160,7 +160,7 @@ class NatsConnection:
         except nats.errors.NoRespondersError:
             raise LeaderUnavailable("the log has no leader at the moment") from None
         except (nats.errors.Error, TimeoutError, OSError) as error:
-            raise Unavailable(f"no answer from the log's server ({type(error).__name__})") from None
+            raise Unavailable(f"no answer from the log server ({type(error).__name__})") from None
 
     async def publish(self, subject: str, body: bytes, timeout_s: float) -> None:
         """Send a message that has no answer; raises Unavailable."""
@@ -169,7 +169,7 @@ class NatsConnection:
                 await self._client.publish(subject, body)
         except (nats.errors.Error, TimeoutError, OSError) as error:
             raise Unavailable(
-                f"the log's server accepts no messages ({type(error).__name__})"
+                f"the log server accepts no messages ({type(error).__name__})"
             ) from None
 
     async def ask(
@@ -181,7 +181,7 @@ class NatsConnection:
         if "error" in answer:
             error = answer["error"]
             number, text = error.get("err_code", 0), error.get("description", "an error")
-            raise StreamError(f"the log's server answered: {text} (error {number})", number=number)
+            raise StreamError(f"the log server answered: {text} (error {number})", number=number)
         return answer
 
     async def ask_all(self, subject: str, count: int, timeout_s: float) -> list[bytes]:

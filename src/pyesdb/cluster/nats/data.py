@@ -57,8 +57,8 @@ class ServerData:
             lock.close()
             command = command_of(pid)
             raise DatabaseLocked(
-                f"the log server in {self._folder} belongs to process {pid} ({command}): stop it "
-                "first",
+                f"the log server directory {self._folder} is locked by process {pid} ({command}): "
+                "stop it first",
                 pid=pid,
                 host=socket.gethostname(),
                 command=command,
@@ -84,17 +84,25 @@ class ServerData:
             found = map(_GENERATION.fullmatch, os.listdir(self._folder))
             kept.generation = max([1, *(int(name[1]) for name in found if name)])
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            message = f"{path} is damaged ({error}): delete it, and a new one is written"
+            message = (
+                f"{path} is damaged ({error}): delete the file, and the node will create it again "
+                "at its next start"
+            )
             raise Fault(message) from error
         is_alone = len(self._cluster.members) == 1
         if kept.is_alone not in (None, is_alone):  # its streams would be lost
             raise InvalidConfig(
-                f"the cluster {self._cluster.name} was started with one node, whose logs others "
-                f"cannot share: delete {self._folder}, start all nodes, then make new logs by "
-                "`pyesdb cluster recover`"
+                (
+                    f"the cluster {self._cluster.name} was started with one node, and the logs "
+                    f"of a single node cannot be replicated to others: delete {self._folder}, "
+                    "start all nodes, then create new logs with `pyesdb cluster recover`"
+                )
                 if kept.is_alone
-                else f"the cluster {self._cluster.name} was started with several nodes, and cannot "
-                "change to one: start a new cluster, and give it the backups of this one"
+                else (
+                    f"the cluster {self._cluster.name} was started with several nodes, and cannot "
+                    "shrink to one node: start a new cluster, and restore this cluster's backups "
+                    "into it"
+                )
             )
         kept.is_alone = is_alone
         self.generation = kept.generation = max(kept.generation, self.generation)

@@ -119,9 +119,9 @@ class ServerGroup:
         name, log = self._cluster.name, self._data.log
         late = f"the log servers of the cluster {name!r} were not ready within {timeout_s:g} s: "
         if state is None:
-            return f"{late}this node's server does not answer; see {log}"
+            return f"{late}this node's log server does not answer; see {log}"
         if state.get("disabled"):
-            return f"{late}this node's server cannot use its disk: {self._data.reason()}"
+            return f"{late}this node's log server cannot use its disk: {self._data.reason()}"
         if missing := self.missing():
             return late + no_connection(missing)
         group: dict[str, Any] = state.get("meta_cluster") or {}

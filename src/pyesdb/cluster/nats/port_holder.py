@@ -50,7 +50,8 @@ def in_use(host: str, port: int) -> str:
     holders = " and ".join([f"process {pid} ({command_of(pid)})" for pid in pids])
     return (
         f"{what} by {holders}. A nats-server keeps running when its node is killed, even if the "
-        f"directory is deleted. If nothing needs it, stop it: `kill {' '.join(map(str, pids))}`"
+        "directory is deleted. If the process is not needed, stop it: `kill "
+        f"{' '.join(map(str, pids))}`"
     )
 
 

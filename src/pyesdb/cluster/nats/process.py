@@ -50,7 +50,10 @@ def end_process(folder: Path, pid: int) -> None:
                 return
             time.sleep(_POLL_S)
         logger.warning("nats-server, process %d, still runs after %s", pid, number.name)
-    raise Fault(f"nats-server, process {pid}, cannot be ended: end it, then start this node again")
+    raise Fault(
+        f"nats-server (process {pid}) could not be stopped: stop it manually, then start this node "
+        "again"
+    )
 
 
 def _arguments(pid: int) -> list[bytes]:

@@ -36,7 +36,7 @@ def find_program(given: str | os.PathLike[str] | None = None) -> tuple[Path, str
         raise InvalidConfig(f"{path} cannot be started ({error}): {_REMEDY}") from error
     found = _VERSION.search(said)
     if not found:
-        raise InvalidConfig(f"{path} is not a nats-server: it answers {said!r:.80}; {_REMEDY}")
+        raise InvalidConfig(f"{path} is not a nats-server: it printed {said!r:.80}; {_REMEDY}")
     numbers, is_prerelease = tuple(map(int, found.groups()[:3])), found[4] is not None
     if numbers < OLDEST or (numbers == OLDEST and is_prerelease):
         raise InvalidConfig(

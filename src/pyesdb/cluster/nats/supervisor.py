@@ -165,7 +165,8 @@ class LogServer:
         if settings and not state.get("disabled") and not settings.get("sync_always"):
             raise InvalidConfig(
                 "nats-server would acknowledge entries before they are on the disk, though "
-                f"{self.data.file} says sync_interval: always: use a release that knows it"
+                f"{self.data.file} says sync_interval: always: use a release that supports this "
+                "setting"
             )
 
     def wait_until_formed(self, timeout_s: float, check: Callable[[], None] | None = None) -> None:
@@ -251,7 +252,7 @@ class LogServer:
                     end_process(self.folder, process.pid)
                     process.wait()
                     raise Fault(
-                        f"nats-server did not answer within {START_S:.0f} s, and was ended: see "
+                        f"nats-server did not answer within {START_S:.0f} s, and was stopped: see "
                         f"{self.data.log}"
                     )
                 time.sleep(POLL_S)

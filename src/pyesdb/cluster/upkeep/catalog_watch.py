@@ -115,17 +115,18 @@ class CatalogWatch:
             return newer
         if system.needs_copy or not node.layout.file(SYSTEM).exists():
             return Unavailable(
-                "the catalog of this node is too old: restart the node, which copies it"
+                "the catalog of this node is too old: restart the node, and it will copy the "
+                "catalog from another node"
             )
         if system.log_state is State.DIVERGED:
             directory = shlex.quote(str(node.base))
             return StoreFailed(
                 "The catalog of this node has another history than its log, so the node may have "
-                "stores and events that no other node has. Nothing was deleted. Save them with "
-                f"`pyesdb store backup --all --dir BACKUPS --data {directory}`, then start the "
-                "node with an empty directory. If the other nodes do not serve either, keep all "
-                "directories: stop all nodes, move `log` out of the directory of each, start them, "
-                "and run `pyesdb cluster recover`."
+                "stores and events that no other node has. Nothing was deleted. Save the stores "
+                f"with `pyesdb store backup --all --dir BACKUPS --data {directory}`, then start "
+                "the node with an empty directory. If the other nodes do not serve either, keep "
+                "all directories: stop all nodes, move `log` out of each node's directory, start "
+                "the nodes, and run `pyesdb cluster recover`."
             )
         return system.stopped
 

@@ -78,7 +78,8 @@ class Checks:
                 refusing,
                 f"{_names(refusing)} and this node have different secrets or cluster names",
                 "give all nodes the same --cluster and the same content of --cluster-secret-file. "
-                "If they match, a node has an earlier cluster's directory: give it an empty one",
+                "If they match, a node has an earlier cluster's directory: start that node with an "
+                "empty directory",
             )
         for name in self.server.group.connected():
             if node_of(name) == cluster.node and name != self.server.server_name:

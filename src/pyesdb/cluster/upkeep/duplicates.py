@@ -51,9 +51,9 @@ def check_only_one(cluster: Cluster, peers: Peers) -> None:
 def second_node(node: str, hosts: Iterable[str] = ()) -> InvalidConfig:
     """The error of a node whose name is in use."""
     return InvalidConfig(
-        f"another node with the name {node} runs{_at(hosts)} and is connected to the others, so "
-        "this one does not start. Stop the other node and its nats-server first, or give this one "
-        "its own --node and an empty directory"
+        f"another node with the name {node} runs{_at(hosts)} and is connected to the "
+        "cluster, so this node does not start. Stop the other node and its nats-server first, or "
+        "start this node with its own --node and an empty directory"
     )
 
 

@@ -147,7 +147,7 @@ def check_identity(identity: Mapping[str, object], runtime: StoreRuntime) -> Non
     """Raise StoreRemoved if an opened file belongs to another store than `runtime`."""
     if identity.get("incarnation") != runtime.incarnation:
         raise StoreRemoved(
-            f"store {runtime.store_id!r} was removed or replaced meanwhile: try again"
+            f"store {runtime.store_id!r} was removed or replaced during the backup: try again"
         )
 
 

@@ -63,7 +63,7 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
     """Replace the file while no process writes; returns False if another call changed the key."""
     record = node.catalog.get(runtime.store_id)
     if record is None or not record.ready or record.incarnation != runtime.incarnation:
-        raise StoreNotFound(f"store {runtime.store_id!r} was removed meanwhile")
+        raise StoreNotFound(f"store {runtime.store_id!r} was removed during the call")
     if cipher.read_check(runtime.path) != check:
         return False
     runtime.ask(applied)  # checks the log too, or commits after damage would be left out
@@ -75,7 +75,7 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
         rekeying.rewrite(runtime.path, keys, made, key)
         # the same history, and the offered keys open it
         if rekeying.summary(runtime.path, keys) != rekeying.summary(made, keys):
-            raise Internal(f"{made} is not the same as its source: please report this")
+            raise Internal(f"{made} differs from its source: please report this")
         reconcile.hook("rekeyed")
         replace_directory.replace(folder, reconcile.hook)
     runtime.readers.renew()

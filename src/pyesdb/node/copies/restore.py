@@ -73,8 +73,8 @@ def _key(node: Node, manifest: Manifest, store_id: str, source: Path) -> Key | N
         raise RequestError(
             f"the backup of store {manifest.store_id!r} is encrypted, and a cluster cannot have "
             "encrypted stores yet. Nothing was restored. Restore it into a directory or a single "
-            "server that has its key. To get its events into the cluster unencrypted, export "
-            "them from there and import them here"
+            "server that has its key. To get its events into the cluster unencrypted, export them "
+            "from the restored store and import them into the cluster"
         )
     return cipher.key_for(manifest.key, node.keys.of(store_id, manifest.store_id), source)
 

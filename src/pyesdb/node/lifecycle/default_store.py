@@ -59,7 +59,9 @@ def used(node: Node, record: c.Record) -> bool:
     path, keys = node.layout.file(record.store_id), node.keys.of(record.store_id)
     if not path.exists() and not replace_directory.wait(path):
         if node.replication and node.catalog.get(record.store_id) == record:
-            raise StoreStarting(f"store {record.store_id!r} has just left this node: try again")
+            raise StoreStarting(
+                f"store {record.store_id!r} has just been moved off this node: try again"
+            )
         return False
     if record.frozen or record.settings or record.template is not None:
         return True

@@ -38,8 +38,8 @@ def _room(catalog: Catalog, store_id: str, max_stores: int) -> Condition:
     count, position = catalog.count()
     if count >= max_stores:
         raise LimitExceeded(
-            f"store {store_id!r} cannot be added: {count} exist, and max_stores is {max_stores}. "
-            "Remove one with remove_store(), or open with a higher max_stores",
+            f"store {store_id!r} cannot be added: {count} stores exist, and max_stores is "
+            f"{max_stores}. Remove a store with remove_store(), or open with a higher max_stores",
             limit=max_stores,
             value=count + 1,
             setting="max_stores",

@@ -136,8 +136,8 @@ def check_cluster_settings(
     check_replicas(node.replication, settings.get("replicas") or inherited)
     if node.replication is not None and settings.get("durability") == "os":
         raise InvalidConfig(
-            'a cluster has no durability "os": it answers when a majority of the nodes has the '
-            "events on disk. Nothing was changed. Omit the setting"
+            'a cluster has no durability "os": it acknowledges events only after a majority of '
+            "the nodes has them on disk. Nothing was changed. Omit the setting"
         )
 
 
@@ -151,8 +151,8 @@ def check_replicas(replication: Replication | None, count: int | None, origin: s
     where = f"{origin}: " if origin else ""
     if replication is None:
         raise InvalidConfig(
-            f"{where}replicas is a setting of clusters, and this database is not in one: each "
-            "store has one copy. Nothing was changed. Omit the setting"
+            f"{where}the replicas setting applies only to clusters, and this database is not in a "
+            "cluster: each store has one copy. Nothing was changed. Omit the setting"
         )
     if count > replication.replicas_max:
         raise InvalidConfig(

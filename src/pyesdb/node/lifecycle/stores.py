@@ -159,8 +159,8 @@ def _existing(
         found = getattr(config, name)
         if found != table.as_tuple(value):
             raise InvalidConfig(
-                f"store {record.store_id!r} exists with {name}={found!r}, not {value!r}: "
-                "update_store changes the settings of a store that exists"
+                f"store {record.store_id!r} exists with {name}={found!r}, not {value!r}: use "
+                "update_store to change the settings of an existing store"
             )
     if not record.ready:
         _finish_creation(node, record.store_id, record.incarnation)
@@ -319,7 +319,7 @@ def _id_taken(target: str, default: str) -> StoreAlreadyExists:
     if target == default:
         return taken(target, default)
     return StoreAlreadyExists(
-        f"store {target!r} exists: recover_store(as_=...) recovers under another id"
+        f"store {target!r} exists: use recover_store(as_=...) to recover the store under another id"
     )
 
 

@@ -103,7 +103,7 @@ class Survey:
 def add_advice(error: PyesdbError, path: Path) -> None:
     """Add to an error that ends the survey what it means for the rebuild, and what to do."""
     what = f"{error}; the catalog cannot be rebuilt without this store, and nothing was changed"
-    error.args = (f"{what}: repair that, or move {path} to another place, then try again",)
+    error.args = (f"{what}: correct the cause, or move {path} to another place, then try again",)
 
 
 def survey(layout: Layout, database: str, ring: Keyring) -> Survey:

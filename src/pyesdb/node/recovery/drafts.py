@@ -82,7 +82,7 @@ def without_key(store_id: str) -> AccessDenied:
     """The error for encrypted content whose new store has no key."""
     return AccessDenied(
         f"the content of store {store_id!r} is encrypted, and no key was given for {store_id!r}: "
-        'open the database with config={"encryption": {...}} that has one'
+        'open the database with config={"encryption": {...}} that provides this key'
     )
 
 
@@ -114,7 +114,9 @@ def _begin(layout: Layout) -> Draft:
             _release(path, lock)
             raise
         _release(path, lock)  # a sweep took the lock first and deletes the file
-    raise Unavailable(f"{layout.drafts}: no draft could be locked: try again")
+    raise Unavailable(
+        f"{layout.drafts}: no temporary directory for a new store could be locked: try again"
+    )
 
 
 def _release(path: Path, lock: LockFile | None) -> None:

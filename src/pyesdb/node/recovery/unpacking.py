@@ -65,7 +65,7 @@ def prove(
     if not result.ok:
         first = result.problems[0]
         raise Corrupt(
-            f"{source} is damaged ({first.where}: {first.what}; {len(result.problems)} in all): "
+            f"{source} is damaged ({first.where}: {first.what}; {len(result.problems)} in total): "
             "use another backup"
         )
     found = (state.position, state.seq, state.chain.hex())

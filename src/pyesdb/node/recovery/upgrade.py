@@ -86,10 +86,10 @@ def _in_use(node: Context, lock: LockFile) -> DatabaseLocked:
     which = f"process {names} has" if len(pids) == 1 else f"processes {names} have"
     own = this_process()
     return DatabaseLocked(
-        f"{node.base} was written by an older release and must be upgraded before this one can "
+        f"{node.base} was written by an older release and must be upgraded before this release can "
         f"write to it, but {which} it open. Nothing was changed. Stop all processes that use the "
-        "directory, then start them with the new release; or open with read_only=True, which "
-        "needs no upgrade",
+        "directory, then start them with the new release; or open with read_only=True, which needs "
+        "no upgrade",
         pid=pids[0],
         host=own.host,
         command=command_of(pids[0]),

@@ -179,7 +179,7 @@ class Poller:
         except RuntimeError as error:
             raise Unavailable(
                 f"The thread that checks for commits of other processes cannot start ({error}). "
-                "End some threads, then continue from the cursor."
+                "Stop some threads, then continue from the cursor."
             ) from error
 
     def poll(self, now: float) -> float:

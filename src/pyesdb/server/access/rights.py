@@ -58,8 +58,8 @@ class Identity(NamedTuple):
                 whole = store_id == SYSTEM or right == "admin"
                 what = "administer the database" if whole else f"{right} store {store_id!r:.80}"
                 raise AccessDenied(
-                    f"the token {self.name!r} may not {what}: ask an administrator for one that "
-                    "may (`pyesdb access add`)"
+                    f"the token {self.name!r} may not {what}: ask an administrator for a token "
+                    "with this right (`pyesdb access add`)"
                 )
 
 

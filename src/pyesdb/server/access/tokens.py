@@ -73,8 +73,8 @@ class Tokens:
         if digest and digest == self._cluster:
             if not (self._in_clear or is_secure(scope)):
                 raise AccessDenied(
-                    "the cluster secret came from another machine without TLS, so others may have "
-                    "read it: give all nodes a new one, and connect with TLS"
+                    "the cluster secret was sent from another machine without TLS, so others may "
+                    "have read it: configure a new secret on all nodes, and connect with TLS"
                 )
             return Identity(CLUSTER, host=host, digest=digest)
         if not self._node.follows_catalog:
@@ -144,8 +144,8 @@ def catalog_is_stuck() -> Unavailable:
     Other nodes and the cluster secret do not depend on the catalog, so they are still accepted.
     """
     return Unavailable(
-        "This node cannot follow the catalog of its cluster, so it serves no client. Use another "
-        "node. The log of this node says why."
+        "This node cannot follow the catalog of its cluster, so it does not serve clients. Use "
+        "another node. The log of this node says why."
     )
 
 
@@ -172,7 +172,7 @@ def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None) ->
     if names is not None and not _is_address(host) and _name(host) not in names:
         raise AccessDenied(
             f"this server does not answer to the name {_name(host)!r:.80}: connect to its address, "
-            "or start it with --name"
+            "or start the server with --name"
         )
 
 

@@ -258,7 +258,9 @@ class ClientCall:
         if self._value is None:
             return decode(self.sent.body)
         if isinstance(self._value, codec.LOCAL):  # the wire format cannot express these
-            raise e.RequestError("A client cannot name a path on the server. Transfer the file.")
+            raise e.RequestError(
+                "A client cannot specify a path on the server. Upload or download the file instead."
+            )
         return self._value
 
     def encoded(self) -> m.Call:

@@ -94,5 +94,5 @@ def check_mark(store: EmbeddedStore, mark: m.Mark) -> None:
 def _went_back(store: EmbeddedStore, evidence: str) -> HistoryChanged:
     return HistoryChanged(
         f"Store {store.store_id!r} was replaced by an older copy: {evidence}. This handle cannot "
-        "be used any more. Get a new one with store(), and read the store again."
+        "be used any more. Get a new handle with store(), and read the store again."
     )

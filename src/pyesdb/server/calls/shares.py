@@ -276,11 +276,11 @@ class Shares:
         """Count a new connection; raises Unavailable if there are too many."""
         share = self._by_name.setdefault(identity.name, Share(self._pool, self._recent))
         if self._connections >= self.connections_max:
-            raise Unavailable("the server has as many connections as it takes: try again later")
+            raise Unavailable("the server has reached its connection limit: try again later")
         if share.connections >= max(1, self.connections_max // 2):
             raise Unavailable(
                 f"the clients of {identity.name!r} have {share.connections:,} connections, half of "
-                "what the server takes: use one database object for all threads of a process"
+                "the server's limit: use one database object for all threads of a process"
             )
         share.calls_per_second = identity.calls_per_second
         share.connections += 1

@@ -106,7 +106,10 @@ class Transfer:
         data = files.check_part(part)
         end = part.offset + len(data)
         if part.offset > self.size and len(self._later) >= PARTS_AHEAD:
-            raise RequestError(f"a part begins at {part.offset:,}, after {self.size:,} bytes")
+            raise RequestError(
+                f"a part of the file arrived too early: it begins at byte {part.offset:,}, but "
+                f"only {self.size:,} bytes were received in order"
+            )
         if part.offset >= self.size and part.offset not in self._later:
             if (least := max(total, end)) > self.claim.size:
                 space.claim(self.claim, least, COPIES * least)
@@ -325,7 +328,7 @@ def _copy_of(error: PyesdbError) -> PyesdbError:
 
 
 def _given_up() -> Unavailable:
-    return Unavailable("The server has given up this transfer, or was restarted. Try again.")
+    return Unavailable("The server has abandoned this transfer, or was restarted. Try again.")
 
 
 @contextmanager

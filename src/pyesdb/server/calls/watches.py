@@ -61,7 +61,7 @@ class ClientWatches:
         if key not in self._watchers or self._watchers[key][1] <= sent.n:  # else it was overtaken
             self._stop(key)
             if self._subscriptions + len(wanted.subscriptions) > most:
-                raise RequestError(f"A client may watch {most:,} subscriptions.")
+                raise RequestError(f"A client may watch at most {most:,} subscriptions.")
             if wanted.on:
                 self._add(call, store, wanted)
         call.succeed(None, store.runtime if isinstance(store, EmbeddedStore) else None)

@@ -113,8 +113,8 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
         return Pages.DAMAGED
     if read_only:
         raise Unavailable(
-            f"{path} has pages without valid checksums, as another SQLite program or a power cut "
-            "leaves them. Open the database once without read_only=True, which repairs them."
+            f"{path} has pages without valid checksums, which another SQLite program or a power "
+            "cut can cause. To repair them, open the database once without read_only=True."
         )
     found = _not_logged(path, found)
     if not found:

@@ -86,7 +86,7 @@ class ReaderPool:
                 raise
             if advanced:
                 raise Unavailable(
-                    f"{self._path} was changed by another SQLite program, and is repaired now: "
+                    f"{self._path} was changed by another SQLite program, and has been repaired: "
                     "try again"
                 ) from error
         return self._read(question)

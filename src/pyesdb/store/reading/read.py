@@ -200,7 +200,10 @@ def build(
         return build(reader, source, [row for row in rows if row[0] in there], stream)
     from pyesdb.model.errors import Corrupt
 
-    raise Corrupt(f"an event of store {source.origin.store!r} has a stream or type without a name")
+    raise Corrupt(
+        f"an event of store {source.origin.store!r} refers to a stream or type whose name is "
+        "missing"
+    )
 
 
 class Read(Repeatable):
@@ -456,7 +459,7 @@ def missing(stream: str, state: int | None) -> PyesdbError:
             f"there is no stream {stream!r}: check the name, or pass missing_ok=True"
         )
     if state == DELETED:
-        return StreamDeleted(f"stream {stream!r} was deleted; an append brings it back")
+        return StreamDeleted(f"stream {stream!r} was deleted; an append recreates it")
     return StreamTombstoned(f"stream {stream!r} was tombstoned: use another name")
 
 

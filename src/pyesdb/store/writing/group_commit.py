@@ -353,8 +353,8 @@ class WriteQueue(WaitingCalls):
         with suppress(OSError, PyesdbError):  # the lock file is closed, so no process blocks us
             if (pid := self._lock.holder()) is not None:
                 return (
-                    f"process {pid} ({command_of(pid)}) holds the store's lock: resume it, or "
-                    "stop it"
+                    f"process {pid} ({command_of(pid)}) holds the store's lock: resume or stop "
+                    "that process"
                 )
         return ""
 

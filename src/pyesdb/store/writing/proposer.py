@@ -284,8 +284,8 @@ class Proposer(WaitingCalls):
             return error
         if state is State.FULL:
             return Unavailable(
-                "The store's log is full. Nothing was stored. Try again later. If this lasts, "
-                "`pyesdb cluster status` names the nodes that need space."
+                "The store's log is full. Nothing was stored. Try again later. If the error "
+                "persists, `pyesdb cluster status` names the nodes that need space."
             )
         if state is State.GONE:
             return moved_error(self._on_moved)

@@ -185,7 +185,7 @@ def _restore_everything(directory: Path) -> int:
 
     if not any(backups_in(directory, store_id) for store_id in ids_in(directory)):
         raise click.UsageError(
-            f"{directory} has no backups. Specify the directory that was the --dir of `store "
+            f"{directory} has no backups. Specify the directory that was passed as --dir to `store "
             "backup`"
         )
     failed = Failures()
