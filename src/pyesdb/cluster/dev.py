@@ -50,7 +50,7 @@ class _Error(msgspec.Struct):
 
 
 class LocalNode:
-    """One node of a local cluster. `wrapper`: a command that runs its command."""
+    """One node of a local cluster. `wrapper` is a prefix for the node's command line."""
 
     def __init__(self, cluster: Cluster, folder: Path, wrapper: Iterable[str] = ()) -> None:
         self.name = cluster.node
@@ -72,16 +72,19 @@ class LocalNode:
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=log,
-                start_new_session=True,  # Ctrl-C is for the command that watches the nodes
+                start_new_session=True,  # Ctrl-C must reach only the supervising command
             )
 
     def log_servers(self) -> list[int]:
-        """The pid of its log server, if that runs."""
+        """Return the pid of the node's log server as a list; empty if it is not running."""
         found = [process_of(file.parent) for file in self.data.glob(f"*/{PID}")]
         return [pid for pid in found if pid is not None]
 
     def last_words(self) -> str:
-        """The last line of its output. If that is an error in JSON, only the message."""
+        """Return the last line of the node's log.
+
+        If the line is a JSON error, return its message.
+        """
         lines = self.log.read_text("utf-8", "replace").strip().splitlines()
         if not lines:
             return "its log is empty"
@@ -94,7 +97,7 @@ class LocalNode:
 class LocalCluster:
     """Starts the nodes of a cluster on loopback, watches them, and stops them.
 
-    `count`: the number of nodes; None means as many as the directory has, or three.
+    `count` is the number of nodes. None keeps the existing number, or means three in a new cluster.
     """
 
     def __init__(self, folder: Path, count: int | None = None) -> None:
@@ -113,13 +116,13 @@ class LocalCluster:
         return f"pyesdb://{','.join(places)}"
 
     def start(self) -> None:
-        """Start all nodes, and wait until they are ready. Raises Fault if one ends before that."""
-        find_program()  # else every node would fail with this error
+        """Start all nodes, and wait until they are ready. Raises Fault if a node exits first."""
+        find_program()  # otherwise every node would fail with the same error
         self.nodes = [self._launch(member.name) for member in self.members]
         self.wait_until_ready()
 
     def start_node(self, name: str) -> LocalNode:
-        """Start a node that is not watched."""
+        """Start a node without watching its process."""
         secret = (self.folder / "secret").read_text("utf-8")
         return self._start(cluster_of(NAME, name, self.members, secret))
 
@@ -133,7 +136,7 @@ class LocalCluster:
         return node
 
     def wait_until_ready(self) -> None:
-        """Wait until all nodes serve. Raises Fault if one ends before that."""
+        """Wait until all nodes serve clients. Raises Fault if a node exits first."""
         while not all(node.ready for node in self.nodes):
             for node in self._wait():
                 raise Fault(
@@ -143,7 +146,7 @@ class LocalCluster:
     def kill(self, node: LocalNode) -> None:
         """Kill a node and its log server at once, like a power cut of their machine."""
         servers = node.log_servers()
-        node.process.kill()  # first, because it starts its log server again
+        node.process.kill()  # first, or the node would restart its log server
         for pid in servers:
             os.kill(pid, signal.SIGKILL)
         self._reap(node)
@@ -161,16 +164,16 @@ class LocalCluster:
         node.process.stdout.close()
 
     def start_again(self, node: LocalNode) -> None:
-        """Start a node that has ended. `wait_until_ready` waits for it."""
+        """Restart a node that has exited. Call `wait_until_ready` to wait for it."""
         self.nodes[self.nodes.index(node)] = self._launch(node.name)
 
     def ended(self) -> Iterator[LocalNode]:
-        """Wait for nodes that end, until none is left."""
+        """Yield each node as it exits, until no node is running."""
         while self._events.get_map():
             yield from self._wait()
 
     def stop(self) -> None:
-        """Stop all processes that belong to the nodes. A second Ctrl-C does not wait for them."""
+        """Stop the nodes and their log servers. A second Ctrl-C kills the nodes without waiting."""
         try:
             for node in self.nodes:
                 if node.process.poll() is None:
@@ -184,16 +187,16 @@ class LocalCluster:
                 node.process.wait()
                 assert node.process.stdout is not None
                 node.process.stdout.close()
-                for file in node.data.glob(f"*/{PID}"):  # of a node that was killed
+                for file in node.data.glob(f"*/{PID}"):  # a killed node leaves its server running
                     end_left_server(file.parent)
             self._events.close()
 
     def _wait(self) -> Iterator[LocalNode]:
-        """Wait for something to happen, and return the nodes that have ended."""
+        """Wait until a node becomes ready or exits, and yield the nodes that have exited."""
         for key, _ in self._events.select():
             node: LocalNode = key.data
             assert node.process.stdout is not None
-            if node.process.stdout.readline():  # its address
+            if node.process.stdout.readline():  # a node prints its address when it is ready
                 node.ready = True
             else:
                 self._reap(node)
@@ -201,7 +204,7 @@ class LocalCluster:
 
 
 def _members(folder: Path, count: int | None) -> tuple[Member, ...]:
-    """The nodes of the directory, which is made if it is new, with ports that are free now."""
+    """Load or create the node list in `folder`, assign free ports, and return the members."""
     file = folder / "cluster.json"
     try:
         plan = msgspec.json.decode(file.read_bytes(), type=Plan)

@@ -1,11 +1,11 @@
-"""A node of a cluster: joins it, opens the stores of its directory, and leaves it again.
+"""Runs a cluster node: joins the cluster, opens the node's stores, and leaves again.
 
     cluster.json   the cluster and the node that the directory belongs to
     log/           the nats-server of the node
     pyesdb.json, stores/, ...   its replicas of the stores
 
-A new node finds the identity of the database in the log of the catalog (`catalog_log`). The node
-that makes that log chooses it, so the nodes of a new cluster may start in any order.
+A new node reads the database identity from the catalog's log (`catalog_log`). The node that creates
+that log chooses the identity, so the nodes of a new cluster may start in any order.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class Joined(NamedTuple):
 
 
 class DirectoryOwner(msgspec.Struct):
-    """Whose directory this is: the content of cluster.json. Written once."""
+    """The content of cluster.json, which names the node that owns the directory. Written once."""
 
     cluster: str
     node: str
@@ -171,7 +171,7 @@ def join(
 
 
 def _watch_clock(checks: Checks, heartbeats: Heartbeats, moving: MovingLogs) -> None:
-    """While the clock of this node is wrong, leave clients and logs to the others."""
+    """While this node's clock is wrong, move its clients and log leadership to other nodes."""
     is_wrong = checks.is_clock_wrong()
     if is_wrong and not heartbeats.is_clock_wrong:
         logger.error(
@@ -186,7 +186,7 @@ def _watch_clock(checks: Checks, heartbeats: Heartbeats, moving: MovingLogs) -> 
 
 
 def _check_settings(config: Config | None) -> None:
-    """Refuse settings whose promise a cluster would not keep."""
+    """Refuse settings that a cluster cannot honor: encryption, and any durability except fsync."""
     settings = load(config, os.environ)
     if settings.encryption is not None:
         raise InvalidConfig(
@@ -205,7 +205,7 @@ def _check_settings(config: Config | None) -> None:
 def _take_over(
     cluster: Cluster, base: Path, known: directory.Marker | None, config: Config | None
 ) -> TakeOver | None:
-    """Open the directory if it has a database of its own, with which the cluster is to begin."""
+    """Begin a take-over if the directory holds a standalone database. Otherwise return None."""
     if known is None or known.format == directory.CLUSTERED:
         return None
     if not cluster.take_over:
@@ -217,8 +217,8 @@ def _take_over(
 
 
 def _start(server: LogServer, peers: Peers, base: Path, stack: ExitStack) -> None:
-    """Start the log server, unless the directory is to be a local one again."""
-    # first: it has a lock, so no other process makes the logs now
+    """Start the log server. Without --take-over, undo an unfinished take-over (`give_back`)."""
+    # start the server first: its lock prevents another process from creating the logs
     server.start(partial(check_only_one, server.cluster, peers))
     stack.callback(server.stop)
     if not server.cluster.take_over:
@@ -226,7 +226,7 @@ def _start(server: LogServer, peers: Peers, base: Path, stack: ExitStack) -> Non
 
 
 def _connect(server: LogServer, stack: ExitStack) -> NatsConnection:
-    """Connect to the log server, which must sync each entry."""
+    """Connect to the log server, and check that it syncs each entry."""
     connection = NatsConnection(server.url, server.user, server.password)
     connection.open(_CONNECT_S)
     stack.callback(connection.close)
@@ -237,7 +237,7 @@ def _connect(server: LogServer, stack: ExitStack) -> NatsConnection:
 def _find_logs(
     replication: Replication, connection: NatsConnection, cluster: Cluster, base: Path
 ) -> bool:
-    """Find the logs of the stores, or make those of a new cluster. False if they do not answer."""
+    """Find the logs, or create them in a new cluster. Return False if they are unavailable."""
     known = directory.known(base)
     if is_unfinished(base):
         make_logs(base, replication)
@@ -247,7 +247,7 @@ def _find_logs(
         if (
             cluster.take_over
             and find_catalog(replication) is None
-            # else this node has lost its stores, and all logs are lost, too
+            # if other nodes have stores, this node has lost its stores and all logs are lost
             and not others_with_stores(connection, cluster, FORMING_S)
         ):
             raise InvalidTarget(f"{base} has no stores to take over: check the path")
@@ -273,9 +273,9 @@ def _identify(cluster: Cluster, base: Path) -> None:
 
 
 def _compare(replication: Replication, database: str, base: Path) -> bool:
-    """Refuse the directory of another cluster.
+    """Raise InvalidConfig if the directory belongs to another cluster.
 
-    Returns False if the log of the catalog does not answer, so that the node can only read.
+    Returns False if the catalog's log is lost or does not answer. The node can then only read.
     """
     try:
         facts = find_catalog(replication)

@@ -13,13 +13,13 @@ from pyesdb.model.errors import RequestError
 from pyesdb.wire.local import is_loopback
 
 PORT = 2115
-"""Clients and other nodes connect to it."""
+"""The default port for clients and other nodes."""
 LOG_PORT = 2116
-"""The log servers of the nodes connect to it."""
+"""The default port for connections between log servers."""
 
 SECRET_MIN = 16
 REPLICAS = 3
-"""How many nodes have a replica of a store, unless it or `--replicas` says otherwise."""
+"""The number of replicas of a store, unless its settings or `--replicas` specify another number."""
 REPLICAS_MAX = 5
 """JetStream supports at most this many replicas of a stream."""
 
@@ -34,7 +34,7 @@ _FORM = "write a=10.0.0.1,b=10.0.0.2,c=10.0.0.3, or NAME=HOST:PORT:LOGPORT for o
 
 
 class Member(NamedTuple):
-    """A node of a cluster, and where the others find it."""
+    """The name and the address of a cluster node."""
 
     name: str
     host: str
@@ -42,27 +42,27 @@ class Member(NamedTuple):
     log_port: int = LOG_PORT
 
     def __str__(self) -> str:
-        """As `parse_members` reads it."""
+        """Format the member in the syntax that `parse_members` reads."""
         return f"{self.name}={in_url(self.host)}:{self.port}:{self.log_port}"
 
 
 class Cluster(NamedTuple):
-    """A cluster, as one of its nodes sees it. `cluster_of` makes a checked one."""
+    """A cluster's configuration on one node. Use `cluster_of` to create a validated instance."""
 
     name: str
     node: str
     """The name of this node."""
     members: tuple[Member, ...]
-    """All nodes, by name."""
+    """All nodes, sorted by name."""
     secret: Secret
     tls: Tls | None = None
-    """None: the nodes talk in clear."""
+    """None means that traffic between nodes is not encrypted."""
     take_over: bool = False
-    """Whether the cluster, if it is new, begins with the stores of this node's directory."""
+    """Whether a new cluster starts with the stores in this node's directory."""
     replicas: int = 1
-    """How many nodes have a replica of a store without the setting `replicas`."""
+    """The number of replicas for stores that do not set `replicas`."""
     zone: str = ""
-    """The zone of this node; "" if unknown. The catalog has the zones of the others."""
+    """This node's zone; "" if unknown. The other nodes' zones are recorded in the catalog."""
 
     @property
     def own(self) -> Member:
@@ -78,7 +78,7 @@ class Cluster(NamedTuple):
 def cluster_of(
     name: str, node: str, members: Iterable[Member], secret: str, replicas: int | None = None
 ) -> Cluster:
-    """A cluster whose parts are checked and fit together; raises RequestError.
+    """Validate the arguments and return a `Cluster`; raises RequestError.
 
     `replicas`: None means three, or one in a cluster of one node.
     """
@@ -133,7 +133,7 @@ def check_zone(zone: str) -> str:
 
 
 def parse_members(text: str) -> tuple[Member, ...]:
-    """The nodes in a list such as `a=10.0.0.1,b=10.0.0.2:2115:2116,c=[::1]:1:2`.
+    """Parse a node list such as `a=10.0.0.1,b=10.0.0.2:2115:2116,c=[::1]:1:2`.
 
     Raises RequestError.
     """
@@ -141,7 +141,7 @@ def parse_members(text: str) -> tuple[Member, ...]:
 
 
 def check_members(members: Iterable[Member]) -> tuple[Member, ...]:
-    """Check that these nodes can form a cluster, and return them by name; raises RequestError."""
+    """Check that the nodes can form a cluster, and sort them by name; raises RequestError."""
     checked = tuple(sorted(members))
     for member in checked:
         _check_name("node", member.name)
@@ -164,16 +164,16 @@ def check_members(members: Iterable[Member]) -> tuple[Member, ...]:
 
 
 def in_url(host: str) -> str:
-    """A host as it is written before a port."""
+    """Format a host for use before a port: an IPv6 address gets brackets."""
     return f"[{host}]" if ":" in host else host
 
 
 def listen_host(host: str) -> str:
-    """Where a node listens: at its own address if that is one of this machine.
+    """Return the address to listen on: `host` itself, if it is an address of this machine.
 
-    Otherwise it listens at all addresses: behind a translated address, and for a name, which may
-    mean loopback here and the address of a network elsewhere. That includes IPv6 if the others need
-    it.
+    Otherwise the node listens on all addresses. This applies behind NAT, and to a host name, which
+    may resolve to loopback here but to a network address elsewhere. IPv6 is included if the other
+    nodes need it.
     """
     if host == "localhost":
         return host
@@ -189,10 +189,10 @@ def listen_host(host: str) -> str:
 
 @cache  # a running nats-server cannot change its address, so the answer must not change either
 def _needs_ipv6(name: str) -> bool:
-    """Whether other machines reach a name of this machine by IPv6 only."""
+    """True if other machines can reach this host name only over IPv6."""
     # the name of a new container may not be published yet
     found = _addresses(name) or _addresses(socket.gethostname())
-    # /etc/hosts often adds a loopback address, which other machines do not get
+    # /etc/hosts often adds a loopback address, which other machines do not see
     outside = [one for one in found if not (one.is_loopback or one.is_link_local)]
     return {one.version for one in outside or found} == {6}
 

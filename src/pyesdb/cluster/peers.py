@@ -1,4 +1,4 @@
-"""The other nodes of a cluster, as clients of their servers."""
+"""Client connections from this node to the other nodes of its cluster."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ T = TypeVar("T")
 _TIMEOUT_S = 15.0
 _POLL_S = 0.05
 _LEFT_ALONE = 3
-"""A node that did not answer is skipped for this multiple of the time that the attempt took."""
+"""After a failed request, a node is skipped for this multiple of the request's duration."""
 SILENT = f"it does not answer: {Remedy.START_NODE}"
 
 
 def peer_token(cluster: Cluster) -> Secret:
-    """The access token of the nodes. The cluster secret cannot be found from it."""
+    """Derive the access token that nodes use with each other. It does not reveal the secret."""
     made = blake2b(cluster.name.encode(), key=_key(cluster), person=b"pyesdb nodes").hexdigest()
     return Secret(made)
 
@@ -53,13 +53,14 @@ class Peers:
         self._open: dict[str, SyncRemoteDatabase] = {}
         self._connecting = {member.name: threading.Lock() for member in cluster.others}
         self._silent: dict[str, float] = {}
-        """Until when a node without a connection is not asked (monotonic seconds)."""
+        """The time until which each disconnected node is skipped (monotonic seconds)."""
         self._closed = False
 
     def ask(self, member: Member, request: Request[T], timeout_s: float = _TIMEOUT_S) -> T:
-        """The answer of another node to a short request; raises Unavailable and others.
+        """Send a short request to another node. Raises Unavailable, or the error that it answers.
 
-        A node that is down is skipped for a while, so it does not delay the work for every store.
+        A node that is down is skipped for a while, so that it does not cause a timeout for every
+        store.
         """
         began = time.monotonic()
         if began < self._silent.get(member.name, 0.0) and not self._is_connected(member):
@@ -78,7 +79,7 @@ class Peers:
     def copies(
         self, member: Member, store_id: str | None = None, *, durable: bool = False
     ) -> list[CopyState]:
-        """The replicas that another node has; raises Unavailable and others."""
+        """List the replicas on another node. Raises the same errors as `ask`."""
         return self.ask(member, ListCopies(store_id, durable))
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
@@ -97,10 +98,10 @@ class Peers:
         )
 
     def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
-        """Whether all of these other nodes keep a replica that contains everything in `copy`.
+        """True if every other node in `hosts` keeps a replica with all entries of `copy`.
 
-        Each must confirm that it keeps the store: a node that was started with another list of
-        nodes may be about to delete its own.
+        Each node must confirm that its placement assigns it the store. A node that was started with
+        a different node list may be about to delete its replica.
         """
         wanted = ListCopies(copy.store_id, durable=True, marks=True)
         for member in self._cluster.others:
@@ -116,7 +117,7 @@ class Peers:
     def wait_for_copies(
         self, store_id: str, incarnation: int, hosts: Collection[str], count: int, wait_s: float
     ) -> None:
-        """Wait until the given number of these other nodes have a replica; raises Unavailable."""
+        """Wait until `count` of the other nodes in `hosts` have a replica; raises Unavailable."""
         end = time.monotonic() + wait_s
         while sum(one.name in hosts for one in self._having(store_id, incarnation)) < count:
             if time.monotonic() >= end:
@@ -127,7 +128,10 @@ class Peers:
             time.sleep(_POLL_S)
 
     def _having(self, store_id: str, incarnation: int) -> list[Member]:
-        """The other nodes with a replica, newest first: the log may not reach an older one."""
+        """Return the other nodes that have a replica, with the most up-to-date replica first.
+
+        The log may no longer contain the entries that an older replica needs.
+        """
         found: list[tuple[int, Member]] = []
         for member in self._cluster.others:
             with suppress(PyesdbError):
@@ -139,9 +143,10 @@ class Peers:
         return [member for _, member in sorted(found, key=itemgetter(0), reverse=True)]
 
     def database(self, member: Member, timeout_s: float = _TIMEOUT_S) -> SyncRemoteDatabase:
-        """The stores of another node; raises Unavailable and others.
+        """Return the connection to another node, and open it if necessary.
 
-        `timeout_s`: how long to wait if another thread is connecting to it.
+        `timeout_s` limits the wait while another thread is connecting to the same node. Raises
+        Unavailable if the node does not answer, or the error with which it refuses the connection.
         """
         connecting = self._connecting[member.name]
         if not connecting.acquire(timeout=timeout_s):
@@ -149,7 +154,7 @@ class Peers:
         try:
             found = self._open.get(member.name)
             if found is None or found.connection.link.ended:
-                if found is not None:  # its refusal was final, but may no longer apply
+                if found is not None:  # the link gave up, but the cause may be gone by now
                     found.close()
                 found = open_server(self._address(member), _TIMEOUT_S, read_only=False)
                 self._open[member.name] = found
@@ -160,7 +165,7 @@ class Peers:
             connecting.release()
 
     def _address(self, member: Member) -> Address:
-        """Where another node is reached, with the token of the nodes."""
+        """Return another node's address, including the access token of the nodes."""
         tls = self._cluster.tls
         return Address(
             ((member.host, member.port),),
@@ -172,10 +177,10 @@ class Peers:
         )
 
     def addresses(self, incarnation: int | None) -> list[Address]:
-        """The other nodes, in the order in which they are asked for a store.
+        """Return the addresses of the other nodes, in the order in which to try them for a store.
 
-        It is the same on all nodes, so that clients of different nodes meet on one replica. Nodes
-        that do not keep it come last: they may still have one.
+        All nodes use the same order, so that clients of different nodes reach the same replica.
+        Nodes that should not keep the store come last, because they may still have a replica.
         """
         hosts = () if incarnation is None else self._placement.hosts(incarnation)
         last = len(hosts)
@@ -184,7 +189,7 @@ class Peers:
         return [self._address(member) for member in members]
 
     def places(self, incarnation: int) -> list[tuple[str, int]]:
-        """Where clients reach the nodes that keep a store, in the same order on all nodes."""
+        """Return the client addresses of a store's nodes, in the same order on every node."""
         members = {member.name: member for member in self._cluster.members}
         hosts = self._placement.hosts(incarnation) if incarnation else ()
         return [(members[name].host.lower(), members[name].port) for name in hosts]
@@ -194,7 +199,10 @@ class Peers:
         return self._placement.keeps(incarnation)
 
     def close(self) -> None:
-        """End all connections. A connection that is being opened ends as soon as it is open."""
+        """Close all connections.
+
+        A connection that is still being opened is closed once it opens.
+        """
         self._closed = True
         for database in list(self._open.values()):
             database.close()
@@ -203,7 +211,7 @@ class Peers:
 def ask_each(
     members: Sequence[Member], question: Callable[[Member], T], timeout_s: float
 ) -> dict[str, T | PyesdbError]:
-    """What other nodes answer, by name, all asked at the same time."""
+    """Ask all given nodes concurrently, and return each node's answer or error, by name."""
     answers: SimpleQueue[tuple[str, Any]] = SimpleQueue()
 
     def ask(member: Member) -> None:

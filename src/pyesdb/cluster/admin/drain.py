@@ -1,4 +1,4 @@
-"""Drains a node, which moves its stores to the others, and counts the stores that it still has."""
+"""Drains a node, which moves its stores to other nodes, and counts the stores that remain on it."""
 
 from collections.abc import Mapping
 
@@ -36,10 +36,11 @@ def stores_left(
     answers: Mapping[str, list[CopyState] | PyesdbError],
     logs: Mapping[int, LogSize],
 ) -> dict[str, int]:
-    """How many stores each drained node still has, with their logs.
+    """Count the stores that still have a store replica or a log replica on each drained node.
 
-    The catalog stays on the node to the end, but its log does not. A log that does not answer
-    counts. A node that does not answer has the stores that the others have not copied yet.
+    The catalog's replica never leaves the node and is not counted, but the catalog's log is. A log
+    that does not answer is counted. If the drained node does not answer, it is assumed to hold
+    every store that the other nodes have not copied yet.
     """
     ready = {one.incarnation for one in node.catalog.records().values() if one.ready} | {0}
     having = {

@@ -1,15 +1,18 @@
-"""New logs for stores whose files exist, but whose logs a majority of the nodes has lost.
+"""Creates new logs for existing stores after a majority of the nodes has lost the logs.
 
-Only an operator starts this, because the newest entries may be lost with the logs. For each store
-the newest replica is the one that continues. If histories differ, it is the newest one of the
-history that most nodes have. The new log begins after its last entry, and the other nodes fetch
-what they lack. If the log servers have no majority, all of them start empty (`log_generation`).
+Only an operator starts recovery, because the newest entries may be lost with the logs. Each store
+resumes from its most up-to-date replica. If the histories of the replicas differ, the history that
+most nodes share wins. The new log begins after the last entry of the chosen replica, and the other
+nodes fetch what they lack. If the log servers have no majority, they all restart without data
+(`log_generation`).
 
-All nodes must run: otherwise a node that is down may have the logs, or a newer replica. Recovery
-may be interrupted at any moment. When it runs again, it leaves the existing logs as they are.
+All nodes must be running, because a node that is down may hold the logs or a newer replica.
+Recovery can safely be interrupted at any point. A second run leaves existing logs unchanged.
 
-Invariants: a log is made only if there is none; it begins after an entry that is on a disk; no
-replica with another history follows it.
+Invariants:
+- A log is created only for a store that has no log.
+- The new log begins after an entry that is synced to disk.
+- A replica with a different history never follows the new log.
 """
 
 from __future__ import annotations
@@ -49,21 +52,21 @@ if TYPE_CHECKING:
 Request = DescribeLogs | ListLogServers | PlanRecovery | RecoverLogs | SetCopyAside
 
 PATIENCE_S = 20.0
-"""How long logs must be without a majority to count as lost. An election takes up to 8 s, and a
-leader that was cut off may consider itself the leader for 19 s."""
+"""How long logs must lack a majority before they count as lost. An election takes up to 8 s, and a
+partitioned leader may still consider itself the leader for 19 s."""
 _MOVING_S = 60.0
-"""The wait while the log servers have a majority. They then restore the logs that a server has
-lost, on that server or on others, which takes half a minute."""
+"""Replaces PATIENCE_S while the log servers have a majority. In that case they restore a server's
+lost logs themselves, on the same server or on others, which takes half a minute."""
 FORMING_S = 120.0
 _ANSWER_S = 10.0
 _COPIES_S = 60.0
-"""How long a node may take to list its replicas, for which it opens and syncs each file."""
+"""Timeout for a node to list its replicas. The node must open and sync each file."""
 _AGAIN_S = 0.5
 REPORT_EVERY_S = 60.0
 
 
 class Recovery:
-    """Finds out which logs are lost, and makes new ones."""
+    """Determines which logs are lost, and creates new logs for their stores."""
 
     def __init__(
         self,
@@ -84,9 +87,9 @@ class Recovery:
         self._recovering = threading.Lock()
 
     def report(self) -> None:
-        """Log that the logs are lost, if all nodes run and still have no majority."""
+        """Log an error if all nodes are running but their log servers still have no majority."""
         lost = not self._server.group.missing() and not self._server.group.has_majority()
-        if lost and self._reported:  # twice, because an election takes a while
+        if lost and self._reported:  # wait for a second check, in case of an election
             logger.error(
                 "the log servers have no majority, though all nodes run, so nothing can be stored: "
                 "their logs are lost. `pyesdb cluster recover` makes new ones"
@@ -94,7 +97,7 @@ class Recovery:
         self._reported = lost
 
     def answer(self, request: Request) -> int | list[RemoteLogServer] | LogRecovery | None:
-        """The answer to a request of an operator, or of another node."""
+        """Handle a request from an operator or from another node."""
         match request:
             case DescribeLogs():
                 own = node_of(self._database).database
@@ -111,7 +114,7 @@ class Recovery:
                 return None
 
     def plan(self) -> LogRecovery:
-        """What `recover` would do. Raises Unavailable while a node does not answer."""
+        """Return what `recover` would do. Raises Unavailable if a node does not answer."""
         if missing := self._server.group.missing():
             names = " and ".join([member.name for member in missing])
             raise Unavailable(
@@ -123,12 +126,15 @@ class Recovery:
         return self._planned(existing or set(), all_anew=existing is None)
 
     def recover(self) -> LogRecovery:
-        """Make new logs for all stores that have none. Several operators may do this at once."""
+        """Create a log for each store that lacks one.
+
+        Several operators may call this concurrently.
+        """
         with self._recovering:
             generation = self._server.data.generation
             plan = self.plan()
             if plan.logs and plan.all_anew:
-                self._server.begin_again(generation + 1)  # unless another operator has meanwhile
+                self._server.begin_again(generation + 1)  # a no-op if another operator was first
                 self._server.wait_until_formed(FORMING_S)
                 existing = self._existing()
                 if existing is None:
@@ -162,7 +168,7 @@ class Recovery:
                 self._peers.ask(member, request)
 
     def _existing(self) -> set[int] | None:
-        """The stores that have logs, by incarnation; None if the logs have no majority."""
+        """Return the incarnations that have logs, or None if the logs have no majority."""
         began = time.monotonic()
         while True:
             patience_s = PATIENCE_S
@@ -193,7 +199,7 @@ class Recovery:
         return LogRecovery(logs, tuple(sorted(empty)), all_anew)
 
     def _copies(self) -> dict[str, list[CopyState]]:
-        """The replicas of all nodes that have stores, on their disks."""
+        """Return the replicas of each node that has stores, after syncing them to disk."""
         wanted = ListCopies(durable=True, marks=True, removed=True)
         having = others_with_stores(self._connection, self._cluster, _ANSWER_S)
         answers = ask_each(
@@ -215,14 +221,14 @@ def _catalog_last(log: NewLog) -> tuple[bool, str]:
 
 
 def chosen(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> NewLog:
-    """Where the new log of a store begins. `copies`: its existing replicas, by node."""
+    """Choose where a store's new log begins. `copies` contains the store's replicas, by node."""
     readable = {node: copy for node, copy in copies.items() if copy.chain}
     if not readable:
         return NewLog(store_id, incarnation, "", 0)
     whole = {node: copy for node, copy in readable.items() if not copy.problem} or readable
 
     def rank(node: str) -> tuple[int, int]:
-        """How many replicas are this one or an earlier state of it, and its last entry."""
+        """Rank a replica by the number of replicas that are a prefix of it, then by its length."""
         return sum(_leads_to(copy, whole[node]) for copy in whole.values()), whole[node].entry
 
     best = max(sorted(whole), key=rank)
@@ -237,5 +243,5 @@ def chosen(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> 
 
 
 def _leads_to(copy: CopyState, other: CopyState) -> bool:
-    """Whether a replica is the other one, or an earlier state of it."""
+    """True if the history of `copy` may be a prefix of the history of `other`, or equal to it."""
     return copy.entry <= other.entry and same_history(copy, other) is not False

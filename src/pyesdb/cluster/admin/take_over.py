@@ -1,17 +1,17 @@
-"""Starts a new cluster with the stores of an existing directory, which this node then uses.
+"""Starts a new cluster from the stores of an existing directory, which becomes a node's directory.
 
-Everything stays as it is, the catalog included: the positions there are the incarnations of the
-stores, and it has the access tokens and the audit. Each log begins after the store's last entry.
+All data is preserved, including the catalog: its positions are the stores' incarnations, and it
+holds the access tokens and the audit. Each log begins after its store's last entry.
 
-1. The directory is open, exclusively, until all nodes are there. Nothing is changed.
-2. The stores are listed in `PLAN`, and pyesdb.json says that the directory belongs to a node.
-   From now on no other program opens it, so no file changes before its log exists.
-3. The logs are created, the catalog's log last, because the other nodes wait for it.
+1. The directory is held open exclusively, and unchanged, until all nodes have connected.
+2. The stores are listed in `PLAN`, and pyesdb.json marks the directory as a node's directory.
+   From then on no other program can open it, so no file changes before its log exists.
+3. The logs are created. The catalog's log comes last, because the other nodes wait for it.
 
-After a crash the next start resumes, or starts over if step 2 was not done. This can be undone
-until the log of the catalog is made (`give_back`).
+After a crash, the next start resumes the take-over, or starts over if step 2 was not complete. A
+take-over can be undone until the catalog's log is created (`give_back`).
 
-Invariant: a log begins after an entry that is on the disk.
+Invariant: a log begins after an entry that is synced to disk.
 """
 
 from __future__ import annotations
@@ -52,25 +52,26 @@ if TYPE_CHECKING:
     from pyesdb.node.catalog.catalog import Record
 
 PLAN = ".pyesdb.take-over.json"
-"""It exists while logs are missing, and is empty once only the catalog's log may be missing."""
+"""This file exists while logs are missing. Its list is emptied once all store logs exist."""
 _ANSWER_S = 60.0
 """How long the other nodes may take to answer once their servers are connected."""
 _SHOWN = 5
 
 
 class Taken(msgspec.Struct):
-    """A store whose log must be made."""
+    """A store whose log must be created."""
 
     store_id: str
     incarnation: int
     file: str
-    """Its path in the directory. A removed store is in the trash."""
+    """The path of the store's file in the directory. For a removed store, it is in the trash."""
 
 
 class TakeOver:
-    """A directory that is open until its stores are taken over.
+    """Holds a directory open exclusively until its stores are taken over.
 
-    Raises DatabaseLocked while other processes use it, InvalidTarget if a store cannot be taken.
+    Raises DatabaseLocked if another process uses the directory, and InvalidTarget if a store is
+    encrypted, damaged or missing.
     """
 
     def __init__(self, base: Path, config: Config | None) -> None:
@@ -103,11 +104,11 @@ class TakeOver:
             raise
 
     def close(self) -> None:
-        """Close the directory. It stays as it was, unless `finish` was called."""
+        """Close the directory. It remains unchanged unless `finish` was called."""
         self._database.close()
 
     def finish(self) -> None:
-        """Turn the directory into a node's directory. `make_logs` must follow."""
+        """Turn the directory into a node's directory. The caller must then call `make_logs`."""
         self._sync_appends()
         plan = msgspec.json.encode(self._stores).decode()
         write_private(self._base / PLAN, plan)
@@ -115,7 +116,7 @@ class TakeOver:
         self.close()
 
     def _find(self) -> list[Taken]:
-        """All stores, including the trash. Raises InvalidTarget."""
+        """List all stores, including removed stores in the trash. Raises InvalidTarget."""
         node = self._database.node
         found: list[Taken] = []
         encrypted: list[str] = []
@@ -157,7 +158,7 @@ class TakeOver:
         return reconcile.trash_folder(node, record) / "store.db"
 
     def _sync_appends(self) -> None:
-        """Change the durability of stores that answer before a sync: a cluster never does."""
+        """Set the durability of all stores to "fsync", because a cluster supports no other."""
         node = self._database.node
         records = [record for record in node.catalog.records().values() if record.exists]
         found = [one.store_id for one in records if node.config_of(one).durability != "fsync"]
@@ -171,22 +172,22 @@ class TakeOver:
 
 
 def _forget_server(folder: Path) -> None:
-    """Delete the log server of an earlier attempt. It expects servers that may never come back."""
+    """Delete an earlier attempt's log server, which expects peers that may never return."""
     if folder.exists():
         end_left_server(folder)
         shutil.rmtree(folder)
 
 
 def is_unfinished(base: Path) -> bool:
-    """Whether logs of a directory that was taken over are still missing."""
+    """True if the directory was taken over, but some of its logs may not exist yet."""
     return (base / PLAN).exists()
 
 
 def make_logs(base: Path, replication: Replication) -> None:
-    """Make the logs of a directory that was taken over. It may be called again after an error.
+    """Create the logs of a directory that was taken over. Safe to call again after an error.
 
-    Raises InvalidConfig if the cluster has another database by now. The directory is then
-    restored to its former state.
+    If the cluster has acquired a different database in the meantime, restores the directory to its
+    former state and raises InvalidConfig.
     """
     plan, marker = base / PLAN, directory.known(base)
     assert marker is not None
@@ -205,7 +206,7 @@ def make_logs(base: Path, replication: Replication) -> None:
                 base,
             )
             raise
-        write_private(plan, "[]")  # the other nodes may have the stores from now on
+        write_private(plan, "[]")  # from now on, other nodes may copy the stores
     after = _last_entry(directory.Layout(base).file(SYSTEM))
     found = replication.create(SYSTEM, 0, after, {DATABASE: database})
     if found[DATABASE] != database:
@@ -217,9 +218,10 @@ def make_logs(base: Path, replication: Replication) -> None:
 
 
 def give_back(base: Path) -> None:
-    """Let programs open the directory again if its logs were not made. `LogServer` is locked.
+    """Undo an unfinished take-over and raise InvalidTarget. Programs can then open the directory.
 
-    Raises InvalidTarget then. Does nothing if other nodes may have the stores.
+    Does nothing if no take-over is in progress, or if other nodes may have copied the stores. The
+    caller must hold the `LogServer` lock.
     """
     marker = directory.known(base)
     if marker is None or not is_unfinished(base) or not _planned(base):
@@ -232,13 +234,13 @@ def give_back(base: Path) -> None:
 
 
 def _give_back(base: Path, database: str) -> None:
-    (base / directory.CLUSTER_FILES[0]).unlink(missing_ok=True)  # the next cluster may be another
+    (base / directory.CLUSTER_FILES[0]).unlink(missing_ok=True)  # it may join another cluster next
     directory.set_format(base, database)
     (base / PLAN).unlink()
 
 
 def _planned(base: Path) -> list[Taken]:
-    """The stores whose logs must be made."""
+    """Read the list of stores whose logs must be created."""
     with typed_errors(base / PLAN):
         return msgspec.json.decode((base / PLAN).read_bytes(), type=list[Taken])
 
@@ -258,7 +260,7 @@ def check_new(
 
 
 def _has_stores(base: Path) -> InvalidConfig:
-    """The error for a cluster that has stores already."""
+    """Return the error for a cluster that already has stores."""
     return InvalidConfig(
         f"the cluster has stores already, so it cannot take over the stores of {base}. Start all "
         "other nodes with empty directories. Alternatively, import the stores with `pyesdb store "
@@ -267,7 +269,7 @@ def _has_stores(base: Path) -> InvalidConfig:
 
 
 def _can_be_read(path: Path) -> bool:
-    """Whether `make_logs` will find the last entry. Afterwards it is too late to repair a store."""
+    """True if `make_logs` can read the last entry. After `finish`, it is too late for a repair."""
     try:
         commit.last_entry(path, None)
     except PyesdbError as error:
@@ -277,7 +279,7 @@ def _can_be_read(path: Path) -> bool:
 
 
 def _last_entry(path: Path) -> int:
-    """The last entry of a store that is not open, once it is on the disk."""
+    """Sync the files of a closed store to disk, and return the number of its last entry."""
     for file in (path, path.with_name(f"{path.name}-wal")):
         with suppress(FileNotFoundError):
             files.sync(file)

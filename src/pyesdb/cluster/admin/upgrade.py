@@ -1,9 +1,9 @@
-"""Raises the machine version of a cluster, once every node knows the new one.
+"""Raises the machine version of a cluster, once every node supports the new version.
 
-The version of the cluster is that of its catalog. Each store follows with its next command, through
-its own log (`Applier.due`), so all replicas change their rules at the same entry.
+The cluster's version is the catalog's version. Each store is upgraded with its next command,
+through its own log (`Applier.due`), so all its replicas switch rules at the same entry.
 
-Invariant: no node raises the version of the catalog by itself.
+Invariant: a node raises the catalog's version only at an operator's request.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ _TIMEOUT_S = 15.0
 
 
 def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrade:
-    """Let the cluster follow the newest machine version of its nodes.
+    """Raise the cluster's machine version to the newest version that its nodes support.
 
-    Raises Unavailable if a node does not answer, ConflictError if one does not know that version.
+    Raises Unavailable if a node does not answer, and ConflictError if a node lacks that version.
     """
     node = node_of(database)
     known = _ask_all(cluster, peers, database)
@@ -51,7 +51,7 @@ def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrad
 
 
 def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, ServerState]:
-    """Ask every node for its state. An earlier answer may have come from another release."""
+    """Ask every node for its current state. A cached answer may describe a different release."""
     answers = ask_each(cluster.others, lambda one: peers.ask(one, DescribeServer(), _ASK_S), _ASK_S)
     if silent := [name for name, found in answers.items() if isinstance(found, PyesdbError)]:
         raise Unavailable(

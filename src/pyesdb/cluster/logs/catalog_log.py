@@ -1,7 +1,7 @@
-"""The log of the catalog: a new node finds it, and the nodes of a new cluster make it.
+"""Finds the catalog's log for a new node, or creates that log in a new cluster.
 
-It is made only when every node has confirmed that it has no stores. Otherwise it was lost, or the
-node that has stores is about to make the logs of all of them (`take_over`).
+The log is created only after every node has confirmed that it has no stores. If a node has stores,
+then either the log was lost, or that node is about to create the logs of its stores (`take_over`).
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
 
 DATABASE = "database"
-"""The identity of the database, among the facts of the log."""
+"""The key of the database identity in the log's metadata."""
 _SUBJECT = "pyesdb.nodes"
 _ANSWER_S = 2.0
 _AGAIN_S = 0.5
 _PATIENCE_S = 10.0
-"""After this time a node logs what it waits for."""
+"""After this time, a waiting node logs what it is waiting for."""
 
 
 class Presence(msgspec.Struct):
@@ -44,11 +44,12 @@ class Presence(msgspec.Struct):
     node: str
     has_stores: bool
     takes_over: bool
-    """Whether a new cluster is to begin with its stores. It may have lost them since."""
+    """True if a new cluster should start with this node's stores, even if the node has lost
+    them."""
 
 
 def answer_others(connection: NatsConnection, cluster: Cluster, base: Path) -> None:
-    """From now on, answer other nodes that ask whether this one has, or should have, stores."""
+    """Start answering other nodes that ask whether this node has, or should have, stores."""
 
     async def answer(message: Msg) -> None:
         presence = Presence(cluster.node, is_database(base), cluster.take_over)
@@ -58,12 +59,12 @@ def answer_others(connection: NatsConnection, cluster: Cluster, base: Path) -> N
 
 
 def others_with_stores(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[str]:
-    """The other nodes that have stores; raises Unavailable unless all nodes answer in time."""
+    """Return the other nodes that have stores. Raises Unavailable unless all answer in time."""
     return [one.node for one in _others(connection, cluster, timeout_s) if one.has_stores]
 
 
 def _others(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[Presence]:
-    """The reports of all other nodes, sorted by name."""
+    """Collect the reports of all other nodes, sorted by name."""
     names = {member.name for member in cluster.members}
     end = time.monotonic() + timeout_s
     while True:
@@ -82,7 +83,10 @@ def _others(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> l
 
 
 def find_catalog(replication: Replication) -> dict[str, str] | None:
-    """The facts of the catalog's log; None if there is none. Raises Unavailable."""
+    """Return the metadata of the catalog's log, or None if it does not exist.
+
+    Raises Unavailable.
+    """
     try:
         return replication.facts(0)
     except StreamError as error:
@@ -92,27 +96,27 @@ def find_catalog(replication: Replication) -> dict[str, str] | None:
 
 
 def left_logs(replication: Replication) -> list[LogSize]:
-    """The logs that an abandoned take-over has left: logs of stores without a catalog.
+    """Return the logs left by an abandoned take-over: store logs that exist without a catalog log.
 
-    Raises Unavailable if one does not answer.
+    Raises Unavailable if a log does not answer.
     """
     found = replication.sizes(replication.streams(whole=True))
-    # in this order: a catalog that is made now may have logs with the same names
+    # check the catalog last: a catalog created in the meantime may have logs with the same names
     return found if find_catalog(replication) is None else []
 
 
 def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
-    """Delete such logs. New stores would get their names, and begin at another entry."""
+    """Delete leftover logs. New stores would reuse their names, but begin at a different entry."""
     for log in logs:
         logger.warning("deleting the log of %s: an abandoned take-over left it", log.store_id)
         replication.delete(log.incarnation)
 
 
 def _make_catalog(replication: Replication, cluster: Cluster) -> str:
-    """Make the log of the catalog, for an empty database. Returns the database's identity."""
+    """Create the catalog's log for an empty database, and return the database identity."""
     if left := left_logs(replication):
         first = cluster.members[0].name
-        if cluster.node != first:  # two nodes could delete new logs of the same names
+        if cluster.node != first:  # with two nodes, one could delete the other's new logs
             raise Unavailable(
                 f"node {first} has to delete the logs of an earlier cluster: see the log messages "
                 "of that node"
@@ -125,9 +129,9 @@ def _make_catalog(replication: Replication, cluster: Cluster) -> str:
 def find_or_make_catalog(
     replication: Replication, connection: NatsConnection, cluster: Cluster, timeout_s: float
 ) -> str:
-    """The identity of the cluster's database, whose catalog has a log when this returns.
+    """Find or create the catalog's log, and return the identity of the cluster's database.
 
-    Raises Unavailable if others have stores, and no log of them appears.
+    Raises Unavailable if other nodes have stores, but the catalog's log does not appear in time.
     """
     end, patient = time.monotonic() + timeout_s, time.monotonic() + _PATIENCE_S
     having: list[str] = []

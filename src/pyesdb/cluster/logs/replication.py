@@ -1,4 +1,4 @@
-"""The logs of a cluster's stores, as a node uses them: a `node.replication.Replication`."""
+"""Implements `node.replication.Replication`, a node's interface to the logs of a cluster."""
 
 from __future__ import annotations
 
@@ -32,30 +32,30 @@ from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
 BEGINS = "begins"
-"""Among the facts of the catalog's log: the position after which its events begin."""
+"""A key in the metadata of the catalog's log. The catalog's events begin after this position."""
 _MESSAGE_BYTES_MAX = 6 << 20
 _THREADS = 32
 """How many stores can apply entries at the same time."""
 _LEADER_S = 1.0
 """How long to wait for an answer before asking again: a new leader does not answer at first."""
 _SERVERS_S = 2.0
-"""How long JetStream must refuse a new log before that gets fewer replicas. A server that has just
-started is unknown to it for a moment."""
+"""How long JetStream must keep refusing a new log before the log is created with fewer replicas.
+JetStream needs a moment to discover a server that has just started."""
 _CHECK_S = 2.0
-"""How often to compare the last entries of all logs with what has arrived."""
+"""How often to compare the last entry of each log with the entries that this node has received."""
 _CHECKED_PER_S = 25
-"""With more logs they are compared less often, unless a leader or the connection has changed."""
+"""The maximum rate of log checks, unless a leader or the connection has changed."""
 STALE_S = 10.0
-"""How long a log may be without a majority before its copy is called stale: an election is over."""
+"""How long a log may lack a majority before its store replica is stale. An election takes less."""
 _ANSWERED_NS = 3 * 10**9
-"""A replica answers its leader each second."""
+"""The maximum age of a healthy replica's last answer. A replica answers its leader each second."""
 _LAG_MAX = 100
-"""A replica that lacks more entries is catching up. In a busy log it always lacks a few."""
+"""A replica that lacks more entries is reported as late. In a busy log, a small lag is normal."""
 _ELECTED = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*"
 
 
 class LogSize(NamedTuple):
-    """How large the log of a store is."""
+    """The size and the replication state of a store's log."""
 
     store_id: str
     incarnation: int
@@ -65,55 +65,55 @@ class LogSize(NamedTuple):
     began: int
     """The time of its first entry (us)."""
     leader: str
-    """The node that takes new entries; "" if there is none at the moment."""
+    """The node whose server leads the log; "" if the log currently has no leader."""
     nodes: frozenset[str] = frozenset()
-    """The nodes whose servers have it."""
+    """The nodes whose servers hold a replica of the log."""
     lacking: int = 0
-    """How many more replicas it should get: their number was raised, or nodes were missing."""
+    """The number of missing replicas, because the setting was raised or nodes were down."""
     is_crowded: bool = False
-    """Whether one zone has more of its replicas than it must."""
+    """Whether one zone contains more replicas than necessary."""
     is_moving: bool = False
     """Whether JetStream is adding or removing replicas."""
     full: frozenset[str] = frozenset()
     """The nodes among `nodes` whose servers have reached their size limit."""
     late: frozenset[str] = frozenset()
-    """The nodes whose replica could not stand in for another one now."""
+    """The nodes whose replica does not answer or lags too far to replace another replica."""
 
 
 class _Outage(NamedTuple):
-    """A period in which this node has found no majority of a log."""
+    """A period during which this node has seen no majority for a log."""
 
     since: int
-    """When it last found one (us)."""
+    """When the node last saw a majority (us)."""
     noticed: float
-    """When it first found none (monotonic seconds)."""
+    """When the node first saw no majority (monotonic seconds)."""
     is_long: bool = False
-    """Whether it has found none again after STALE_S."""
+    """Whether the majority was still missing at a check after STALE_S."""
 
 
 class CopySource(Protocol):
-    """The copies that the other nodes have."""
+    """Access to the store replicas on other nodes."""
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
-        """Write a backup of one of them into a new file; raises Unavailable."""
+        """Write a backup of another node's replica into a new file; raises Unavailable."""
         ...
 
     def wait_for_copies(
         self, store_id: str, incarnation: int, hosts: Collection[str], count: int, wait_s: float
     ) -> None:
-        """Wait until the given number of these other nodes have a copy; raises Unavailable."""
+        """Wait until `count` of the other nodes in `hosts` have a replica; raises Unavailable."""
         ...
 
     def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
-        """Whether all of these other nodes keep a copy that contains everything in `copy`."""
+        """True if every other node in `hosts` keeps a replica with all entries of `copy`."""
         ...
 
 
 class Replication:
-    """Makes, finds and deletes the logs.
+    """Creates, finds and deletes the logs.
 
-    `prefix` begins the names of all streams. They are named for the incarnations of the stores,
-    which stay when a store is recovered under another id.
+    A stream's name consists of `prefix` and the store's incarnation. The incarnation does not
+    change when a store is recovered under another id.
     """
 
     def __init__(
@@ -136,9 +136,9 @@ class Replication:
         self._checked = now_us()
         """When the last comparison began."""
         self._outages: dict[str, _Outage] = {}
-        """The logs for which it found no majority, by the name of the stream."""
+        """The logs without a majority at the last comparison, by stream name."""
         self._refused_since: dict[int, float] = {}
-        """Since when JetStream has too few servers for new logs, by their number of replicas."""
+        """When JetStream first refused a new log for lack of servers, by number of replicas."""
 
     def start(self) -> None:
         """Subscribe to the entries that the servers republish."""
@@ -148,7 +148,7 @@ class Replication:
         self._connection.start(self._check_always())
 
     def close(self) -> None:
-        """End the threads. The logs are closed already."""
+        """Shut down the thread pool. The logs must already be closed."""
         self._pool.shutdown(wait=True)
 
     # -- for the node
@@ -170,9 +170,10 @@ class Replication:
         after: int = 0,
         facts: Mapping[str, str] = MappingProxyType({}),
     ) -> dict[str, str]:
-        """Make the log of a new store, whose first entry has the number `after` + 1.
+        """Create the log of a new store. Its first entry will have the number `after` + 1.
 
-        If there is one, nothing changes. Returns the `facts` that the log was made with.
+        An existing log is left unchanged. Returns the metadata (`facts`) that the log was created
+        with.
         """
         name = self._stream_of(incarnation)
         wanted: dict[str, Any] = {
@@ -200,7 +201,7 @@ class Replication:
         return self._connection.call(self._create(name, wanted), 4 * API_S)
 
     def facts(self, incarnation: int) -> dict[str, str]:
-        """What the log of a store was made with; raises StreamError if there is none."""
+        """Return the metadata of a store's log. Raises StreamError if the log does not exist."""
         found = self._connection.call(self._info(incarnation), 2 * API_S)
         return dict(found["config"].get("metadata", {}))
 
@@ -251,7 +252,7 @@ class Replication:
             try:
                 found = await self._find_or_make(name, wanted)
                 return dict(found["config"].get("metadata", {}))
-            except Unavailable as error:  # a new leader, or another node has made it meanwhile
+            except Unavailable as error:  # the leader changed, or another node created the log
                 if asyncio.get_running_loop().time() > end:
                     raise
                 logger.debug("creating the log %s: %s", name, error)
@@ -266,12 +267,12 @@ class Replication:
         if "placement" in wanted:
             if found := await self._make(wanted):
                 return found
-            # some of its nodes are down: any others will do until `moving_logs` can spread it
+            # some chosen nodes are down: use any nodes, and let `moving_logs` spread the log later
             wanted = {**wanted, "placement": None}
         return await self._make_anywhere(wanted)
 
     async def _make_anywhere(self, wanted: dict[str, Any]) -> dict[str, Any]:
-        """Make a log with as many of its replicas as possible, and at least a majority of them.
+        """Create a log with as many of its replicas as possible, and at least a majority of them.
 
         JetStream assigns a replica to a server that is down only if its leader has seen that server
         since it started. `moving_logs` adds the other replicas later.
@@ -327,12 +328,12 @@ class Replication:
                 raise
 
     def sizes(self, streams: Iterable[dict[str, Any]] | None = None) -> list[LogSize]:
-        """How large the logs of all stores are, as `streams` says or now; raises Unavailable."""
+        """Describe each log in `streams`, or query all logs if it is None. Raises Unavailable."""
         found: list[LogSize] = []
         for stream in self.streams() if streams is None else streams:
             config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
             began = microseconds(state["first_ts"]) if state["messages"] else now_us()
-            # the log of a node that is alone has no group
+            # in a single-node cluster, a log has no Raft group
             leader = node_of(group.get("leader", "")) if group else self.placement.own
             nodes, incarnation = nodes_of(stream), incarnation_of(stream)
             size = LogSize(
@@ -354,9 +355,9 @@ class Replication:
         return found
 
     def streams(self, *, whole: bool = False) -> list[dict[str, Any]]:
-        """What JetStream reports about the logs of all stores; raises Unavailable.
+        """Return JetStream's stream info for the logs of all stores; raises Unavailable.
 
-        Logs that do not answer are left out; with `whole`, they raise Unavailable instead.
+        A log that does not answer is omitted. With `whole`, it causes Unavailable instead.
         """
         found = self._connection.call(self._list(whole=whole), 4 * API_S)
         return [one for one in found if one["config"]["name"].startswith(f"{self._prefix}-")]
@@ -369,7 +370,7 @@ class Replication:
         )
 
     def numbers_from(self, incarnation: int, first: int) -> list[int]:
-        """The numbers of the next entries of a log, as one of its replicas has them."""
+        """Read a batch from one log replica, starting at `first`, and return the entry numbers."""
         reading = self._connection.read(self._stream_of(incarnation), first)
         return [message.number for message in self._connection.call(reading, 4 * API_S)]
 
@@ -383,7 +384,7 @@ class Replication:
             del self._logs[log.stream]
 
     async def _arrived(self, message: Msg) -> None:
-        """Pass an entry to its log. An escaping exception would stop the library."""
+        """Pass an entry to its log. An uncaught exception would stop the NATS client library."""
         try:
             log = self._logs.get(f"{self._prefix}-{message.subject.rpartition('.')[2]}")
             if log is not None:
@@ -392,7 +393,10 @@ class Replication:
             logger.exception("taking an entry of %s", message.subject)
 
     async def _elected(self, message: Msg) -> None:
-        """A log has a new leader. The former one may have committed entries without notice."""
+        """Handle a leader election.
+
+        The old leader may have committed entries without republishing.
+        """
         log = self._logs.get(message.subject.rpartition(".")[2])
         if log is not None:
             self._check_at = 0.0
@@ -413,7 +417,7 @@ class Replication:
                 logger.exception("comparing the logs")
 
     async def _check(self) -> None:
-        """Let each log read what it has missed."""
+        """Pass each stream's state to its log, so that the log reads any entries that it missed."""
         self._check_at = time.monotonic() + len(self._logs) / _CHECKED_PER_S
         unchecked = dict(self._logs)
         without_majority = set(unchecked)
@@ -439,12 +443,12 @@ class Replication:
                 self._check_at = 0.0
 
     def _is_full(self, stream: Mapping[str, Any]) -> bool:
-        """True if the servers of a log that have space are no majority."""
+        """True if at least half of a log's servers are full, so the rest is not a majority."""
         nodes = nodes_of(stream) or {self.placement.own}
         return 2 * len(self.full_servers.nodes() & nodes) >= len(nodes)
 
     def _note(self, without_majority: Iterable[str], new: _Outage) -> None:
-        """Continue or begin the outages of these logs. All other outages are over."""
+        """Record a new or continuing outage for each of these logs, and clear all other outages."""
         found = {name: self._outages.get(name, new) for name in without_majority}
         self._outages = {
             name: one._replace(is_long=one.is_long or new.noticed - one.noticed >= STALE_S)
@@ -452,7 +456,7 @@ class Replication:
         }
 
     async def _list(self, *, whole: bool = False) -> list[dict[str, Any]]:
-        """What JetStream reports about all streams."""
+        """Fetch JetStream's stream info for all streams, page by page."""
         streams: list[dict[str, Any]] = []
         offset = 0
         while True:
@@ -460,23 +464,23 @@ class Replication:
             streams += found["streams"] or []
             if whole and found.get("missing"):
                 raise Unavailable("some logs do not answer at the moment")
-            offset += found["limit"]  # a page lacks the streams that have not answered
+            offset += found["limit"]  # a page omits the streams that did not answer
             if offset >= found["total"]:
                 return streams
 
 
 def incarnation_of(stream: Mapping[str, Any]) -> int:
-    """The store that a log belongs to."""
+    """Return the incarnation of the store that a log belongs to."""
     return int(stream["config"]["name"].rpartition("-")[2])
 
 
 def is_moving(stream: Mapping[str, Any]) -> bool:
-    """Whether JetStream is adding replicas to a log, or removing some."""
+    """Whether JetStream is adding or removing replicas of a log."""
     return "desired" in stream.get("cluster", {})
 
 
 def nodes_of(stream: Mapping[str, Any]) -> frozenset[str]:
-    """The nodes whose servers have a log."""
+    """Return the nodes whose servers hold a replica of a log."""
     group = stream.get("cluster", {})
     others: list[dict[str, Any]] = group.get("replicas") or []
     names = [group.get("leader"), *[each["name"] for each in others]]
@@ -484,7 +488,7 @@ def nodes_of(stream: Mapping[str, Any]) -> frozenset[str]:
 
 
 def late_nodes(stream: Mapping[str, Any]) -> frozenset[str]:
-    """The nodes whose replica of a log does not answer its leader, or is far behind."""
+    """Return the nodes whose log replica does not answer the leader, or lags far behind."""
     replicas: list[dict[str, Any]] = stream.get("cluster", {}).get("replicas") or []
     return frozenset(
         node_of(each["name"])
@@ -500,10 +504,10 @@ def _is_heard(replica: Mapping[str, Any]) -> bool:
 def has_majority(stream: Mapping[str, Any]) -> bool:
     """Whether a log has a leader that reaches most of its replicas.
 
-    A leader that is cut off keeps calling itself the leader for up to 20 s.
+    A partitioned leader keeps reporting itself as the leader for up to 20 s.
     """
     group = stream.get("cluster")
-    if group is None:  # one node alone
+    if group is None:  # a single-node cluster
         return True
     replicas: list[dict[str, Any]] = group.get("replicas") or []
     heard = sum(map(_is_heard, replicas))

@@ -1,9 +1,10 @@
-"""The log of one store, over a stream of JetStream: a `log.contract.Log`.
+"""Implements `log.contract.Log` for one store, on a JetStream stream.
 
-A batch is one message, and the message's number is the entry's number. The servers republish each
-new message as soon as it is committed. That can drop a message, so a gap is filled from the stream.
+Each batch is one message, and the message's sequence number is the entry number. The servers
+republish each message when it is committed. Republishing can drop a message, so gaps are filled by
+reading from the stream.
 
-Everything but `deliver` happens on the connection's thread. Invariants:
+Everything except `deliver` runs on the connection's thread. Invariants:
 - Entries are delivered in order and without a gap.
 - An acknowledgement only means that the entry will arrive.
 - In a cluster of several nodes, no batch is sent to a leader that is the only replica.
@@ -33,31 +34,31 @@ if TYPE_CHECKING:
 _ACKNOWLEDGED_S = 1.0
 """How long to wait for an acknowledgement before a batch is sent again."""
 _AGAIN_S, _AGAIN_MAX_S = 0.05, 0.5
-"""How soon to send a batch again; doubles up to the second value."""
+"""The first and the maximum delay before a batch is resent. The delay doubles each time."""
 _LATE_S = 0.05
 """How long an acknowledged entry may take to arrive before it is read from the stream."""
 _FULL_REFUSALS = 3
-"""After this many refusals in a row the log is full. A leader without space steps down, and the
-next one may have space."""
+"""After this many consecutive refusals, the log counts as full. One refusal is not enough: a full
+leader steps down, and the next leader may have space."""
 _PAIR = 2
 _OLD_ANSWERS_S = 30.0
 _WAITING_MAX = 2048
-"""Entries kept in memory for a store that applies slower than others write."""
+"""The maximum number of entries buffered for a store that applies slower than other nodes write."""
 _MISFITS = State.BEHIND, State.SHORT, State.DIVERGED
 
 
 class _Extent(NamedTuple):
-    """The entries of a stream, as one server knows them."""
+    """The range of entries in a stream, as one server reports it."""
 
     first: int
     last: int
     last_time: int
-    """When the last entry was made (us); 0 if the stream is empty."""
+    """The time of the last entry (us); 0 if the stream is empty."""
     has_leader: bool
 
 
 class StreamLog:
-    """The log of a store on this node. `on_closed()` is called when it is not used any more."""
+    """A store's log on this node. `on_closed` is called after the log is closed."""
 
     def __init__(
         self,
@@ -76,23 +77,23 @@ class StreamLog:
         """None before `start`, and after `close`."""
         self._closed = False
         self._applied = self._clock = 0
-        """What `start` was called with."""
+        """The arguments of the last call to `start`."""
         self._next = 0
         """The number of the first entry that is neither delivered nor in `_ready`."""
         self._last = 0
-        """The highest number that this node knows of."""
+        """The highest entry number known to this node."""
         self._ready: list[c.Stored] = []
         self._early: dict[int, c.Stored] = {}
-        """Entries that arrived while an earlier one is still missing."""
+        """Entries that arrived out of order and wait for an earlier entry."""
         self._times: dict[int, int] = {}
-        """When the latest entries were made, by number. Another time means another entry."""
+        """The times of recent entries, by number. A different time identifies a different entry."""
         self._compared = False
-        """Whether the stream has what was applied here before."""
+        """Whether the stream was verified to match the entries that this node has applied."""
         self._tell = False
         """Whether `deliver` must be called although there is no new entry."""
         self._delivering = False
         self._deliverer = 0
-        """The thread that calls `deliver` now."""
+        """The id of the thread that is calling `deliver`, or 0."""
         self._idle = threading.Event()
         self._idle.set()
         self._reading: asyncio.Task[None] | None = None
@@ -100,7 +101,7 @@ class StreamLog:
         self._may_be_alone = True
         """False once the stream is known to have all its replicas: see `_check_replicas`."""
         self._full_refusals = 0
-        """How often a leader had no space since the last entry."""
+        """How many times a leader has refused a batch for lack of space since the last entry."""
         self._standing = Standing(State.OPEN)
 
     # -- from any thread
@@ -124,7 +125,7 @@ class StreamLog:
 
     def close(self) -> None:
         """See `log.contract.Log`."""
-        self._deliver = None  # a delivery that has not begun yet ends at once
+        self._deliver = None  # cancels a delivery that has not begun yet
         self._connection.soon(self._close)
         while not self._idle.wait(0.1):
             if self._deliverer == threading.get_ident() or sys.is_finalizing():
@@ -145,10 +146,11 @@ class StreamLog:
         self._reading = _task(self._begin(applied, clock))
 
     async def _begin(self, applied: int, clock: int) -> None:
-        """Compare the stream with what is applied, then read what follows.
+        """Compare the stream with the applied entries, then read the entries that follow.
 
-        A server that was cut off, or whose stream has no leader, may know an older end of the
-        stream. So a stream counts as cut only when its leader has said so for half a minute.
+        A partitioned server, or a server without a stream leader, may report an outdated last
+        entry. The stream therefore counts as too short only after its leader has reported that for
+        30 s.
         """
         pause, end = _AGAIN_S, time.monotonic() + _OLD_ANSWERS_S
         while True:
@@ -177,7 +179,7 @@ class StreamLog:
         await self._read()
 
     async def _state(self) -> _Extent | None:
-        """Which entries the stream has; None if no server answers now."""
+        """Return the stream's range of entries, or None if it cannot be queried now."""
         try:
             found = await self._info()
         except c.StreamError as error:
@@ -193,16 +195,16 @@ class StreamLog:
         return None
 
     async def _info(self) -> dict[str, Any]:
-        """What JetStream reports about the stream; raises Unavailable."""
+        """Fetch JetStream's stream info; raises Unavailable."""
         found = await self._connection.ask(f"STREAM.INFO.{self.stream}")
         is_changing = "desired" in found.get("cluster", {})
         self._may_be_alone = is_changing or found.get("config", {}).get("num_replicas") == _PAIR
         return found
 
     async def _has(self, applied: int, clock: int) -> bool:
-        """Whether the stream's entry `applied` may be the one that was applied here.
+        """True if the stream's entry number `applied` may be the entry that this node applied.
 
-        If the stream was cut and then grew, another entry has its number, and a later time.
+        If the stream lost entries and then grew again, that number belongs to a later entry.
         """
         while True:
             try:
@@ -219,7 +221,7 @@ class StreamLog:
         self._last = max(self._last, message.number)
         if self._deliver is None:
             return
-        if message.number < self._next:  # it was read before it arrived
+        if message.number < self._next:  # the entry was already read from the stream
             if self._is_other(message):
                 self._fail(_other(self.stream, message.number), State.DIVERGED)
             return
@@ -228,18 +230,18 @@ class StreamLog:
         self._advance()
 
     def _is_other(self, message: c.Stored) -> bool:
-        """Whether this node has applied another entry of this number: the log was cut."""
+        """True if this node applied a different entry with this number, so the log lost entries."""
         if message.number <= self._applied:
             return message.time > self._clock
         return self._times.get(message.number, message.time) != message.time
 
     def seen(self, last: int) -> None:
-        """Note the number of the stream's last entry, which may have come without notice."""
+        """Record the stream's last entry number, and read any entries that did not arrive."""
         self._last = max(self._last, last)
         self._read_missing()
 
     def _advance(self) -> None:
-        """Make entries ready that follow the last one without a gap."""
+        """Move consecutive entries from `_early` to `_ready`, and start their delivery."""
         while self._compared and (message := self._early.pop(self._next, None)) is not None:
             self._ready.append(message)
             self._times[self._next] = message.time
@@ -260,7 +262,7 @@ class StreamLog:
         pause = _AGAIN_S
         while self._compared and self._deliver is not None and self._next <= self._last:
             if len(self._ready) >= _WAITING_MAX:
-                return  # `_called` continues
+                return  # `_called` resumes reading
             before = self._next
             for message in await self._connection.read(self.stream, before):
                 self._early.setdefault(message.number, message)
@@ -273,7 +275,7 @@ class StreamLog:
                 pause = min(_AGAIN_MAX_S, 2 * pause)
 
     async def _ask_leader(self) -> bool:
-        """Take the next entry from the stream's leader; False if the stream does not have it."""
+        """Read the next entry from the stream's leader. Return False if the stream has lost it."""
         try:
             message = await self._connection.read_one(self.stream, self._next)
         except c.StreamError as error:
@@ -291,7 +293,7 @@ class StreamLog:
     # -- deliveries
 
     def _call(self) -> None:
-        """Let a thread deliver what is ready, unless one does."""
+        """Deliver the ready entries on a pool thread, unless a delivery is in progress."""
         deliver = self._deliver
         if self._delivering or deliver is None or not (self._ready or self._tell):
             return
@@ -305,14 +307,14 @@ class StreamLog:
             self._idle.set()
 
     def _hand_over(self, deliver: Deliver, found: list[c.Stored]) -> None:
-        """On a thread of the pool: call `deliver`."""
+        """Call `deliver`. Runs on a pool thread."""
         self._deliverer = threading.get_ident()
         again: list[c.Stored] = []
         try:
             if self._deliver is deliver:
                 entries = [_entry(message) for message in found]
                 deliver(entries)
-        except PyesdbError as error:  # of `_entry`: what follows it cannot be applied either
+        except PyesdbError as error:  # from `_entry`; later entries cannot be applied either
             self._connection.soon(self._fail, error)
         except Exception:  # noqa: BLE001  (no entry may be left out)
             logger.exception("applying entries of %s", self.stream)
@@ -324,7 +326,10 @@ class StreamLog:
             self._connection.soon(self._called, deliver, again)
 
     def _called(self, deliver: Deliver, again: list[c.Stored]) -> None:
-        """After a delivery. After an unexpected error, the same entries are delivered `again`."""
+        """Finish a delivery and start the next.
+
+        `again` holds entries to redeliver after an error.
+        """
         self._delivering = False
         if self._deliver is deliver:
             self._ready[:0] = again
@@ -344,10 +349,9 @@ class StreamLog:
         self.works()
 
     def works(self) -> None:
-        """Note that the stream has a leader, so that the store sends batches again.
+        """Record that the stream has a leader, so that the store resumes sending batches.
 
-        After an outage that is longer than the life of a batch, no batch is left that would notice
-        the leader.
+        During a long outage all batches expire, so no send attempt would detect the new leader.
         """
         refuses = self._standing.state in (State.NO_LEADER, State.FULL)
         if refuses and self._compared and all(task.done() for task in self._sending.values()):
@@ -355,12 +359,15 @@ class StreamLog:
             self._stand(State.OPEN)
 
     def out_of_space(self) -> None:
-        """Note that too many of the stream's servers are full. They elect no leader to say so."""
+        """Record that too many of the stream's servers are full.
+
+        They elect no leader to report it.
+        """
         self._full_refusals = _FULL_REFUSALS
         self._stand_refused()
 
     def elected(self) -> None:
-        """Send the batches in flight to a new leader: the former one drops them silently."""
+        """Resend the batches in flight to the new leader. The old leader drops them silently."""
         for batch, task in list(self._sending.items()):
             if task.cancel():
                 self._sending[batch] = _task(self._send(batch))
@@ -377,7 +384,7 @@ class StreamLog:
                 found = msgspec.json.decode(answer)
             except LeaderUnavailable:
                 self._stand_refused()
-            except Unavailable as error:  # it may have become an entry: a repeat does no harm
+            except Unavailable as error:  # the batch may be stored, but resending is harmless
                 logger.debug("%s: %s", self.stream, error)
             else:
                 if "error" not in found:
@@ -395,8 +402,8 @@ class StreamLog:
     async def _check_replicas(self) -> None:
         """Raise LeaderUnavailable if the stream's leader could commit an entry alone.
 
-        A log that was made while a node was missing has two replicas. If the server of one is
-        removed, JetStream lets the other one commit alone until it has added a new replica.
+        A log that was created while a node was down has two replicas. If one replica's server is
+        removed, JetStream lets the other replica commit alone until it has added a new replica.
         """
         try:
             group = (await self._info()).get("cluster", {})
@@ -415,13 +422,16 @@ class StreamLog:
         self._stand_refused()
 
     def _stand_refused(self) -> None:
-        """A batch was not stored. A full log has no leader after each refusal, and stays full."""
+        """Update the state after a refused batch.
+
+        A full log loses its leader after each refusal, but its state must remain FULL.
+        """
         self._stand(State.FULL if self._full_refusals >= _FULL_REFUSALS else State.NO_LEADER)
 
     def _stand(self, state: State, error: PyesdbError | None = None) -> None:
         """Change the state of the log, and notify the store.
 
-        An error, and a state in which this copy does not fit the log, stay until it is compared.
+        An error or a mismatch with the log (`_MISFITS`) persists until a comparison succeeds.
         """
         if not self._compared:
             error, known = error or self._standing.error, self._standing.state
@@ -433,7 +443,7 @@ class StreamLog:
             self._call()
 
     def _fail(self, error: PyesdbError, state: State = State.OPEN) -> None:
-        """Deliver nothing more, unless the log is started again."""
+        """Stop delivering entries until `start` is called again."""
         self._compared = False
         self._ready = []
         if self._reading is not None:
@@ -441,7 +451,7 @@ class StreamLog:
         self._stand(state, error)
 
     def _close(self) -> None:
-        self._closed, self._deliver = True, None  # `_start` may have come in between
+        self._closed, self._deliver = True, None  # `_start` may have run since `close`
         for task in [*self._sending.values(), self._reading]:
             if task is not None:
                 task.cancel()
@@ -469,7 +479,10 @@ def _entry(message: c.Stored) -> Entry:
 
 
 def _lost(stream: str, applied: int, last: int) -> StoreFailed:
-    """Not `Corrupt`: the node would replace its copy, perhaps the only one that is whole."""
+    """Return the error for a log that has lost entries.
+
+    `Corrupt` would make the node replace its replica, which may be the only complete replica.
+    """
     return StoreFailed(
         f"the log {stream} ends with entry {last}, and this node has applied entry {applied}: the "
         "log has lost entries"

@@ -1,7 +1,7 @@
-"""A node's connection to its nats-server, on a thread with an event loop of its own.
+"""A node's connection to its nats-server. It runs on its own thread and event loop.
 
-Only requests, publishing and one subscription are used. Stored messages are read with JetStream's
-JSON requests, because the library's consumers do not notice a missing message.
+The connection uses only plain requests, publishing and subscriptions. It reads stored messages with
+JetStream's JSON API, because the client library's consumers do not detect a missing message.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from pyesdb.telemetry.log import logger
 
 T = TypeVar("T")
 API_S = 5.0
-"""How long an answer of JetStream may take."""
+"""Timeout for a request to the JetStream API."""
 
 # error codes of JetStream
 NO_MESSAGE = 10037
 NO_STREAM = 10059
 NO_SERVERS = 10005
-"""Too few servers can take the replicas of a stream."""
+"""Too few servers are available for the replicas of a stream."""
 LOG_FULL = 10023
-"""The logs on the leader's server have reached its limit. Streams and the account have none."""
+"""The leader's server has reached its size limit. Streams and the account have no limits."""
 
 
 class StreamError(Unavailable):
@@ -56,7 +56,7 @@ class Stored(NamedTuple):
 
 
 class NatsConnection:
-    """Requests to the nats-server of this node."""
+    """Sends requests to this node's nats-server."""
 
     def __init__(self, url: str, user: str, password: str) -> None:
         self._url, self._user, self._password = url, user, password
@@ -101,7 +101,7 @@ class NatsConnection:
             reconnect_time_wait=0.25,  # pyright: ignore[reportArgumentType]
             ping_interval=5,
             max_outstanding_pings=2,
-            pending_size=0,  # else requests are sent long after their timeout
+            pending_size=0,  # otherwise buffered requests are sent long after their timeout
             disconnected_cb=lost,
             reconnected_cb=back,
             error_cb=failed,
@@ -132,7 +132,7 @@ class NatsConnection:
             pass
 
     def close(self) -> None:
-        """End the connection and its thread."""
+        """Close the connection and stop its thread."""
 
         async def end() -> None:
             await self._client.close()
@@ -154,7 +154,11 @@ class NatsConnection:
     # -- on the connection's thread
 
     async def request(self, subject: str, body: bytes, timeout_s: float) -> bytes:
-        """The answer to a request; raises LeaderUnavailable (no server takes it), Unavailable."""
+        """Send a request and return the answer.
+
+        Raises LeaderUnavailable if no server listens on the subject, and Unavailable on other
+        errors.
+        """
         try:
             return (await self._client.request(subject, body, timeout=timeout_s)).data
         except nats.errors.NoRespondersError:
@@ -163,7 +167,7 @@ class NatsConnection:
             raise Unavailable(f"no answer from the log server ({type(error).__name__})") from None
 
     async def publish(self, subject: str, body: bytes, timeout_s: float) -> None:
-        """Send a message that has no answer; raises Unavailable."""
+        """Send a message without expecting an answer; raises Unavailable."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._client.publish(subject, body)
@@ -175,7 +179,7 @@ class NatsConnection:
     async def ask(
         self, what: str, body: dict[str, Any] | None = None, timeout_s: float = API_S
     ) -> dict[str, Any]:
-        """The answer of JetStream to a request, such as STREAM.INFO.name; raises StreamError."""
+        """Call the JetStream API, for example STREAM.INFO.name; raises StreamError."""
         data = b"" if body is None else msgspec.json.encode(body)
         answer = msgspec.json.decode(await self.request(f"$JS.API.{what}", data, timeout_s))
         if "error" in answer:
@@ -185,7 +189,7 @@ class NatsConnection:
         return answer
 
     async def ask_all(self, subject: str, count: int, timeout_s: float) -> list[bytes]:
-        """What the subscribers of a subject answer, until there are `count` answers."""
+        """Ask all subscribers of a subject, and collect answers until `count` or a timeout."""
         inbox = self._client.new_inbox()
         answers = await self._client.subscribe(inbox)
         found: list[bytes] = []
@@ -208,9 +212,9 @@ class NatsConnection:
     async def read(
         self, stream: str, first: int, count: int = 256, size: int = 1 << 20
     ) -> list[Stored]:
-        """Messages from `first` on, as far as one of the stream's replicas has them.
+        """Read messages from any one replica of the stream, starting at number `first`.
 
-        At most `count` of them, and about `size` bytes.
+        Returns at most `count` messages, and about `size` bytes at most.
         """
         inbox = self._client.new_inbox()
         answers = await self._client.subscribe(inbox)
@@ -230,13 +234,13 @@ class NatsConnection:
             await answers.unsubscribe()
 
     async def read_one(self, stream: str, number: int) -> Stored:
-        """A message, as the stream's leader has it; raises StreamError."""
+        """Read one message from the stream's leader; raises StreamError."""
         found = (await self.ask(f"STREAM.MSG.GET.{stream}", {"seq": number}))["message"]
         return Stored(number, microseconds(found["time"]), b64decode(found.get("data", "")))
 
 
 def stored(message: Msg) -> Stored:
-    """A message of a stream, as its server republishes it."""
+    """Convert a republished or directly read message to a `Stored`."""
     headers = message.headers or {}
     time = microseconds(headers["Nats-Time-Stamp"])
     return Stored(int(headers["Nats-Sequence"]), time, message.data)
@@ -247,5 +251,5 @@ _MICROSECOND = timedelta(microseconds=1)
 
 
 def microseconds(text: str) -> int:
-    """A time as JetStream writes it (RFC 3339, nanoseconds), in microseconds since 1970 UTC."""
+    """Convert a JetStream timestamp (RFC 3339, nanoseconds) to microseconds since 1970 UTC."""
     return (datetime.fromisoformat(text) - _EPOCH) // _MICROSECOND

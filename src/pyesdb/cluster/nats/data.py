@@ -2,9 +2,10 @@
 
 server.json     name, ports and passwords
 nats.conf       the configuration, written at each start
-certificate.pem, authority.pem   checked copies of the files for TLS, while the node runs
+certificate.pem, authority.pem   validated copies of the TLS files, present while the node runs
 nats-server.log, .pid, .out
-streams/        its data, and in server_name the server that wrote it. Generation 2: streams-2/
+streams/        JetStream's data; the file server_name in it names the server that wrote the data
+streams-N/      replaces streams/ in log generation N, from 2 on
 """
 
 import os
@@ -28,7 +29,7 @@ from pyesdb.sqlite.locks import LockFile, command_of
 from pyesdb.telemetry.log import logger
 
 MAX_FILE_MIN = 16 << 30
-"""The lowest limit for all logs together. A smaller disk fills up first."""
+"""The minimum size limit for all logs together. A smaller disk fills up before the limit."""
 _GENERATION = re.compile(r"streams-([0-9]{1,4})")
 
 
@@ -42,7 +43,7 @@ class ServerData:
         self.generation = 1
         """The generation of the logs (`log_generation`)."""
         self.began = 0
-        """The size of nats-server.log when the node, or this generation, started."""
+        """The size of nats-server.log when the node or the current log generation started."""
         self._lock: LockFile | None = None
         self.certificate: CheckedCopy | None = None
         if cluster.tls is not None and cluster.others:
@@ -75,7 +76,7 @@ class ServerData:
             self._lock = None
 
     def load(self) -> Kept:
-        """Read server.json, or create it. A server that has lost its streams gets a new name."""
+        """Read or create server.json. If the server has lost its streams, assign it a new name."""
         path = self._folder / "server.json"
         try:
             kept = msgspec.json.decode(path.read_bytes(), type=Kept)
@@ -90,7 +91,7 @@ class ServerData:
             )
             raise Fault(message) from error
         is_alone = len(self._cluster.members) == 1
-        if kept.is_alone not in (None, is_alone):  # its streams would be lost
+        if kept.is_alone not in (None, is_alone):  # the change would make the streams unreadable
             raise InvalidConfig(
                 (
                     f"the cluster {self._cluster.name} was started with one node, and the logs "
@@ -130,14 +131,18 @@ class ServerData:
     def make_room(self, kept: Kept) -> None:
         """Delete the streams of earlier generations, and raise the limit to fit the free space."""
         for former in map(self._streams, range(1, self.generation)):
-            if former.exists():  # nothing else: an administrator may have made copies beside them
+            # delete only these folders: an operator's copies may be beside them
+            if former.exists():
                 shutil.rmtree(former.resolve())
         free = shutil.disk_usage(self._folder).free
         used = sum(map(size_of, self._streams(self.generation).rglob("*")))
         kept.max_file = max(kept.max_file, MAX_FILE_MIN, used + free // 4 * 3)
 
     def configure(self, program: Path, kept: Kept, *, save: bool = True) -> str:
-        """Write the configuration, and with `save` server.json. Returns what `validate` returns."""
+        """Write and validate the configuration, and return its digest.
+
+        If `save` is true, also writes server.json.
+        """
         if save:
             self._save(kept)
         cluster, streams = self._cluster, self._streams(self.generation)
@@ -147,7 +152,7 @@ class ServerData:
         return self.validate(program)
 
     def validate(self, program: Path) -> str:
-        """Let the program check its configuration, and return the digest. Raises InvalidConfig."""
+        """Check the configuration with nats-server, and return its digest. Raises InvalidConfig."""
         command = [program, "-t", "-c", self.file]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         said = f"{done.stdout}{done.stderr}".strip()
@@ -157,7 +162,7 @@ class ServerData:
         return found[0]
 
     def reason(self, start: int = 0) -> str:
-        """Why the server has ended: the last error that it logged since `start`, or its output."""
+        """Return why the server exited: its last error after log offset `start`, or its output."""
         if errors := re.findall(r"\[(?:FTL|ERR)\] (.*)", self.logged(start)):
             return errors[-1]
         with suppress(OSError):
@@ -166,16 +171,16 @@ class ServerData:
         return f"see {self.log}"
 
     def logged(self, start: int) -> str:
-        """The end of nats-server.log, from the offset `start` on."""
+        """Return the tail of nats-server.log, starting no earlier than offset `start`."""
         with suppress(OSError), open(self.log, "rb") as log:
-            if start <= size_of(self.log):  # else the file was rotated
+            if start <= size_of(self.log):  # otherwise the file was rotated
                 log.seek(max(start, size_of(self.log) - 65536))
             return log.read().decode("utf-8", "replace")
         return ""
 
 
 def size_of(path: Path) -> int:
-    """The size of a file; 0 if it does not exist."""
+    """Return the size of a file, or 0 if it does not exist."""
     with suppress(FileNotFoundError):
         return path.stat().st_size
     return 0

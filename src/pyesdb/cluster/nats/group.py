@@ -1,4 +1,4 @@
-"""Which nats-servers are in the group, as the server of this node sees it."""
+"""Tracks the members of the nats-server group, as this node's server sees them."""
 
 import re
 import socket
@@ -16,16 +16,16 @@ from pyesdb.telemetry.log import logger
 _REFUSED = re.compile(
     r"(\S+) - rid:\d+ - (?:Route Error 'Authorization Violation'|.*Cluster Name Conflict)"
 )
-"""Matches the address of a server that has refused this one. Incoming routes have other ports."""
+"""Matches the address of a server that refused this server. Incoming routes use other ports."""
 
 
 class ServerGroup:
-    """The nats-servers of all nodes. `kept` and `data` belong to the running one of this node."""
+    """The nats-servers of all nodes. `kept` and `data` describe this node's running server."""
 
     def __init__(self, cluster: Cluster, kept: Kept, data: ServerData) -> None:
         self._cluster, self._kept, self._data = cluster, kept, data
         self.emptied: frozenset[str] = frozenset()
-        """Nodes that were drained, and whose servers have no logs any more."""
+        """The drained nodes whose servers no longer hold any logs."""
 
     def _state(self) -> dict[str, Any]:
         return (self._kept.monitor.ask("/jsz") or {}).get("meta_cluster") or {}
@@ -48,7 +48,7 @@ class ServerGroup:
         if size > 1 and not (group.get("leader") and group.get("cluster_size") == size):
             return False
         with suppress(OSError), socket.create_connection((LOOPBACK, self._kept.port), 1):
-            return True  # it listens for clients as soon as it has opened all streams
+            return True  # the server accepts clients only after it has opened all streams
         return False
 
     def tidy(self) -> bool:
@@ -66,8 +66,9 @@ class ServerGroup:
     def _remove_former(self, group: dict[str, Any]) -> None:
         """Remove the servers of nodes that were replaced or lost their data.
 
-        They count for the majority. If every member has a connected server, each offline server
-        is a former one. A member that was drained may have left, too.
+        Former servers still count when the majority is calculated. If every member has a connected
+        server, each offline server must be a former server. An emptied member need not be
+        connected.
         """
         replicas: list[dict[str, Any]] = group.get("replicas") or []
         online = sorted([node_of(str(one["name"])) for one in replicas if not one.get("offline")])
@@ -82,40 +83,43 @@ class ServerGroup:
                 logger.info("removing the server %s: %s", former["name"], why or "done")
 
     def missing(self) -> tuple[Member, ...]:
-        """The other members to whose servers this one has no connection."""
+        """Return the other members whose servers are not connected to this node's server."""
         found = set(map(node_of, self.connected()))
         return tuple([member for member in self._cluster.others if member.name not in found])
 
     def connected(self) -> set[str]:
-        """The names of the servers to which this one has connections."""
+        """Return the names of the servers that are connected to this node's server."""
         return {server.name for server in self.remote_servers()}
 
     def remote_servers(self) -> list[RemoteLogServer]:
-        """The servers to which this one has connections. Two of them may have the same name."""
+        """Return the servers that are connected to this node's server.
+
+        Two may have the same name.
+        """
         routes: list[Any] = (self._kept.monitor.ask("/routez") or {}).get("routes") or []
         found = {
             route.get("remote_id"): RemoteLogServer(str(route["remote_name"]), str(route.get("ip")))
             for route in routes
-            if route.get("remote_name")  # else the handshake is not over
+            if route.get("remote_name")  # the name is missing until the handshake is complete
         }
         return list(found.values())
 
     def clocks(self) -> dict[str, float]:
-        """How many seconds the clock of each node that answers is ahead."""
+        """Return how many seconds the clock of each answering node is ahead of the local clock."""
         found = clocks(self._kept, len(self.connected()) + 1)
         return {node_of(name): seconds for name, seconds in found.items()}
 
     def has_met_its_name(self) -> bool:
-        """True if a server with the same name has connected to this one since the node started."""
+        """True if a second server with this server's name has connected since the node started."""
         return "Remote server has a duplicate name" in self._data.logged(self._data.began)
 
     def refusing(self) -> list[Member]:
-        """The other members whose servers belong to another cluster, or have another secret."""
+        """Return the other members whose servers use a different cluster name or secret."""
         places = set(_REFUSED.findall(self._data.logged(self._data.began)))
         return [member for member in self.missing() if places & _places(member)]
 
     def why_unformed(self, state: dict[str, Any] | None, timeout_s: float) -> str:
-        """The message for a group that has not formed in time. `state` is the answer to /jsz."""
+        """Explain why the group has not formed in time. `state` is the answer to /jsz."""
         name, log = self._cluster.name, self._data.log
         late = f"the log servers of the cluster {name!r} were not ready within {timeout_s:g} s: "
         if state is None:
@@ -135,7 +139,7 @@ class ServerGroup:
 
 
 def no_connection(missing: tuple[Member, ...]) -> str:
-    """The message for members whose servers are not connected."""
+    """Return the error message for members whose servers are not connected."""
     places = ", ".join([f"{each.name} ({in_url(each.host)}:{each.log_port})" for each in missing])
     return (
         f"no connection to {places}. Start these nodes with the same cluster name, secret and list "
@@ -144,7 +148,7 @@ def no_connection(missing: tuple[Member, ...]) -> str:
 
 
 def _places(member: Member) -> set[str]:
-    """The addresses of a member's server, as nats-server logs them."""
+    """Resolve the addresses of a member's server, in the format that nats-server logs."""
     with suppress(OSError):
         found = socket.getaddrinfo(member.host, member.log_port, type=socket.SOCK_STREAM)
         return {f"{in_url(str(address[0]))}:{member.log_port}" for *_, address in found}

@@ -15,7 +15,7 @@ from pyesdb.model.errors import Fault
 from pyesdb.sqlite.locks import command_of
 
 PORT_S = 1.0
-"""How long a server that was ended may still hold its port."""
+"""How long a terminated server may still hold its port."""
 _LISTENING = "0A"
 """The state of a listening socket in /proc/net/tcp."""
 _LSOF_S = 5.0
@@ -39,7 +39,7 @@ def wait_for_log_port(cluster: Cluster) -> None:
 
 
 def in_use(host: str, port: int) -> str:
-    """The message for an address at which another process listens."""
+    """Return the error message for an address on which another process listens."""
     what = f"{in_url(host)}:{port}: address already in use"
     pids = holders_of(host, port)
     if not pids:
@@ -56,9 +56,9 @@ def in_use(host: str, port: int) -> str:
 
 
 def holders_of(host: str, port: int) -> list[int]:
-    """The pids of the processes that keep this one from listening at an address.
+    """Return the pids of the processes that prevent this process from listening on an address.
 
-    The system does not show the processes of other users or of other containers.
+    Processes of other users and in other containers are not visible.
     """
     if not os.path.isdir("/proc/self"):
         return _from_lsof(port)
@@ -68,7 +68,7 @@ def holders_of(host: str, port: int) -> list[int]:
 
 
 def _sockets(host: str, port: int) -> set[str]:
-    """The listening sockets that overlap with an address, named as in /proc/PID/fd."""
+    """Return the listening sockets that conflict with an address, named as in /proc/PID/fd."""
     found: set[str] = set()
     for table in ("tcp", "tcp6"):
         with suppress(OSError):  # the kernel may have no IPv6
@@ -81,7 +81,7 @@ def _sockets(host: str, port: int) -> set[str]:
 
 
 def _overlap(host: str, digits: str) -> bool:
-    """Whether two addresses exclude each other. `digits`: 32-bit words in the CPU's byte order."""
+    """True if two listen addresses conflict. `digits` is hex: 32-bit words in native byte order."""
     words = [int(digits[start : start + 8], 16) for start in range(0, len(digits), 8)]
     other = ip_address(b"".join([word.to_bytes(4, sys.byteorder) for word in words]))
     own = ip_address(host if ":" in host else socket.gethostbyname(host))

@@ -1,7 +1,7 @@
-"""The process of a node's nats-server, which may have been started by an earlier process.
+"""Finds and terminates a node's nats-server, even if an earlier process started it.
 
-The file with its pid only says where to look: the pid may be another program's by now. So a process
-counts only if it runs with the configuration file of this node.
+The pid file is only a hint, because another program may have reused the pid. A process counts as
+the server only if its command line contains this node's configuration file.
 """
 
 import os
@@ -17,13 +17,14 @@ from pyesdb.telemetry.log import logger
 CONFIGURATION = "nats.conf"
 PID = "nats-server.pid"
 STOP_S = 30.0
-"""It hands its leadership over first, which takes less than a second for a few streams."""
+"""Timeout for a graceful stop. The server first hands over its leadership, which takes less than a
+second for a few streams."""
 KILL_S = 10.0
 _POLL_S = 0.01
 
 
 def process_of(folder: Path) -> int | None:
-    """The pid of the server whose files are in a folder, if it runs."""
+    """Return the pid of the server whose files are in `folder`, or None if it is not running."""
     try:
         pid = int((folder / PID).read_text())
     except (OSError, ValueError):
@@ -37,13 +38,13 @@ def runs_in(folder: Path, pid: int) -> bool:
 
 
 def end_process(folder: Path, pid: int) -> None:
-    """End a server gracefully, or by SIGKILL if that takes too long. Raises Fault."""
+    """Stop a server gracefully, or with SIGKILL if that takes too long. Raises Fault."""
     for number, patience_s in ((signal.SIGTERM, STOP_S), (signal.SIGKILL, KILL_S)):
         if not runs_in(folder, pid):
             return
         with suppress(ProcessLookupError):
             os.kill(pid, number)
-            os.kill(pid, signal.SIGCONT)  # a process that was paused receives no SIGTERM
+            os.kill(pid, signal.SIGCONT)  # a paused process cannot handle SIGTERM
         end = time.monotonic() + patience_s
         while time.monotonic() < end:
             if not runs_in(folder, pid):
@@ -57,7 +58,10 @@ def end_process(folder: Path, pid: int) -> None:
 
 
 def _arguments(pid: int) -> list[bytes]:
-    """The command line of a process; empty if it has ended, even if it is still a zombie."""
+    """Return the command line of a process.
+
+    It is empty for a process that exited, even a zombie.
+    """
     if os.path.isdir("/proc/self"):
         try:
             with open(f"/proc/{pid}/cmdline", "rb") as file:

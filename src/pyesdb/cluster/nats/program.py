@@ -1,4 +1,4 @@
-"""The program nats-server: where it is, and whether its release is new enough."""
+"""Locates the nats-server executable, and checks that its release is new enough."""
 
 import os
 import re
@@ -11,7 +11,8 @@ from pyesdb.model.errors import InvalidConfig
 
 VARIABLE = "PYESDB_NATS_SERVER"
 OLDEST = (2, 15, 1)
-"""Earlier releases can lose acknowledged entries, by late fsyncs and in elections."""
+"""The oldest supported release. Earlier releases can lose acknowledged entries through late fsyncs
+and during elections."""
 _VERSION = re.compile(r"v?(\d+)\.(\d+)\.(\d+)(-[\w.]+)?")
 _REMEDY = (
     f"install {'.'.join(map(str, OLDEST))} or newer with `apt install nats-server` (Debian 14; on "
@@ -22,9 +23,10 @@ _REMEDY = (
 
 
 def find_program(given: str | os.PathLike[str] | None = None) -> tuple[Path, str]:
-    """The program and its version: the given one, PYESDB_NATS_SERVER, or an installed one.
+    """Return the path and the version of nats-server.
 
-    Raises InvalidConfig if there is none, or none that is new enough.
+    Uses `given`, or else PYESDB_NATS_SERVER, or else an installed nats-server. Raises InvalidConfig
+    if the program is missing or too old.
     """
     path = _path(given)
     try:

@@ -1,8 +1,8 @@
 """Starts and restarts the nats-server of a node, which stores the logs as JetStream streams.
 
-The server runs in a session of its own. So it survives a crash of this process, unless a service
-manager ends it, too, and the other nodes keep their majority. The next start finds the server
-through its monitoring port, and adopts it if its name, configuration and release are the same.
+The server runs in its own session. It therefore survives a crash of this process, unless a service
+manager also kills it, and the other nodes keep their majority. At the next start, the node finds
+the server through its monitoring port, and adopts it if its name, configuration and release match.
 """
 
 import os
@@ -34,23 +34,23 @@ from pyesdb.sqlite.locks import LockFile
 from pyesdb.telemetry.log import logger
 
 START_S = 60.0
-"""How long it may take until the monitoring port answers. Streams are opened after that."""
+"""Timeout for the monitoring port to answer at startup. The server opens its streams afterwards."""
 POLL_S = 0.05
 CHECK_S = 1.0
 REMIND_S = 30.0
-"""How often to log which nodes a forming cluster is waiting for, if that does not change."""
+"""How often to repeat the message that lists the nodes that a forming cluster is waiting for."""
 TIDY_S = 30.0
-"""How often to check for former servers, once there are none."""
+"""How often to check for former servers after a check has found none."""
 WATCH_S = 0.5
-"""How often to check whether the server runs, and whether another one must leave the group. The
-group makes one change at a time."""
+"""How often to check whether the server is running, and whether a former server must be removed.
+The group accepts only one membership change at a time."""
 STATE_S = 2.0
-"""How often to check whether a full disk has disabled the server, or it has lost all others.
-Its first election comes 3 s after that loss at the earliest."""
+"""How often to check whether a full disk has disabled the server, or the server has lost all its
+peers. The server starts an election no earlier than 3 s after losing its peers."""
 _CERTAIN = 2
-"""How often in a row the server must report that it is disabled. A starting one briefly does."""
+"""How many consecutive checks must find the server disabled. It is briefly disabled at startup."""
 ROOM_BYTES = 64 << 20
-"""How much free space a server needs that has stopped because its disk was full."""
+"""The free disk space required to restart a server that a full disk has disabled."""
 ATTEMPTS = 5
 _PORT_TAKEN = re.compile(r"Error listening on port|Can't listen to the monitor port")
 
@@ -58,7 +58,7 @@ _PORT_TAKEN = re.compile(r"Error listening on port|Can't listen to the monitor p
 class LogServer:
     """The nats-server of one node, with its files in `folder`.
 
-    `program`: the path of nats-server, instead of the one in PYESDB_NATS_SERVER or on PATH.
+    `program` is the path of nats-server. It overrides PYESDB_NATS_SERVER and PATH.
     """
 
     group: ServerGroup
@@ -71,7 +71,7 @@ class LogServer:
         self.data = ServerData(cluster, self.folder)
         self.server_name = ""
         self.url, self.user, self.password = "", USER, Secret("")
-        """For clients on this machine."""
+        """The address and the credentials for clients on this machine."""
         self.monitor = Monitor(0, Secret(""))
         self.adopted = False
         """True if the server was running already."""
@@ -81,18 +81,18 @@ class LogServer:
         self._changing = threading.Lock()
         """Held while the process is replaced."""
         self.is_full = False
-        """True if the logs have reached the server's limit, so that it takes no entries."""
+        """True if the logs have reached the server's size limit, so that it accepts no entries."""
         self._disabled = 0
-        """How often in a row the server has reported that it takes no entries."""
+        """The number of consecutive checks in which the server reported that it is disabled."""
         self._had_others = False
-        """True if the server has been connected to another one since it started."""
+        """True if the server was connected to another server at the last check since it started."""
 
     def start(self, check: Callable[[], None] = lambda: None) -> None:
-        """Start the server, or adopt the one that an earlier process of this node has left.
+        """Start the server, or adopt a server that an earlier process of this node left running.
 
-        `check` is called before a new process starts, and prevents that by raising an error.
-        Raises InvalidConfig without a suitable nats-server, DatabaseLocked while another process
-        uses the folder, Fault if the server does not start.
+        `check` is called before a new process starts, and can prevent the start by raising an
+        error. Raises InvalidConfig if no suitable nats-server is found, DatabaseLocked if another
+        process uses the folder, and Fault if the server does not start.
         """
         program, version = find_program(self._given)
         self.data.lock()
@@ -124,12 +124,12 @@ class LogServer:
             wait_for_log_port(self.cluster)  # first, so that the error names a local process
             check()
             self._launch(program, version, kept)
-        elif self.data.certificate is not None:  # it may have an older one
+        elif self.data.certificate is not None:  # the server may use an older certificate
             self._reload()
         return kept
 
     def take_no_logs(self, *, yes: bool) -> None:
-        """Stop placing new logs on this server because its node is drained, or resume that."""
+        """Stop (`yes`) or resume placing new logs on this server. Used to drain a node."""
         with self._changing:
             kept = self.data.load()
             if kept.takes_no_logs != yes and self._pid() is not None:
@@ -138,9 +138,9 @@ class LogServer:
                 self._reload()
 
     def begin_again(self, generation: int) -> bool:
-        """Delete the logs of this node if they are of an earlier generation. Returns True if so.
+        """Delete this node's logs if they are older than `generation`. Return True if they were.
 
-        New logs can be created when the other nodes have deleted theirs, too.
+        New logs can be created once the other nodes have also deleted their logs.
         """
         with self._changing:
             if generation <= self.data.generation:
@@ -157,7 +157,10 @@ class LogServer:
             return True
 
     def check_sync(self) -> None:
-        """Raise InvalidConfig unless the server syncs each entry. It must accept clients by now."""
+        """Raise InvalidConfig unless the server syncs each entry.
+
+        Call this only after the server has begun to accept clients.
+        """
         state = next(filter(None, (self.monitor.ask("/jsz") for _ in range(3))), None)
         if state is None:
             raise Fault(f"nats-server did not report its settings: see {self.data.log}, and retry")
@@ -173,8 +176,9 @@ class LogServer:
         """Wait until the servers of all members have formed a cluster that has a leader.
 
         `check` is called about once a second, and may end the wait by raising an error.
-        Raises LeaderUnavailable at the deadline, which names the members that are missing; Fault
-        if the server has stopped; InvalidConfig if it would acknowledge entries before an fsync.
+        At the deadline, raises LeaderUnavailable with the names of the missing members. Raises
+        Fault if the server has stopped, and InvalidConfig if it would acknowledge entries before an
+        fsync.
         """
         began = checked = reported = time.monotonic()
         awaited: tuple[Member, ...] = ()
@@ -199,7 +203,7 @@ class LogServer:
             time.sleep(POLL_S)
 
     def stop(self) -> None:
-        """End the server gracefully, even if another process started it."""
+        """Stop the server gracefully, even if another process started it."""
         self._stopping.set()
         if self._watcher is not None:
             self._watcher.join()
@@ -214,15 +218,15 @@ class LogServer:
             self._process = None
 
     def _pid(self) -> int | None:
-        """The pid of this folder's server, even if an earlier process started it."""
+        """Return the pid of this folder's server, even if an earlier process started the server."""
         if self._process is not None and self._process.poll() is None:
             return self._process.pid  # it may not have written its pid yet
         return process_of(self.folder)
 
     def _launch(self, program: Path, version: str, kept: Kept, *, move: bool = True) -> None:
-        """Start the program on free ports, the same as before if possible.
+        """Start nats-server on its previous ports if they are free, or else on other ports.
 
-        Without `move`, raises Fault if another program uses one of them.
+        If `move` is false, raises Fault instead of changing a port.
         """
         self._had_others = False
         wait_for_log_port(self.cluster)
@@ -257,12 +261,12 @@ class LogServer:
                     )
                 time.sleep(POLL_S)
             reason = self.data.reason(logged)
-            if not _PORT_TAKEN.search(reason):  # by another program, since it was found free
+            if not _PORT_TAKEN.search(reason):  # another program may have just taken the port
                 break
         raise Fault(f"nats-server did not start: {reason}")
 
     def _watch(self) -> None:
-        """Restart the server if it ends or stops working, and remove former servers."""
+        """Restart the server if it exits or stops working, and remove former servers."""
         tidied = asked = -inf
         replicas = StoppedReplicas(self.cluster)
         while not self._stopping.wait(WATCH_S):
@@ -305,7 +309,10 @@ class LogServer:
             )
 
     def _end_if_disabled(self, state: dict[str, Any]) -> None:
-        """End a server that a full disk has disabled, once there is room. It would never resume."""
+        """Stop a server that a full disk has disabled, once space is available.
+
+        The server would never resume by itself. `_watch` starts it again.
+        """
         self._disabled = self._disabled + 1 if state.get("disabled") else 0
         if self._disabled < _CERTAIN:
             return
@@ -323,15 +330,16 @@ class LogServer:
             )
 
     def _start_again_if_alone(self) -> None:
-        """Keep a server that has lost all others from holding elections until one is back.
+        """Restart a server that has lost all its peers, so that it holds no elections while alone.
 
-        Each election increments its term. With a higher term it would depose the first leaders that
-        the others elect, which doubles the pause. A new process waits for a connection first.
+        Each election increments the server's term. With a higher term, it would later depose the
+        first leaders that its peers elect, which doubles the outage. A new process waits for a
+        connection before it starts an election.
         """
         asked = self._process
         routes = self.monitor.ask("/routez") if self.cluster.others else None
         with self._changing:
-            if routes is None or asked is not self._process:  # `begin_again` has replaced it
+            if routes is None or asked is not self._process:  # `begin_again` replaced the process
                 return
             had_others, self._had_others = self._had_others, bool(routes.get("routes"))
             if had_others and not self._had_others:
@@ -339,19 +347,19 @@ class LogServer:
                 self._start_again()
 
     def _start_again(self) -> None:
-        """Replace the process. The ports stay the same, because the node is connected to them."""
+        """Restart the server on the same ports, because the node's connections use them."""
         self._end()
         kept = self.data.load()
         self._launch(*find_program(self._given), kept, move=False)
         self.server_name = kept.server_name
 
     def _reload(self) -> None:
-        """Let the server read its configuration and its certificate again."""
+        """Signal the server to reload its configuration and its certificate."""
         if (pid := self._pid()) is not None:
             os.kill(pid, signal.SIGHUP)
 
     def _renew_certificate(self) -> None:
-        """Let the server read its certificate again if the files have changed."""
+        """Make the server reload its certificate if the files have changed."""
         copy = self.data.certificate
         with self._changing:
             if copy and copy.renew(lambda: self.data.validate(find_program(self._given)[0])):
@@ -360,7 +368,7 @@ class LogServer:
 
 
 def end_left_server(folder: Path) -> None:
-    """End the server that a killed node has left in a folder, unless a new node has locked it."""
+    """Stop the server that a killed node left running, unless a new node has locked its folder."""
     with closing(LockFile(folder / "lock")) as lock:
         if lock.try_acquire(lock) and (pid := process_of(folder)) is not None:
             end_process(folder, pid)

@@ -1,10 +1,10 @@
-"""Keeps a node that cannot follow the catalog from serving clients.
+"""Prevents a node from serving clients when it cannot follow the catalog.
 
-The catalog has the access tokens, so such a node would accept tokens that were removed. While the
-cause may pass, `Node.follows_catalog` is false, and the server refuses clients. If only a new start
-or an operator can help, the process ends.
+The catalog contains the access tokens, so such a node would accept removed tokens. If the cause may
+be temporary, `Node.follows_catalog` is false and the server refuses clients. If the cause requires
+a restart or an operator, the process exits.
 
-A node that reaches neither its log nor another node cannot know of any change. It answers reads.
+A node that can reach neither the log nor another node cannot detect changes. It still serves reads.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ if TYPE_CHECKING:
 
 EVERY_S = 2.0
 ASK_S = 2.0
-"""How long another node, or the log, may take to answer."""
+"""Timeout for a request to another node or to the log."""
 START_S = 15.0
-"""How long a node that starts tries to catch up before it serves: enough for an election."""
+"""How long a starting node tries to catch up before it serves clients. An election takes less."""
 
 
 class CatalogWatch:
@@ -49,16 +49,16 @@ class CatalogWatch:
         self._peers = peers
         self._stopped = threading.Event()
         self._reason: PyesdbError | None = None
-        """Why the process must end."""
+        """The error that requires the process to exit."""
         self._entries: dict[str, int] = {}
-        """How far the catalog of each other node was at the last check."""
+        """The last catalog entry that each other node had applied at the previous check."""
         self._follows = True
 
     @contextmanager
     def running(self, *, has_log: bool) -> Generator[None]:
         """Catch up if the log answers, then check periodically for the duration of a block.
 
-        Raises the error that would end the node, so that it never begins to serve.
+        If an error requires the node to exit, raises that error before the node serves any client.
         """
         end = time.monotonic() + START_S
         while has_log and self._node.follows_catalog and time.monotonic() < end:
@@ -82,7 +82,7 @@ class CatalogWatch:
                 logger.exception("checking the catalog")
 
     def check(self) -> None:
-        """End the process, or decide whether the node may serve clients."""
+        """Decide whether the node may serve clients. After a fatal error, terminate the process."""
         if self._reason is not None:
             return
         if reason := self._reason_to_end():
@@ -104,12 +104,12 @@ class CatalogWatch:
             logger.info("this node follows the catalog again")
 
     def raise_reason(self) -> None:
-        """Raise the error for which the process was ended, if it was."""
+        """If `check` terminated the process, raise the error that caused it."""
         if self._reason is not None:
             raise self._reason
 
     def _reason_to_end(self) -> PyesdbError | None:
-        """Why this process will never follow the catalog again; None if it does, or may."""
+        """Return the error that permanently stops this node from following the catalog, if any."""
         node, system = self._node, self._node.system
         if newer := system.newer_entry:
             return newer
@@ -131,7 +131,7 @@ class CatalogWatch:
         return system.stopped
 
     def _has_removed_tokens(self) -> bool:
-        """Whether the catalog is stuck here, with a token that a newer catalog does not have."""
+        """True if the local catalog cannot catch up and contains a token that a newer one lacks."""
         earlier, self._entries = self._entries, self._entries_of_others()
         applied = self._node.system.peek(answers.applied)
         ahead = [one for one in self._others if earlier.get(one.name, 0) > applied]
@@ -139,7 +139,7 @@ class CatalogWatch:
         return suspected and not self._catches_up()
 
     def _differs_from(self, others: Sequence[Member]) -> bool:
-        """Whether this node accepts a token that one of these nodes has removed or changed."""
+        """True if this node accepts a token that any of the given nodes has removed or changed."""
         own = set(list_tokens(self._node))
         found = ask_each(others, lambda one: self._peers.ask(one, ListTokens(), ASK_S), ASK_S)
         return any(own.difference(one) for one in found.values() if isinstance(one, list))
@@ -156,7 +156,7 @@ class CatalogWatch:
         }
 
     def _catches_up(self) -> bool:
-        """Whether the node has applied everything that the log had before this call."""
+        """Try to apply all entries that are now in the catalog's log. Return True on success."""
         with suppress(PyesdbError):
             self._node.system.catch_up(ASK_S)
             return True

@@ -1,8 +1,8 @@
-"""Compares a node with the others: its secret, its name and its clock.
+"""Checks a node's secret, name and clock against the other nodes.
 
-A node that does not fit would serve only old replicas, or disturb the others, so it does not start.
-Later differences are logged, and a node with a wrong clock leaves its work to the others. If only a
-few of the others differ from this node, those nodes are the ones that do not fit.
+A mismatched node would serve only stale replicas or disrupt the other nodes, so it refuses to
+start. Mismatches that appear later are logged, and a node with a wrong clock hands its work over to
+the other nodes. If at most half of the other nodes differ from this node, they count as mismatched.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from pyesdb.cluster.nats.supervisor import LogServer
 
 CLOCK_S = 5.0
-"""How much clocks may differ. An event gets its time from the leader of its log."""
+"""The maximum difference between clocks. The leader of a log sets the time of its events."""
 CONNECTED_S = 15.0
-"""How long the server of another node may take to connect, if it can be reached."""
+"""How long to wait for the nats-server of a reachable node to connect."""
 EVERY_S = 60.0
-"""How often to compare after the start."""
+"""How often to repeat the checks after startup."""
 CLOCK_EVERY_S = 10.0
 """How often to compare the clocks only."""
 _REACHED_S = 1.0
@@ -36,10 +36,10 @@ _POLL_S = 0.1
 
 
 class Checks:
-    """What a node knows of the others through its nats-server.
+    """Checks this node against the other nodes, through its nats-server.
 
-    `follow`: deletes this node's logs if others have newer ones, and then returns True. Until then
-    the others refuse its server, too.
+    `follow` deletes this node's logs and returns True if another node has a newer log generation.
+    This rules out a false alarm: the other servers also refuse a server of an older generation.
     """
 
     def __init__(self, server: LogServer, follow: Callable[[], bool] = lambda: False) -> None:
@@ -48,12 +48,12 @@ class Checks:
         self._others = server.cluster.others
 
     def wait(self) -> None:
-        """Wait until the other nodes that run have connected or refused this one, then compare.
+        """Wait until each running node has accepted or refused the connection, then run the checks.
 
-        Raises InvalidConfig if this node does not fit.
+        Raises InvalidConfig if this node does not match the other nodes.
         """
         end = time.monotonic() + CONNECTED_S
-        looked = time.monotonic()  # most connect at once, and need no probe
+        looked = time.monotonic()  # most nodes connect at once and need no probe
         while time.monotonic() < end:
             silent = set(self.server.group.missing()) - set(self.server.group.refusing())
             if not silent:
@@ -65,12 +65,15 @@ class Checks:
             time.sleep(_POLL_S)
         self.check()
         self.check_clock()
-        # a clone gets this far if the other nodes could not be asked (`duplicates`)
+        # a clone gets this far if `duplicates` could not query the other nodes
         if self.server.group.has_met_its_name():
             raise second_node(self.server.cluster.node)
 
     def check(self) -> None:
-        """Raise InvalidConfig if another secret or a second node of this name is found."""
+        """Raise InvalidConfig if this node's name is in use, or most other nodes refuse its server.
+
+        Servers refuse each other if their secrets or cluster names differ.
+        """
         cluster = self.server.cluster
         refusing = self.server.group.refusing()
         if refusing and not self._follow():
@@ -104,7 +107,7 @@ class Checks:
         return is_outvoted([ahead.get(each.name, 0.0) for each in self._others])
 
     def report(self) -> None:
-        """Log what would keep this node from starting."""
+        """Run the startup checks again, and log the error instead of raising it."""
         try:
             self.check()
             self.check_clock()
@@ -118,9 +121,10 @@ class Checks:
 
 
 def is_outvoted(ahead: list[float]) -> bool:
-    """Whether a majority agrees on another time. `ahead`: the seconds of each other node.
+    """True if a majority of the nodes agrees on a time that differs from this node's clock.
 
-    If all clocks differ, no node is better than this one, and they would pass their work around.
+    `ahead` lists the clock offset of each other node, in seconds. If all clocks differ, no node is
+    outvoted. Otherwise the nodes would keep handing their work to each other.
     """
     differing = [seconds for seconds in ahead if abs(seconds) > CLOCK_S]
     agreeing = (sum(0 <= other - one <= CLOCK_S for other in differing) for one in differing)

@@ -1,8 +1,8 @@
-"""Finds two running nodes of one name, such as a node and a clone of its machine.
+"""Detects two running nodes with the same name, such as a node and a clone of its machine.
 
-The log server of a clone has the name and the Raft state of the original, so it would vote and
-acknowledge entries in the original's name. It must never connect, so a node asks the other nodes
-before it starts its log server.
+A clone's log server has the original's name and Raft state, so it would vote and acknowledge
+entries as the original. It must never connect. A node therefore asks the other nodes whether its
+name is in use before it starts its log server.
 """
 
 from __future__ import annotations
@@ -24,13 +24,16 @@ if TYPE_CHECKING:
     from pyesdb.model.results import RemoteLogServer
 
 GONE_S = 15.0
-"""How long the others may list a log server whose machine has died. They drop it after 6 to 8 s."""
+"""How long to wait for other nodes to drop a dead machine's log server. They take 6 to 8 s."""
 _ASK_S = 3.0
 _AGAIN_S = 0.25
 
 
 def check_only_one(cluster: Cluster, peers: Peers) -> None:
-    """Raise InvalidConfig if a log server of this node's name runs. Its own must not run yet."""
+    """Raise InvalidConfig if another log server uses this node's name.
+
+    Call this before the node starts its own log server.
+    """
     end, is_logged = time.monotonic() + GONE_S, False
     while True:
         lists = _ask(cluster.others, peers)
@@ -49,7 +52,7 @@ def check_only_one(cluster: Cluster, peers: Peers) -> None:
 
 
 def second_node(node: str, hosts: Iterable[str] = ()) -> InvalidConfig:
-    """The error of a node whose name is in use."""
+    """Return the error for a node whose name is already in use."""
     return InvalidConfig(
         f"another node with the name {node} runs{_at(hosts)} and is connected to the "
         "cluster, so this node does not start. Stop the other node and its nats-server first, or "
@@ -58,9 +61,9 @@ def second_node(node: str, hosts: Iterable[str] = ()) -> InvalidConfig:
 
 
 def find_duplicates(cluster: Cluster, running: Sequence[Member], peers: Peers) -> dict[str, str]:
-    """The problem of each node that runs twice, by name.
+    """Return a problem message for each node that runs twice, by node name.
 
-    That happens if the first one was paused or cut off while the second one started.
+    A node can run twice if the first instance was paused or partitioned while the second started.
     """
     return {
         member.name: f"it runs twice{_at(hosts)}, which can lose events. {Remedy.STOP_CLONE}"
@@ -71,7 +74,7 @@ def find_duplicates(cluster: Cluster, running: Sequence[Member], peers: Peers) -
 
 
 def _ask(members: Sequence[Member], peers: Peers) -> list[list[RemoteLogServer]]:
-    """The log servers that each node is connected to. Nodes of former releases do not answer."""
+    """Ask each node which log servers it is connected to. Older releases do not answer."""
     answers = ask_each(members, lambda one: peers.ask(one, ListLogServers(), _ASK_S), _ASK_S)
     return [answer for answer in answers.values() if isinstance(answer, list)]
 
