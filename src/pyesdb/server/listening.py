@@ -1,8 +1,8 @@
-"""The port of a server. It accepts any number of connections, and keeps a bounded number.
+"""The server's listening socket, which limits the number of unauthenticated connections.
 
-A connection is unauthenticated until its token is accepted. When there are too many of these, the
-oldest is closed. A flood therefore closes its own connections, while a client with a token needs
-only milliseconds. No connection needs a timer.
+A connection is unauthenticated until its token is accepted. If too many are unauthenticated, the
+oldest is closed. A flood therefore displaces its own connections, because a client with a token
+authenticates within milliseconds. No connection needs a timer.
 """
 
 from __future__ import annotations
@@ -36,33 +36,33 @@ class Listener(socket.socket):
         self._accepted = 0
 
     def accept(self) -> tuple[socket.socket, Any]:
-        """Accept a connection, and end the oldest one without a token if there are too many."""
+        """Accept a connection. If too many are unauthenticated, close the oldest of them."""
         self._accepted = (self._accepted + 1) % (AT_ONCE + 1)
         if not self._accepted:
-            raise BlockingIOError  # the event loop calls again, after a turn for the clients
+            raise BlockingIOError  # the event loop serves the clients, then calls again
         connection, address = super().accept()
         now = time.monotonic()
-        self._strangers.pop(connection.fileno(), None)  # its number was used before
+        self._strangers.pop(connection.fileno(), None)  # the descriptor may be reused
         self._strangers[connection.fileno()] = connection, now
         while self._strangers:
             number, (oldest, since) = next(iter(self._strangers.items()))
             if oldest.fileno() == number:
                 if len(self._strangers) <= self.strangers_max and now < since + STRANGER_S:
                     break
-                with contextlib.suppress(OSError):  # it has just ended
+                with contextlib.suppress(OSError):  # the connection has just closed
                     oldest.shutdown(socket.SHUT_RDWR)
             del self._strangers[number]
         return connection, address
 
     def admit(self, transport: BaseTransport) -> None:
-        """Keep a connection, because its token was accepted."""
+        """Mark a connection as authenticated, so that new connections cannot displace it."""
         connection = transport.get_extra_info("socket")
         if connection is not None:
             self._strangers.pop(connection.fileno(), None)
 
 
 def listen(host: str, port: int) -> Listener:
-    """A socket that accepts connections; port 0 takes a free one. Raises RequestError."""
+    """Open a listening socket. Port 0 selects a free port. Raises RequestError."""
     found = Listener(socket.AF_INET6 if ":" in host else socket.AF_INET)
     try:
         found.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -84,9 +84,9 @@ def raise_descriptors() -> int:
     most = 4 * CONNECTIONS_MAX
     wanted = most if hard == resource.RLIM_INFINITY else min(hard, most)
     if soft != resource.RLIM_INFINITY and soft < wanted:
-        with contextlib.suppress(OSError, ValueError):  # macOS has a lower limit than it says
+        with contextlib.suppress(OSError, ValueError):  # macOS enforces less than it reports
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
             soft = wanted
     if soft == resource.RLIM_INFINITY:
         return CONNECTIONS_MAX
-    return min(CONNECTIONS_MAX, soft // 4)  # stores use up to two thirds
+    return min(CONNECTIONS_MAX, soft // 4)  # stores use up to two thirds of the limit

@@ -33,7 +33,7 @@ WARN_EVERY_S = 86_400.0
 
 
 class Server:
-    """Serves a database on the port of `listener`. A node of a cluster has `joined`."""
+    """Serves a database on the port of `listener`. `joined` is set on a cluster node."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The identity of a client, and the rights that each call needs, in every protocol."""
+"""Defines a client's identity and the rights that each call requires, for all protocols."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Need = tuple[Right, str]
 
 
 class Identity(NamedTuple):
-    """A client: its name, the stores that it may use (patterns), and its rights there."""
+    """A client's name, the patterns of the stores that it may use, and its rights on them."""
 
     name: str
     stores: tuple[str, ...] = ("*",)
@@ -26,7 +26,7 @@ class Identity(NamedTuple):
     host: str = ""
     """The client's host."""
     digest: bytes = b""
-    """The digest of its token, which may be removed while the client is connected."""
+    """The digest of the client's token, used to detect that the token has been removed."""
     calls_per_second: int | None = None
     speaks_for_others: bool = False
     """True for another node of the cluster, which forwards the calls of its clients."""
@@ -45,7 +45,7 @@ class Identity(NamedTuple):
 
     @property
     def sees_all(self) -> bool:
-        """True if the client may read all stores, and therefore the figures of the server."""
+        """True if the client may read all stores, and therefore the server-wide metrics."""
         return "read" in self.rights and "*" in self.stores
 
     def check(self, needs: Iterable[Need]) -> None:
@@ -70,7 +70,7 @@ _OF_WRITERS = (q.CommandOutcome, q.TrackedPosition)
 def needs(what: object, store_id: str) -> list[Need]:
     """Return the rights that a command, query, request or job needs, on all stores involved.
 
-    `store_id` is the store to which it is sent. Anything unknown needs "admin".
+    `store_id` is the store to which the call is sent. A call of an unknown type needs "admin".
     """
     match what:
         case c.AppendEvents():
@@ -102,7 +102,7 @@ def _of_request(request: a.Request[Any]) -> list[Need]:
             | a.SummarizeCatalog()
             | a.Audit(store_id=None)
         ):
-            return []  # the answer has only what the client may see
+            return []  # the answer is filtered to what the client may see
         case a.DescribeStore(store_id=store_id) | a.Audit(store_id=str(store_id)):
             return [("read", store_id)]
         case a.CopyStore(source=source, target=target):

@@ -1,7 +1,7 @@
-"""Authenticates requests: access tokens, the local token, and the headers of browsers.
+"""Authenticates requests by access token or local token, and refuses cross-site browser requests.
 
-Tokens are compared by digest. The catalog is read for every request that has one, so a removed
-token is refused at once. Concurrent requests share one read.
+Tokens are compared by digest. Every check of an access token rereads the catalog, so a removed
+token is refused immediately. Concurrent requests share one read.
 """
 
 from __future__ import annotations
@@ -25,24 +25,24 @@ if TYPE_CHECKING:
 
 
 class Access(TypedDict, total=False):
-    """The ways to authenticate other than the tokens of the database."""
+    """Authentication options in addition to the access tokens stored in the database."""
 
     local: str
     """The local token."""
     peer: str
-    """The token of the other nodes of a cluster."""
+    """The token with which the other nodes of a cluster authenticate."""
     cluster: str
     """The secret of the cluster, with which operators add the first token."""
     cluster_in_clear: bool
     """True if other machines may send the cluster secret without TLS."""
     open_to_all: bool
-    """True if clients need no token, as long as the database has never had one."""
+    """True if clients need no token, provided that the database has never had a token."""
     names: Collection[str] | None
     """The host names that requests may use, besides IP addresses. None allows any name."""
 
 
 class Tokens:
-    """The server's view of the tokens of a database."""
+    """Authenticates requests against the tokens of a database."""
 
     def __init__(self, node: Node, **access: Unpack[Access]) -> None:
         self._node = node
@@ -62,7 +62,7 @@ class Tokens:
         self._next: asyncio.Task[None] | None = None
 
     async def identify(self, scope: Scope) -> Identity:
-        """Return the sender of a request. Raises Unauthenticated, AccessDenied or Unavailable."""
+        """Return the sender's identity. Raises Unauthenticated, AccessDenied or Unavailable."""
         headers: dict[bytes, bytes] = dict(scope["headers"])
         check_browser(headers, self._names)
         kind, _, secret = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
@@ -100,7 +100,7 @@ class Tokens:
         return own or identity.digest in self._known
 
     async def refresh(self) -> None:
-        """Read the tokens from the catalog. The read begins after this call."""
+        """Read the tokens from the catalog. Never reuses a read that began before this call."""
         if self._next is None:
             self._next = asyncio.create_task(self._read())
         await asyncio.shield(self._next)
@@ -113,17 +113,17 @@ class Tokens:
             self._known = {token.digest: token for token in found}
 
     def _read_catalog(self) -> tuple[list[TokenRecord], bool]:
-        """Return the tokens, and whether clients still need none."""
+        """Return the tokens, and whether clients may still connect without a token."""
         catalog = self._node.catalog
         return catalog.tokens(), self._open and not catalog.is_guarded()
 
     def close(self) -> None:
-        """End the thread."""
+        """Stop the thread that reads the catalog."""
         self._thread.shutdown(wait=False)
 
 
 def _may_open(node: Node) -> bool:
-    """Decide at the start whether clients need no token, and log what the operator must know."""
+    """Decide at startup whether to admit clients without a token, and log any warning."""
     if not node.catalog.is_guarded():
         logger.warning(
             "This server lets everybody in as an administrator, because the database has no access "
@@ -139,7 +139,7 @@ def _may_open(node: Node) -> bool:
 
 
 def catalog_is_stuck() -> Unavailable:
-    """The error for clients of a node whose access tokens may be out of date.
+    """Return the error for clients of a node whose access tokens may be out of date.
 
     Other nodes and the cluster secret do not depend on the catalog, so they are still accepted.
     """
@@ -150,7 +150,7 @@ def catalog_is_stuck() -> Unavailable:
 
 
 def is_secure(scope: Scope) -> bool:
-    """True if a request came with TLS or from this machine, so the network could not read it."""
+    """True if a request used TLS or came from this machine, so it could not be intercepted."""
     if scope["scheme"] in ("wss", "https"):
         return True
     try:
@@ -162,8 +162,8 @@ def is_secure(scope: Scope) -> bool:
 def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None) -> None:
     """Raise AccessDenied for a request that a web page of another site has sent.
 
-    A browser names the page in Origin. DNS rebinding, where the page's own name resolves to this
-    machine, is detected by Host: only `names` and IP addresses are accepted.
+    The Origin header identifies the page. The Host header reveals DNS rebinding, where the page's
+    own name resolves to this machine: only `names`, localhost and IP addresses are accepted.
     """
     host = headers.get(b"host", b"").decode("latin-1").lower()
     origin = headers.get(b"origin")

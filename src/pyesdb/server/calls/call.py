@@ -4,7 +4,7 @@ Methods run on the event loop, unless they say that any thread may call them.
 
 Invariants:
 - Each call is answered at most once, and exactly once if its client stays connected.
-- A client that does not read its answers uses a bounded amount of memory and delays no other.
+- A client that does not read its answers uses a bounded amount of memory and delays no others.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ ERRORS_OF_ONE_NODE = (
     e.ConnectionLost, e.Corrupt, e.DatabaseClosed, e.DiskFull, e.LeaderUnavailable, e.NewerFormat,
     e.OutcomeUnknown, e.StoreFailed, e.StoreStarting,
 )  # fmt: skip
-"""Another node may answer the same call without such an error. OutcomeUnknown is among them because
+"""Errors after which another node may still answer the call. They include OutcomeUnknown, because
 a replica can stop while a command is in flight."""
 
 _KINDS: dict[Any, m.Kind] = {
@@ -58,7 +58,7 @@ Report = Callable[[], m.Changed | None]
 
 
 class Invocation(NamedTuple):
-    """A call that is already decoded. The fields after `value` are those of `messages.Call`."""
+    """A call that is already decoded. The fields after `value` mirror `messages.Call`."""
 
     value: Command | q.Query[Any] | a.Request[Any] | a.Job[Any] | m.Find | m.Watch
     store: str = ""
@@ -69,7 +69,7 @@ class Invocation(NamedTuple):
     applied: int = 0
     trace: str = ""
     id: bytes = b""
-    """A request that changes something gets a new id by default, so that no node repeats it."""
+    """The request id. It is generated for mutating requests, so that nodes can deduplicate them."""
     again: bool = False
 
     def as_call(self, n: int) -> m.Call:
@@ -83,23 +83,23 @@ class Invocation(NamedTuple):
 
     @property
     def size(self) -> int:
-        """The bytes of a command or of a part of an upload. Other calls are small."""
+        """The size in bytes of a command or an upload part; 0 for other calls, which are small."""
         if isinstance(self.value, files.SendPart):
             return len(self.value.part.data)
         return weight(self.value)[1] if isinstance(self.value, Command) else 0
 
 
 class Reply(Protocol):
-    """How a protocol answers. One object may serve a single call, or all calls of a connection."""
+    """Sends answers in one protocol, either for a single call or for all calls of a connection."""
 
     @property
     def is_slow(self) -> bool:
-        """True if the client must read before it gets more. Call `Caller.resume` when it has."""
+        """True if the client has too many unread answers. Call `Caller.resume` once it has read."""
         ...
 
     @property
     def is_idle(self) -> bool:
-        """True if the client has read everything, and the event loop is the server's own."""
+        """True if the client has read everything, and the server owns the event loop."""
         ...
 
     def encode(self, call: ClientCall, value: Any) -> Any:
@@ -112,24 +112,24 @@ class Reply(Protocol):
         """Receive the error of a call, in the form that the client may see."""
 
     def progress(self, call: ClientCall, done: int, total: int) -> None:
-        """Receive the progress of long work."""
+        """Receive a progress report of a long-running call."""
 
     def changed(self, report: Report) -> None:
-        """A watched store has changed. Call `report` when ready to send; that rearms the watch."""
+        """Note a store's change. Call `report` when ready to send, which rearms the watch."""
 
     def flush(self) -> None:
         """Send what was received since the last flush, such as all answers of one commit."""
 
 
 class Pending(Protocol):
-    """What a call waits for: a write queue, a running request or another node."""
+    """The operation that a call waits for: a queued command, a request or a forwarded call."""
 
     def cancel(self) -> None:
         """Withdraw the call, if that is still possible."""
 
 
 class ClientState:
-    """What the calls of one client share."""
+    """The state that all calls of one client share."""
 
     def __init__(self, shared: Shared, identity: Identity) -> None:
         self.shared = shared
@@ -140,7 +140,7 @@ class ClientState:
         self.loop = asyncio.get_running_loop()
         self.calls: set[ClientCall] = set()
         self.bytes = 0
-        """The size of the calls in flight."""
+        """The total size in bytes of the calls in flight."""
         self.deadlines = LoopDeadlines(self.loop, ClientCall.cancel)
         self.closed = False
         self.gone = False
@@ -153,7 +153,7 @@ class ClientState:
         """Work that waits until the client has read its answers."""
 
     def post(self, function: Callable[..., None], *arguments: Any) -> None:
-        """From any thread: call a function on the loop. Posts in a row wake the loop once."""
+        """From any thread: call a function on the loop. Consecutive posts wake the loop once."""
         with self._mutex:
             self._posted.append((function, arguments))
             if len(self._posted) > 1:
@@ -173,14 +173,14 @@ class ClientState:
             self.unflushed.pop().flush()
 
     def hold_if_slow(self, reply: Reply, work: Work) -> bool:
-        """From any thread: keep work for `resume` if the client is slow. Returns True if so."""
+        """From any thread: defer work until `resume` if the client is slow. True if deferred."""
         with self._mutex:
             if is_slow := reply.is_slow:
                 self._held.append(work)
             return is_slow
 
     def resume(self) -> None:
-        """Release the work that waited for the client to read."""
+        """Start the work that was deferred until the client had read its answers."""
         with self._mutex:  # even if nothing seems held: a thread may be about to add work
             held, self._held = self._held, []
         for work in held:
@@ -198,7 +198,7 @@ class ClientState:
             raise
 
     def shown(self, error: BaseException) -> e.PyesdbError:
-        """Return an error as the client may see it. An unexpected one is logged and hidden."""
+        """Return an error as the client may see it. Unexpected errors are logged and hidden."""
         found = self.shared.paths.error(visible.without_others(error, self.identity), self.identity)
         if isinstance(found, e.PyesdbError):
             return found
@@ -227,7 +227,7 @@ class ClientCall:
     def __init__(
         self, client: ClientState, what: m.Call | Invocation, reply: Reply, n: int
     ) -> None:
-        """`n` numbers an `Invocation`, so that watches take effect in their order."""
+        """`n` numbers an `Invocation`, so that watches take effect in order of arrival."""
         self._value: Any = None
         if isinstance(what, m.Call):
             size = len(what.body)
@@ -250,7 +250,7 @@ class ClientCall:
 
     @property
     def is_encoded(self) -> bool:
-        """True if the call arrived in the wire format. Its reply then accepts that format, too."""
+        """True if the call arrived in the wire format. Its reply then accepts encoded answers."""
         return self._value is None
 
     def value(self, decode: Callable[[bytes], Any]) -> Any:
@@ -273,16 +273,16 @@ class ClientCall:
 
     @property
     def waits_for_replica(self) -> bool:
-        """True if the call waits while its store is copied here, as no other node will get it."""
+        """True if the call must wait for this node's replica, because it cannot be forwarded."""
         return self.forward is None and not self.client.identity.is_forwarded
 
     def store(self) -> EmbeddedStore:
-        """On a thread: return the store of the call. It may block if no client has used it yet."""
+        """On a thread: return the store of the call. May block if the store is not cached."""
         sent, copying = self.sent, self.waits_for_replica
         return self.client.shared.store(sent.store, sent.incarnation, copying=copying)
 
     def cancel(self) -> None:
-        """Give up the call. A command that is still queued is not stored."""
+        """Cancel the call. A command that is still queued is not stored."""
         if self.pending is None:
             self.cancelled = True
         else:
@@ -306,7 +306,7 @@ class ClientCall:
         self.client.loop.call_soon_threadsafe(self.attempt, step, *arguments)
 
     def on_thread(self, step: Callable[..., None], *arguments: Any) -> None:
-        """Continue on a thread, once it is the client's turn and it has read its answers."""
+        """Run a step on a thread, once it is the client's turn and the client is not slow."""
         share, computes = self.client.share, self.sent.kind == "query" or self.is_large
         put = share.queries.put if computes else share.waiting.put
 
@@ -339,7 +339,7 @@ class ClientCall:
         self.client.post(self.finish, encoded, 0 if source is None else source.applier.newest)
 
     def fail(self, error: BaseException) -> None:
-        """From any thread: end with an error, unless another node may be able to answer."""
+        """From any thread: forward the call if another node may answer it; otherwise fail it."""
         forward = self.forward
         if forward is not None and isinstance(error, ERRORS_OF_ONE_NODE):
             self.client.post(forward, self, error)
@@ -347,7 +347,7 @@ class ClientCall:
             self.refuse(error)
 
     def refuse(self, error: BaseException) -> None:
-        """From any thread: end with an error."""
+        """From any thread: fail the call without forwarding it."""
         self.client.post(self._refused, self.client.shown(error))
 
     def _refused(self, error: e.PyesdbError) -> None:
@@ -377,7 +377,7 @@ class ClientCall:
 
 
 def too_late() -> e.DeadlineExceeded:
-    """The error for a call whose deadline passed before its work began."""
+    """Return the error for a call whose deadline passed before its work began."""
     return e.DeadlineExceeded(
         "The deadline passed while the call waited for its turn, so nothing was stored. Try again, "
         "or use a longer timeout=."
@@ -385,5 +385,5 @@ def too_late() -> e.DeadlineExceeded:
 
 
 def stopping() -> e.Unavailable:
-    """The error for a call that a stopping server has not begun."""
+    """Return the error for a call that a stopping server has not begun."""
     return e.Unavailable("The server is shutting down. Reconnect.", retry_after=RETRY_S)

@@ -1,12 +1,12 @@
 """Checks that a store still has the events that a client saw before it connected.
 
-An older copy of the directory has the same database id and incarnations, so only its content shows
-that it went back. After a reconnect, clients send a `Mark` with their calls. It is checked once for
-each store and connection, and the calls on that store wait for the result.
+An older copy of the directory has the same database id and incarnations, so only its content
+reveals the rollback. After a reconnect, clients send a `Mark` with their calls. The mark is checked
+once for each store and connection, and the calls on that store wait for the result.
 
 Invariants:
 - Calls that waited begin in the order in which they arrived.
-- A node that is only late is never taken for another history.
+- A node that merely lags is never mistaken for an older copy.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
     from pyesdb.wire import messages as m
 
 CATCH_UP_S = 2.0
-"""How long a late node waits for its log. After that, a later call repeats the check."""
+"""How long a lagging node waits to catch up. After that, a later call repeats the check."""
 
 _Key = tuple[str, int | None]
 
 
 class HistoryCheck:
-    """The checks of one client. `begin(call)` continues a call that has waited."""
+    """Checks the marks of one client. `begin(call)` resumes a call that waited for a check."""
 
     def __init__(self, begin: Callable[[ClientCall], None]) -> None:
         self._begin = begin
@@ -39,7 +39,7 @@ class HistoryCheck:
         self._waiting: dict[_Key, list[ClientCall]] = {}
 
     def holds(self, call: ClientCall) -> bool:
-        """True if a call must wait for a check. It is then begun or failed later."""
+        """Return True if the call must wait for a check. It is then resumed or failed later."""
         sent = call.sent
         key = sent.store, sent.incarnation
         if key in self._waiting:
@@ -78,7 +78,7 @@ class HistoryCheck:
 
 
 def check_mark(store: EmbeddedStore, mark: m.Mark) -> None:
-    """Raise HistoryChanged if a store lacks what a client has seen. It may block."""
+    """Raise HistoryChanged if a store lacks events that a client has seen. May block."""
     head = store.ask(q.Head())
     if head < mark.head:
         store.runtime.catch_up(CATCH_UP_S)

@@ -1,11 +1,11 @@
-"""Limits what one token uses of a server, so that its clients do not delay others.
+"""Limits the server resources that one token uses, so that its clients do not delay others.
 
 All clients of a token have one share: half of the connections, a few threads for each kind of
 work, and the token's calls per second. Calls beyond the share wait or are refused.
 
-Python runs one thread at a time, and a small call changes threads several times. A token that costs
-much more than others therefore works in steps. Before each step it yields to small calls of other
-tokens, for a limited time, so that it always makes progress.
+Python runs one thread at a time, and a small call changes threads several times. The work of a
+token with a much higher load than others is therefore split into steps. Each step yields to small
+calls of other tokens, but only for a limited time, so that the work always makes progress.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ if TYPE_CHECKING:
 THREADS = 8
 """The size of the thread pool, for all tokens."""
 QUERIES_OF_ONE, QUERIES_ALONE = 1, 4
-"""Concurrent queries of one token while other tokens are active, and while it is alone. Queries are
-CPU-bound, so more threads are hardly faster and delay other tokens."""
+"""The limit on a token's concurrent queries while other tokens are active, and while it is alone.
+Queries are CPU-bound, so more threads would hardly be faster and would delay other tokens."""
 ALONE_S = 1.0
 """A token is alone once no other token has made a call for this long."""
 WAITING_OF_ONE = THREADS // 2
-"""Threads of one token for calls that may block on a new store or on another process."""
+"""The limit on a token's threads for calls that may block on a new store or on another process."""
 LONG_OF_ONE = 4
-"""Concurrent jobs and long requests of one token."""
+"""The limit on a token's concurrent jobs and long requests."""
 
 SMALL_BYTES = 16 << 10
 """The largest call or answer that counts as small."""
@@ -44,9 +44,10 @@ WINDOW_S = 0.5
 MUCH_S, MUCH_MORE = 0.05, 2
 """A token yields if its cost exceeds MUCH_S plus MUCH_MORE times the cost of the other token."""
 STEP_EVENTS, STEP_S = 100, 0.002
-"""One step of large work: the events in a commit, unless one call has more, and its duration."""
+"""The events per commit in one step (unless a single call has more), and the step's duration."""
 PATIENCE = 8
-"""A token yields for at most this multiple of its last step, which adapts to a busy machine."""
+"""A token yields for at most this multiple of its last step's duration, so the wait scales with
+the machine's load."""
 RECENT_S = 0.5
 """How long a token yields to one small call. A blocked call must not delay others for longer."""
 PAUSE_S = 0.0003
@@ -56,7 +57,7 @@ Work = Callable[[], None]
 
 
 class Pool(Protocol):
-    """Threads that do work."""
+    """A thread pool."""
 
     def submit(self, work: Work, /) -> object:
         """Run work on a thread. Raises RuntimeError if no thread can be started."""
@@ -74,7 +75,7 @@ class _Line:
         self._waiting: deque[Work] = deque()
 
     def put(self, work: Work) -> None:
-        """From any thread: start work now, or when it is its turn."""
+        """From any thread: start work now, or queue it if the limit is reached."""
         with self._mutex:
             if self._running >= self._most():
                 self._waiting.append(work)
@@ -111,7 +112,7 @@ class _Line:
 
 
 class Recent:
-    """The two tokens that made the last calls."""
+    """Tracks the two most recently active tokens."""
 
     def __init__(self) -> None:
         self._last: Share | None = None
@@ -129,7 +130,7 @@ class Recent:
         self._last_at = now
 
     def other(self, share: Share) -> tuple[Share | None, float]:
-        """The token other than `share` that made the last call, and when."""
+        """Return the most recently active token other than `share`, and its last call's time."""
         if self._last is share:
             return self._before, self._before_at
         return self._last, self._last_at
@@ -140,7 +141,7 @@ class Recent:
 
 
 class Share:
-    """The share of one token."""
+    """Tracks and limits the resource use of one token."""
 
     def __init__(self, pool: Pool, recent: Recent) -> None:
         self._recent = recent
@@ -149,13 +150,13 @@ class Share:
         self.long = _Line(lambda: LONG_OF_ONE, _on_thread)
         self.connections = 0
         self.owed = 0
-        """Bytes of answers that its clients have not read."""
+        """Bytes of answers that the token's clients have not read."""
         self.taken = 0
-        """Bytes of its calls in flight."""
+        """Bytes of the token's calls in flight."""
         self.small = 0
-        """The number of its small calls in flight."""
+        """The number of the token's small calls in flight."""
         self._cost = self._cost_before = self._window = 0.0
-        """Its cost in this window and in the previous one, and the start of this window."""
+        """The token's cost in the current and previous windows, and the current window's start."""
         self._step_s = STEP_S
         """How long the last step of large work took."""
         self.calls_per_second: int | None = None
@@ -203,7 +204,7 @@ class Share:
         return self._cost_at(now) > MUCH_S + MUCH_MORE * other._cost_at(now)
 
     def step(self, work: Work) -> None:
-        """On a thread: do a step of large work when no small call of others is in flight."""
+        """On a thread: yield to small calls of other tokens, then run one step of large work."""
         self.give_way()
         began = time.monotonic()
         work()
@@ -236,10 +237,10 @@ class Share:
     # -- limits
 
     def count_call(self) -> float:
-        """Return the seconds that a call must wait to keep to the token's calls per second.
+        """Return the seconds that a call must wait to stay within the token's rate limit.
 
         A client with sequential calls only slows down. Raises RateLimited if the wait would exceed
-        a second, which takes many concurrent calls.
+        a second, which happens only with many concurrent calls.
         """
         now = time.monotonic()
         self._recent.called(self, now)

@@ -1,4 +1,4 @@
-"""Backups that clients fetch, or send to be restored, kept in temporary files on the server.
+"""Manages backup downloads and uploads, which are kept in temporary files on the server.
 
 A client never names a path here. Each transfer has a draft directory (`node.recovery.drafts`). It
 is deleted at the end, after an error, when its client is gone, and after a crash.
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from pyesdb.server.access.rights import Identity, Need
 
 MOST, MOST_OF_ONE = 32, 8
-"""Concurrent transfers of all clients, and of one token."""
+"""The limits on concurrent transfers, for all clients and for one token."""
 UNUSED_S = 600.0
 """A transfer is abandoned after this time without a call from its client."""
 AWAY_S = 60.0
@@ -43,9 +43,9 @@ AWAY_S = 60.0
 CHECK_S = 10.0
 """The interval between checks for abandoned transfers."""
 PARTS_AHEAD = 16
-"""How many parts a client may send before the answer to an earlier one."""
+"""How many parts a client may send without waiting for an answer."""
 COPIES = 2
-"""The copies of a backup on disk: the backup and its store, or a copy and its compacted form."""
+"""Files on disk per transfer: the backup and its store, or a copy and its compacted form."""
 
 
 class TransferClient(Protocol):
@@ -71,7 +71,7 @@ class Transfer:
         self.over = False
         """True if the file is deleted, or will be once it is no longer in use."""
         self.restoring = False
-        """True while a store is restored from the file. That continues without the client."""
+        """True while a store is restored from the file. The restore outlives the client."""
         limited = "admin" not in client.identity.rights
         self.claim = SpaceClaim(client.identity.name, is_limited=limited)
         self._stack = ExitStack()
@@ -82,7 +82,7 @@ class Transfer:
         self.size = 0
         """How many bytes the client has sent, without a gap."""
         self._later: dict[int, int] = {}
-        """The ends of parts that came before an earlier one, by offset."""
+        """The end offsets of parts that arrived out of order, by start offset."""
 
     def is_unused(self, now: float) -> bool:
         """True if the client will probably not resume."""
@@ -93,13 +93,13 @@ class Transfer:
         return now >= self.used + UNUSED_S and not self.mutex.locked()
 
     def read(self, offset: int) -> files.Part:
-        """The bytes at an offset."""
+        """Return the part of the file that starts at an offset."""
         with typed_errors(self.path), self.path.open("rb") as file:
             file.seek(offset)
             return files.part(offset, file.read(files.PART_BYTES))
 
     def write(self, part: files.Part, total: int, space: Space) -> int:
-        """Add a part and return the size. A repeated part changes nothing.
+        """Write a part and return the bytes received without a gap. Repeated parts are ignored.
 
         `total` is the size of the file that the client has announced.
         """
@@ -140,7 +140,7 @@ class Transfers:
         self._mutex = threading.Lock()
         self._known: dict[tuple[str, bytes], Transfer] = {}
         self._failed: dict[tuple[str, bytes], PyesdbError] = {}
-        """Why recent transfers failed. Their other parts in flight get the same error."""
+        """Why recent transfers failed. Parts that are still in flight get the same error."""
         self._timed = False
         """Whether the timer will call `_on_time`."""
 
@@ -216,7 +216,7 @@ class Transfers:
             client.guard([("manage", store_id)])
             if manifest.template is not None and manifest.database == self._database.identity:
                 check_template(node, client.identity, manifest.template)
-            if node.keys.for_new(store_id) is not None:  # it may be encrypted, in one more copy
+            if node.keys.for_new(store_id) is not None:  # encryption may need one more copy
                 size = transfer.size
                 self.space.claim(transfer.claim, size, (COPIES + 1) * size)
 
@@ -295,12 +295,12 @@ class Transfers:
                 threading.Thread(target=self._end_all, args=(old,), daemon=True).start()
 
     def _end_all(self, keys: Iterable[tuple[str, bytes]]) -> None:
-        """On a thread: it takes a while to delete a large file."""
+        """On a thread: end transfers. Deleting a large file can be slow."""
         for key in keys:
             self._end(key)
 
     def _on_time(self) -> float | None:
-        """On the timer's thread. Returns when to be called again."""
+        """On the timer's thread: end abandoned transfers. Returns the time of the next check."""
         self._end_unused()
         with self._mutex:
             self._timed = bool(self._known)

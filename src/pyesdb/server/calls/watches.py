@@ -1,6 +1,6 @@
 """Notifies a client of changes in a store, with at most one pending notice for each store.
 
-A notice only says that something is new, and the client then reads. No change can be missed,
+A notice carries no events; the client fetches them after the notice. No change can be missed,
 because the watcher registers again before it reads the position.
 """
 
@@ -38,7 +38,7 @@ class ClientWatches:
     ) -> None:
         self._client, self._restart = client, restart
         self._watchers: dict[tuple[str, int], tuple[Watcher, int]] = {}
-        """The watcher of each store, and the number of the call that asked for it."""
+        """The watcher of each store, and the number of the call that created the watcher."""
         self._subscriptions = self._restarts = 0
 
     def start(self, call: ClientCall, store: EmbeddedStore | RemoteStore | None = None) -> None:
@@ -58,7 +58,7 @@ class ClientWatches:
                 f"Store {sent.store!r} was removed, and another store has its id now."
             )
         key, most = (store.store_id, store.incarnation), limits.CLIENT_SUBSCRIPTIONS_MAX
-        if key not in self._watchers or self._watchers[key][1] <= sent.n:  # else it was overtaken
+        if key not in self._watchers or self._watchers[key][1] <= sent.n:  # else a newer call won
             self._stop(key)
             if self._subscriptions + len(wanted.subscriptions) > most:
                 raise RequestError(f"A client may watch at most {most:,} subscriptions.")
@@ -79,7 +79,7 @@ class ClientWatches:
                 return watcher.report(client.shown)
             if key in self._watchers and self._watchers[key][0] is watcher:
                 self._stop(key)
-                pause = RETRY_S if call.sent.n < 0 else 0.0  # other nodes may have nothing better
+                pause = RETRY_S if call.sent.n < 0 else 0.0  # other replicas may be unusable too
                 client.loop.call_later(pause, self.watch_again, call.encoded(), reply)
             return None
 
@@ -95,7 +95,7 @@ class ClientWatches:
             watcher.stop()
 
     def watch_again(self, sent: m.Call, reply: Reply) -> None:
-        """Repeat a watch under a negative number, unless the client has sent a newer one."""
+        """Repeat a watch under a negative number, unless the client has sent a newer watch."""
         is_replaced = (sent.store, sent.incarnation) in self._watchers
         if self._restart is not None and not is_replaced and not self._client.closed:
             self._restarts += 1
@@ -109,7 +109,7 @@ class ClientWatches:
 
 
 class _Restarted:
-    """The reply to a watch that the server repeats. The client learns only that a store ended."""
+    """The reply for a restarted watch. It reports `Ended`, and retries after any other error."""
 
     is_idle = False
 
@@ -149,7 +149,7 @@ class _Waiter:
 
 
 class Watcher:
-    """What one client waits for in one store.
+    """Watches one store for one client.
 
     `send(watcher)` is called by any thread when there is something to `report`.
     """
@@ -166,7 +166,7 @@ class Watcher:
         self._send = send
         changes = store.changes
         self._groups = [changes.groups.of(number) for number in subscriptions]
-        """Kept because a store drops groups that have no references."""
+        """Keeps the groups alive, because a store drops unreferenced groups."""
         self._waiters = [
             _Waiter(self, changes.head),
             _Waiter(self, changes.external),
@@ -190,7 +190,7 @@ class Watcher:
         self._send(self)
 
     def stop(self) -> None:
-        """Report nothing more."""
+        """Stop watching the store."""
         self._stopped = True
         for waiter in self._waiters:
             waiter.signal.discard(waiter)
@@ -203,15 +203,15 @@ class Watcher:
         if not pending and not self._stopped:
             self._send(self)
 
-    # -- a member of the groups (`concurrency.groups.Member`) that stands for the client's consumers
+    # -- the interface `concurrency.groups.Member`, on behalf of the client's consumers
 
     @property
     def orphaned(self) -> bool:
-        """False, because a watcher does not belong to a database of this process."""
+        """Return False, because a watcher does not belong to a database of this process."""
         return False
 
     def return_ready(self) -> None:
-        """The subscriptions were reset: the client must forget what it has claimed."""
+        """Notify the client that the subscriptions were reset, so that it discards its claims."""
         self._reset = True
         if not self._stopped:
             self._send(self)
