@@ -54,4 +54,4 @@ def put(part: Path, target: Path) -> None:
 
 def taken(target: Path) -> RequestError:
     """The error for a path that exists."""
-    return RequestError(f"{target} exists, and a backup never overwrites a file. Use another path")
+    return RequestError(f"{target} exists, and a backup overwrites nothing. Use another path")
