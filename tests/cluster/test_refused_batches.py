@@ -28,6 +28,7 @@ from pyesdb.cluster.nats.connection import (
 )
 from pyesdb.log.contract import State
 from pyesdb.operations.cluster import describe
+from tests.support import waiting
 from tests.support.cluster.answers import Answers
 from tests.support.cluster.fake_stream import Server, proposing, run, stored, until
 from tests.support.cluster.fixtures import Make
@@ -36,7 +37,6 @@ from tests.support.cluster.nodes import log_servers
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.cluster.zones import log as log_on
 from tests.support.cluster.zones import placed
-from tests.support.waiting import until  # noqa: F811
 
 NO_LEADER, STORED = -1, 0
 STORE_CLOSED, TOO_MANY_REQUESTS = 10077, 10167
@@ -224,14 +224,14 @@ def test_full_logs_are_reported_and_take_events_after_a_restart(cluster: Cluster
             stored_ids.append(event.id)
             return False
 
-        until(is_refused)
+        waiting.until(is_refused)
         words = "full on a and b: make room on the disk of each such node and restart it"
-        until(lambda: any(words in one.problem for one in describe(db, "shop").stores))
+        waiting.until(lambda: any(words in one.problem for one in describe(db, "shop").stores))
         for name in "ab":
             assert "have reached their limit of 1 MiB" in nodes[name].said
             nodes[name].stop()
             cluster.begin(name).wait_until_ready()
         wait_until_healthy(cluster.url("c"))
         count = len(stored_ids)
-        until(lambda: not is_refused() and len(stored_ids) > count)
+        waiting.until(lambda: not is_refused() and len(stored_ids) > count)
         assert {event.id for event in store.read("s")} >= set(stored_ids)
