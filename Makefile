@@ -10,8 +10,8 @@ CONTRACT ?= tests/contract tests/process/contract
 # The modules of the contract with the most kinds of commands, queries and answers.
 AS_BYTES ?= $(patsubst %,tests/contract/test_%.py,append audit conditions consuming copy data_kinds delete events \
         expected_version read read_all retention selectors snapshots streams subscriptions templates tokens tracking)
-# A short run on real nodes: the log, forwarding, and nodes that are killed under load.
-ON_NODES ?= tests/cluster/test_replication.py tests/cluster/test_forwarding.py tests/cluster/test_local_cluster.py \
+# A short run on real nodes: the log, the lives of stores, and nodes that are killed under load.
+ON_NODES ?= tests/cluster/test_lives.py tests/cluster/test_local_cluster.py \
         tests/cluster/test_chaos.py
 # What depends most on the version of Python: threads, event loops, forks and annotations.
 ON_PYTHONS ?= $(CONTRACT) tests/unit/model tests/unit/golden tests/unit/server/test_blocking_connection.py tests/process/server/test_serve.py
@@ -20,6 +20,7 @@ VENV    := .venv
 BIN     := $(VENV)/bin
 PIP     := $(BIN)/python -m pip --disable-pip-version-check --no-input
 TESTS    = -m pytest -p tests.support.second_try -n $(JOBS) --dist loadgroup $(REQUIRE:%=--require=%)
+BOTH_HALVES = --target=sync --target=async
 QUICK    = tests/unit tests/contract tests/repo
 OTHERS   = $(PYTHONS:%=.venv-%/.made)
 EDITABLE = -m pip --disable-pip-version-check install --quiet --no-deps --no-build-isolation --editable .
@@ -105,7 +106,7 @@ demo-cluster: nats $(VENV)/.test $(VENV)/.demo ## the same flights in three node
 	$(BIN)/pyesdb demo --year --cluster
 
 test: $(VENV)/.test ## the quick tests; at most 3 minutes on 2 cores
-	$(BIN)/python $(TESTS) $(QUICK) $(REPLAY:%=--replay=%)
+	$(BIN)/python $(TESTS) tests/cluster/test_forwarding.py $(QUICK) $(REPLAY:%=--replay=%)
 
 nodes: $(VENV)/.test nats ## a short run on real nodes
 	$(BIN)/python $(TESTS) -q -m 'not stress' $(ON_NODES)
@@ -137,7 +138,7 @@ bench: .venv-bench/.made ## side by side with the peers; fails when a ratio is 2
 
 encryption: .venv-encryption/.made $(VENV)/.check ## encrypted stores, in an environment whose apsw can encrypt
 	.venv-encryption/bin/python $(TESTS) --require=encryption -m encryption tests/unit/encryption tests/process/docs tests/process/versions
-	.venv-encryption/bin/python $(TESTS) -q tests/unit/golden tests/unit/crash/test_faults.py tests/contract/test_stores.py
+	.venv-encryption/bin/python $(TESTS) -q $(BOTH_HALVES) tests/unit/golden tests/unit/crash/test_faults.py tests/contract/test_stores.py
 	.venv-encryption/bin/python tests/mutants/run.py --encryption
 	$(BIN)/python tools/try_encryption.py
 
@@ -191,10 +192,11 @@ lowest: .venv-lowest/.made nats ## what uses each library, with the oldest relea
 	.venv-lowest/bin/python -m pip --disable-pip-version-check check
 	.venv-lowest/bin/python $(TESTS) -q tests/unit/cli tests/process/cli tests/unit/eventsourcing tests/process/eventsourcing \
 		tests/unit/projections/test_calls.py tests/unit/projections/test_contract.py tests/unit/projections/test_locked.py \
-		tests/contract/test_data_kinds.py tests/contract/test_types.py tests/unit/transfer \
+		tests/unit/transfer \
 		tests/unit/server/test_frames.py tests/unit/server/test_blocking_connection.py tests/process/server/test_lost_connections.py \
 		tests/process/server/test_serve.py tests/cluster/test_log_server.py tests/cluster/test_replication.py \
 		tests/unit/cluster/test_stream_log.py
+	.venv-lowest/bin/python $(TESTS) -q $(BOTH_HALVES) tests/contract/test_data_kinds.py tests/contract/test_types.py
 
 # Many long tests wait for processes and need no core meanwhile, so more of them run at a time.
 check: export REQUIRE = nats postgresql history

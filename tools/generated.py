@@ -234,10 +234,9 @@ modes, descriptors and flipped bits are real. Where nothing was seen, no call fa
 _REPORTS = "tests/support/crash/reports"
 
 
-def _report(name: str) -> dict[str, Any] | None:
-    """A report of the crash laboratory; None: there is none yet."""
-    path = ROOT / _REPORTS / f"{name}.json"
-    return json.loads(path.read_text("utf-8")) if path.exists() else None
+def _report(name: str) -> dict[str, Any]:
+    """A report of the crash laboratory."""
+    return json.loads((ROOT / _REPORTS / f"{name}.json").read_text("utf-8"))
 
 
 def _cell(value: object) -> str:
@@ -282,12 +281,10 @@ def _together(runs: list[dict[str, Any]]) -> Iterable[dict[str, Any]]:
 
 def faults_page() -> str:
     """docs/reference/faults.md, from the reports of the crash laboratory."""
-    report = _report("faults")
     lines = [_FAULTS_HEAD.rstrip()]
-    lines += _faults_tables(report["rows"] if report else [])
+    lines += _faults_tables(_report("faults")["rows"])
     for name in ("kills", "power"):
-        if found := _report(name):
-            lines += _lab_table(found)
+        lines += _lab_table(_report(name))
     lines += [
         "",
         f"Generated from `{_REPORTS}` by `tools/generated.py`. The tests compare each row of the",
