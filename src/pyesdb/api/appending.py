@@ -1,4 +1,4 @@
-"""Appends: from the arguments of a call to its command, and from the outcome to its result."""
+"""Builds an append's command from its arguments, and its result from the command's outcome."""
 
 # pyright: reportPrivateUsage=false
 
@@ -26,9 +26,9 @@ _ANY = StreamState.ANY
 
 
 def events_of(events: Any, stream: object, expected: object, types: Types | None) -> Any:
-    """The events of an append, in a list of its own; or the only one, if it is a NewEvent.
+    """Return an append's events as a new list, or the event itself if it is a single NewEvent.
 
-    An iterator is used up only if the stream and its expected version are valid.
+    An iterator is consumed only if the stream and its expected version are valid.
     """
     if events.__class__ is list:
         found = events.copy()
@@ -49,10 +49,10 @@ def append(
     tracking: object,
     types: Types | None = None,
 ) -> c.AppendEvents:
-    """The command of an append of a NewEvent, or a list, to one stream."""
+    """Build the command that appends a NewEvent, or a list of events, to one stream."""
     single = events.__class__ is NewEvent
     default = expected is _ANY and types is None and stream.__class__ is str
-    if single and default and stream[:1] != "$":  # one event is within the limits of a call
+    if single and default and stream[:1] != "$":  # a single event cannot exceed a call's limits
         part = c.stream_append(valid_stream(stream), ANY, [events._record])
     else:
         made = events if types is None else types.new_events(events, stream, command_id)
@@ -77,7 +77,7 @@ def append_many(
     tracking: object,
     types: Types | None = None,
 ) -> c.AppendEvents:
-    """The command of an append to several streams."""
+    """Build the command that appends to several streams."""
     parts = [append.part(types, command_id) for append in appends]
     _check_many(parts)
     id_ = uuid7_bytes() if command_id is None else check_uuid(command_id, "command_id").bytes
@@ -93,9 +93,9 @@ def append_many(
 
 
 def _with_ids(part: c.StreamAppend, place: Place, events: Any, *, same: bool) -> c.StreamAppend:
-    """The part, each event with the id that it is to have: another one if it was appended before.
+    """Return `part` with its final event ids. An event that was appended before gets a new id.
 
-    `same`: the call says itself what is a repetition, so its events keep their ids.
+    `same` means that the call detects duplicates by other means, so its events keep their ids.
     """
     records = take(_listed(events), part.events, place, same=same)
     if records is part.events:
@@ -104,7 +104,7 @@ def _with_ids(part: c.StreamAppend, place: Place, events: Any, *, same: bool) ->
 
 
 def failed(store: Store, command: c.AppendEvents, events: list[Any]) -> None:
-    """An append raised: with the same `events` (of each part) it is repeated under their ids."""
+    """Record a failed append, so that a retry with the same `events` (per part) reuses the ids."""
     for part, given in zip(command.appends, events, strict=True):
         give_back(_listed(given), part.events, (store, part.stream))
 
@@ -114,7 +114,7 @@ def _listed(events: Any) -> list[Any]:
 
 
 def appends_of(appends: object) -> list[Append]:
-    """The parts of an append_many."""
+    """Validate the argument of `append_many` and return it as a list."""
     if isinstance(appends, (Append, str, bytes, Mapping)) or not isinstance(appends, Iterable):
         name = type(appends).__name__  # pyright: ignore[reportUnknownArgumentType]
         raise InvalidEvent(f"append_many takes an iterable of Append, not {name}")
@@ -161,16 +161,16 @@ def _tracking(tracking: object) -> tuple[str, int]:
 
 
 def appended(command: c.AppendEvents, outcome: Outcome, token: Token) -> Any:
-    """The result of `append` and `append_many`."""
+    """Build the result of `append` or `append_many`."""
     if isinstance(outcome, Appended) and not command.many:
         return _part(command.appends[0].stream, outcome, token)
     return _of_append(outcome, [part.stream for part in command.appends], token)
 
 
 def _part(stream: str, outcome: Appended, token: Token, index: int = 0) -> AppendResult:
-    """The result of one stream's part of an append."""
+    """Build the result for one stream of an append."""
     _, count, version, position = outcome.results[index]
-    return AppendResult(  # positional: half the time, and every append makes one
+    return AppendResult(  # positional arguments halve this cost, which every append pays
         stream,
         version if version >= 0 else None,
         position if position >= 0 else None,
@@ -205,7 +205,7 @@ def _of_append(
 def recorded(
     found: Recorded, token: Token
 ) -> AppendResult | AppendManyResult | Literal["not applied"] | None:
-    """The result of an append, from what is recorded of its command."""
+    """Rebuild an append's result from the recorded outcome of its command."""
     if found.outcome is None:
         return None
     return _of_append(found.outcome, found.streams, token) if found.streams else "not applied"

@@ -1,8 +1,8 @@
-"""What the public classes need of a database and of a store, wherever these are.
+"""The protocols through which the public classes use a local or remote database and its stores.
 
-`embedded` implements it for a directory in this process, `client` for a server. The synchronous
-classes use `DatabaseBackend` and `StoreBackend`. The asynchronous ones use the protocols with
-"Async" in their names, which have the same methods, awaited.
+`embedded` implements them for a directory in this process, and `client` for a server. The
+synchronous classes use `DatabaseBackend` and `StoreBackend`. The asynchronous classes use the
+"Async" protocols, whose corresponding methods are awaitable.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 OnProgress = Callable[[int, int], None]
-"""Called with (done, total). What it raises ends the work."""
+"""Called with (done, total). If it raises an exception, the operation is aborted."""
 OnAnswer = Callable[[Outcome | None, BaseException | None], None]
-"""Called with the outcome of a command, or the error. It may be called twice."""
+"""Called with a command's outcome or its error. It may be called twice for the same command."""
 
 
 class ReadPosition(Protocol):
-    """What a read in progress knows."""
+    """The state of a read in progress."""
 
     @property
     def over(self) -> bool:
@@ -51,59 +51,59 @@ class ReadPosition(Protocol):
 
 
 class Read(ReadPosition, Protocol):
-    """A read in progress. Its end is fixed by `begin`."""
+    """A read in progress. `open` fixes where it ends."""
 
     def open(self) -> list[RecordedEvent]:
-        """Fix the end and return the first page; it is empty only at the end."""
+        """Fix the read's end and return the first page, which is empty only if the read is over."""
         ...
 
     def next_page(self) -> list[RecordedEvent]:
-        """The next page; empty at the end."""
+        """Return the next page, or an empty list if the read is over."""
         ...
 
 
 class AsyncRead(ReadPosition, Protocol):
-    """See `Read`. A page may be empty although the read is not over, so that others get a turn."""
+    """See `Read`. A page may be empty before the read is over, so that other tasks can run."""
 
     def begin(self) -> Awaitable[list[RecordedEvent]]:
-        """Fix the end and return the first page."""
+        """Fix the read's end and return the first page."""
         ...
 
     def piece(self) -> Awaitable[list[RecordedEvent]]:
-        """The next page. Only after `begin`, and while not `over`."""
+        """Return the next page. Call this only after `begin`, and while `over` is false."""
         ...
 
 
 class RunningStore(Protocol):
-    """One history of a store, from when it was found until it ends. Any thread may use this."""
+    """One incarnation of a store, from its lookup until it ends. Thread-safe."""
 
     @property
     def store_id(self) -> str:
-        """Its id."""
+        """The store's id."""
         ...
 
     @property
     def incarnation(self) -> int:
-        """The number of its history. A store that is created under the same id has another one."""
+        """Identifies the store's history. A store recreated under the same id gets a new number."""
         ...
 
     @property
     def changes(self) -> Changes:
-        """Its signals."""
+        """The signals that notify waiters of changes to the store."""
         ...
 
     @property
     def ended(self) -> PyesdbError | None:
-        """The error that all calls raise from now on; None while it runs."""
+        """The error that all calls raise from now on, or None while the store is running."""
         ...
 
     @property
     def timeout_s(self) -> float:
-        """The timeout of calls that give none."""
+        """The default timeout of a call, in seconds."""
         ...
 
     def token(self, applied: int = 0) -> Token:
-        """Names the last entry that a call of this process has seen, and at least `applied`."""
+        """Return a token for the last log entry that this process has seen, at least `applied`."""
         ...
 
     def post(self, command: Command, on_answer: OnAnswer) -> None:
@@ -111,11 +111,11 @@ class RunningStore(Protocol):
         ...
 
     def is_away(self, error: BaseException) -> bool:
-        """Whether a call raised this error because the server of the store cannot be reached."""
+        """Return True if a call raised this error because the store's server is unreachable."""
         ...
 
     def blocked_by(self) -> str:
-        """What keeps commands from being stored, as text for an error message; "" if unknown."""
+        """Describe what is blocking commands, for an error message. Return "" if it is unknown."""
         ...
 
 
@@ -123,23 +123,23 @@ class StoreBackend(RunningStore, Protocol):
     """A store for synchronous callers."""
 
     def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
-        """Store a command; returns its outcome, or raises its refusal."""
+        """Submit a command and return its outcome. Raises an error if the command is refused."""
         ...
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> T:
-        """The answer to a query. `timeout_s`: how long to wait for a server that is away."""
+        """Run a query and return its result. `timeout_s` limits the wait for a server."""
         ...
 
     def catch_up(self, timeout_s: float) -> None:
-        """Let reads after this call see everything that was committed before it, on any node."""
+        """Wait until reads see everything that was committed before this call, on any node."""
         ...
 
     def read(self, query: ReadStream | ReadAll) -> Read:
-        """A read, not begun."""
+        """Create a read that has not started yet."""
         ...
 
     def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
-        """Do long work."""
+        """Run a long job, such as a scavenge, and return its result."""
         ...
 
 
@@ -147,7 +147,7 @@ class AsyncStoreBackend(RunningStore, Protocol):
     """A store for the tasks of one event loop."""
 
     def submit(self, command: Command, timeout_s: float | None = None) -> Awaitable[Outcome]:
-        """See `StoreBackend.submit`. Cancelled while it is queued, nothing is stored."""
+        """See `StoreBackend.submit`. A command that is cancelled while queued is not stored."""
         ...
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> Awaitable[T]:
@@ -163,16 +163,16 @@ class AsyncStoreBackend(RunningStore, Protocol):
         ...
 
     def run(self, job: Job[T], on_progress: OnProgress | None) -> Awaitable[T]:
-        """See `StoreBackend.run`. Cancelling ends the work."""
+        """See `StoreBackend.run`. Cancelling stops the job."""
         ...
 
 
 class OpenDatabase(Protocol):
-    """A database until it is closed."""
+    """The members that the synchronous and asynchronous database backends share."""
 
     @property
     def identity(self) -> str:
-        """Unique for each database; the ids of its stores are unique in it."""
+        """A string that uniquely identifies the database. Store ids are unique within it."""
         ...
 
     @property
@@ -181,15 +181,15 @@ class OpenDatabase(Protocol):
         ...
 
     def check(self) -> None:
-        """Raise DatabaseClosed or Forked, unless it is open."""
+        """Raise DatabaseClosed or Forked if the database cannot be used."""
         ...
 
     def check_writable(self) -> None:
-        """Raise AccessDenied if it was opened read-only."""
+        """Raise AccessDenied if the database was opened read-only."""
         ...
 
     def warn_if_open(self) -> None:
-        """Warn that it was not closed, and close it."""
+        """Warn if the database is still open, and close it."""
         ...
 
 
@@ -197,19 +197,19 @@ class DatabaseBackend(OpenDatabase, Protocol):
     """A database for synchronous callers."""
 
     def find(self, store_id: str, types: Types | None, timeout_s: float | None) -> StoreBackend:
-        """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting.
+        """Look up a running store by id. Raises StoreNotFound, StoreFailed or StoreStarting.
 
-        `types`: the events that are read through it have bodies of these types. `timeout_s`: how
-        long to wait for a store that is being created; None: its setting.
+        Events read through the result have their bodies decoded with `types`. `timeout_s` limits
+        the wait for a store that is being created. None uses the configured timeout.
         """
         ...
 
     def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
-        """The answer to a request about stores."""
+        """Run an administrative request and return its result."""
         ...
 
     def close(self) -> None:
-        """Finish what is in flight, and close the database. May be called again."""
+        """Finish the calls in flight and close the database. Idempotent."""
         ...
 
 
@@ -218,7 +218,7 @@ class AsyncDatabaseBackend(OpenDatabase, Protocol):
 
     @property
     def loop(self) -> Loop:
-        """The event loop that it belongs to."""
+        """The event loop that the database belongs to."""
         ...
 
     def find(
@@ -230,7 +230,7 @@ class AsyncDatabaseBackend(OpenDatabase, Protocol):
     def administer(
         self, request: Request[T], on_progress: OnProgress | None = None
     ) -> Awaitable[T]:
-        """See `DatabaseBackend.administer`. Cancelling ends long work."""
+        """See `DatabaseBackend.administer`. Cancelling stops a long operation."""
         ...
 
     def close(self) -> Awaitable[None]:

@@ -1,8 +1,7 @@
-"""A store id, and the store that was found under it first.
+"""Binds a store handle to the first store that is found under its id.
 
-A handle of a store is made without looking for the store. Its first call finds it, and from then on
-the handle belongs to that history: another store that is created later under the same id is not
-taken for it.
+Creating a handle does not look up the store; the handle's first call does. From then on the handle
+belongs to that incarnation, and rejects a store that is created later under the same id.
 """
 
 from typing import Generic, TypeVar
@@ -15,19 +14,19 @@ S = TypeVar("S", bound=RunningStore)
 
 
 class Binding(Generic[S]):
-    """What a handle of a store is bound to."""
+    """The store that a handle is bound to."""
 
     last: S
-    """The store that answered the last call. Only after a call that has found the store."""
+    """The store that answered the last call. Not set until the store has been found."""
 
     def __init__(self, store_id: str) -> None:
         self.store_id = store_id
         self.store: S | None = None
-        """The same; None before."""
+        """The same store as `last`, or None until the store has been found."""
         self._incarnation: int | None = None
 
     def bind(self, found: S) -> S:
-        """Use a store from now on; raises StoreRemoved if it is another one than before."""
+        """Bind the handle to `found`. Raises StoreRemoved if the incarnation has changed."""
         self._check_history()
         if self._incarnation is None:
             self._incarnation = found.incarnation
@@ -37,7 +36,7 @@ class Binding(Generic[S]):
         return found
 
     def checked(self, info: StoreInfo) -> StoreInfo:
-        """A description of this store; raises StoreRemoved if it is that of another one."""
+        """Return `info`. Raises StoreRemoved if it describes another incarnation of the store."""
         self._check_history()
         if info.incarnation != self._incarnation:
             raise self._replaced()
@@ -46,7 +45,7 @@ class Binding(Generic[S]):
     def _check_history(self) -> None:
         """Raise HistoryChanged if the server has lost the history of this handle.
 
-        The incarnation does not show that, because an older copy of the store has the same one.
+        The incarnation does not reveal this, because an older copy has the same incarnation.
         """
         if self.store is not None and isinstance(ended := self.store.ended, HistoryChanged):
             raise ended.with_traceback(None)
@@ -58,7 +57,7 @@ class Binding(Generic[S]):
         )
 
     def error(self, error: PyesdbError) -> PyesdbError:
-        """The error of a search that found nothing: a store that was there before was removed."""
+        """Translate a lookup's error: "not found" becomes StoreRemoved if the handle was bound."""
         if self._incarnation is not None and error.code == "store_not_found":
             self._check_history()
             return StoreRemoved(str(error))

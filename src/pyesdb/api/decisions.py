@@ -1,4 +1,4 @@
-"""What both faces share of `handle`: its arguments to an order, a decision to an append."""
+"""Shared by both `handle` methods: validates arguments, and turns a decision into an append."""
 
 import time
 from collections.abc import Callable
@@ -36,7 +36,7 @@ def order_of(
     command_id: UUID | None,
     types: Types | None,
 ) -> Order[S]:
-    """A call's arguments, checked before anything is read."""
+    """Validate the arguments of `handle` before anything is read, and return them as an `Order`."""
     if not isinstance(decider, Decider):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise RequestError(f"handle takes a Decider, not {type(decider).__name__}")
     if not callable(decide):
@@ -44,7 +44,7 @@ def order_of(
     check_optional_int(retries, "retries")
     check_optional_int(snapshot_every, "snapshot_every", least=1)
     if isinstance(target, Selector):
-        AppendCondition(target)  # raises what such a selector cannot guard
+        AppendCondition(target)  # raises an error if the selector is not a valid condition
         if snapshot_every is not None:
             raise RequestError("snapshots need a single stream as target: omit snapshot_every")
     else:
@@ -55,8 +55,8 @@ def order_of(
 
 
 def decided(decide: Callable[[S], Any], state: S) -> Any:
-    """What `decide` answers. StopIteration would end the steps of the call: it is told as Python
-    tells it of generators and coroutines.
+    """Call `decide`. As in a generator, StopIteration becomes a RuntimeError, because it would
+    otherwise end the steps of `handle`.
     """
     try:
         return decide(state)
@@ -65,7 +65,7 @@ def decided(decide: Callable[[S], Any], state: S) -> Any:
 
 
 def decision_of(answer: Any) -> list[Any]:
-    """The events of what `decide` returned: none, one, several; Append objects among them."""
+    """Return the result of `decide` as a list of events and Append objects."""
     if iscoroutine(answer) or isasyncgen(answer):
         if iscoroutine(answer):
             answer.close()
@@ -79,23 +79,23 @@ _PAUSE_S, _PAUSE_MAX_S = 0.001, 0.1
 
 
 class Deadline:
-    """How long a call still has."""
+    """The deadline of a `handle` call."""
 
     def __init__(self, timeout_s: float) -> None:
         self._end = time.monotonic() + timeout_s
 
     def pause_s(self, retries: int) -> float | None:
-        """How long to wait after a conflict; None: there is no time to try again.
+        """Return the pause after a conflict, or None if no time remains for a retry.
 
-        A random time, longer after each conflict: so those who decide about one stream together do
-        not meet again and again, however many they are.
+        The pause is random and grows with each conflict, so that concurrent callers on one stream
+        do not keep colliding, however many there are.
         """
         found = random() * min(_PAUSE_MAX_S, _PAUSE_S * 2 ** min(retries, 20))
         return found if time.monotonic() + found < self._end else None
 
     @property
     def left(self) -> float:
-        """Seconds; raises DeadlineExceeded when there are none."""
+        """The remaining time in seconds. Raises DeadlineExceeded if the deadline has passed."""
         found = self._end - time.monotonic()
         if found <= 0:
             raise DeadlineExceeded(
@@ -108,7 +108,7 @@ class Deadline:
 def proposal(
     order: Order[Any], step: Propose, place: Store, deadline: Deadline
 ) -> tuple[str, list[Any], dict[str, Any]]:
-    """The call that appends a decision: its name, arguments and keywords."""
+    """Return the method name, arguments and keyword arguments that append a decision."""
     at, stream = step.at, order.target
     appends = [
         Append(item.stream, _others(order, item.events, item.stream, place), expected=item.expected)
@@ -131,9 +131,9 @@ def proposal(
 
 
 def _others(order: Order[Any], events: list[Any], stream: str | None, store: Store) -> list[Any]:
-    """Each decision is about events of its own, also where `decide` returns a constant.
+    """Assign new ids to events that were appended before, as when `decide` returns a constant.
 
-    Their ids come from the command, so that the same call again is the same content.
+    The ids are derived from the command id, so that a repeated call has identical content.
     """
     place = store, stream or EVENTS
     return [
@@ -145,9 +145,9 @@ def _others(order: Order[Any], events: list[Any], stream: str | None, store: Sto
 
 
 def _guarded(item: Append, stream: str | None, at: Any) -> Append:
-    """An Append to the target itself is guarded by the version that was decided on.
+    """Guard an Append to the target stream with the version that the decision was based on.
 
-    That says more than EXISTS where there is one; what says more than the guard is left as it is.
+    That version replaces ANY, and EXISTS if the stream exists. Other expectations are kept.
     """
     if stream is None or item.stream != stream:
         return item
@@ -161,13 +161,13 @@ def _position(at: StreamVersion) -> int:
 
 
 def cut(info: StreamInfo, config: StoreConfig) -> bool:
-    """Whether what is hidden of a stream is hidden because it may have so many events only."""
+    """Return True if the stream has reached its `max_count`, which explains its hidden events."""
     most = config.max_count if info.max_count is None else info.max_count
     return most is not None and info.count >= most
 
 
 def stored_span(order: Order[Any], result: Result) -> dict[str, Any] | None:
-    """The read of what was stored, as keywords of `read_all`; None: nothing that counts."""
+    """Return the `read_all` arguments that reread the target's new events, or None without any."""
     target = order.target
     if isinstance(target, Selector):
         parts = result.results if isinstance(result, AppendManyResult) else (result,)

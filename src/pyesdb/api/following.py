@@ -1,8 +1,8 @@
-"""The position of a follower in a store, and the events that it has fetched. Both halves share it.
+"""A follower's position and fetched events, shared by `Follower` and `AsyncFollower`.
 
 Invariants:
-- No event is skipped or returned twice, whatever exception arrives in between. The position moves
-  by what was examined, not by what was selected, and only together with the events up to there.
+- No event is skipped or returned twice, even if an exception interrupts a call. The position
+  advances over all examined events, selected or not, and only together with the fetched events.
 - At most one part of the store is in memory.
 """
 
@@ -19,21 +19,21 @@ from pyesdb.model.versions import Cursor
 
 _FIRST_PAGE = 64
 _PATIENCE_S = 1.0
-"""A call that does not wait for new events waits this long for a server that is away."""
+"""The minimum time that a call with a timeout waits for an unreachable server."""
 
 
 def passed(end: float | None) -> bool:
-    """Whether a moment (monotonic seconds; None: never) has passed."""
+    """Return True if the deadline `end` (monotonic seconds, or None for never) has passed."""
     return end is not None and time.monotonic() >= end
 
 
 def is_past(after: object, head: int) -> bool:
-    """Whether `after` is a cursor past the last position. A plain position may be in the future."""
+    """Return True if `after` is a cursor past the head. A plain position may be in the future."""
     return isinstance(after, Cursor) and after.position > head
 
 
 def check_not_past(after: object, head: int, store_id: str) -> None:
-    """Raise HistoryChanged for a cursor past the head, which must be that of the newest copy."""
+    """Raise HistoryChanged for a cursor past `head`, which must come from an up-to-date replica."""
     if is_past(after, head):
         raise HistoryChanged(
             f"Cursor {after} is past the end of store {store_id!r}, which is at position {head}. "
@@ -42,7 +42,7 @@ def check_not_past(after: object, head: int, store_id: str) -> None:
 
 
 class Following:
-    """Used by one thread at a time. `after` None: start at `head`, the end of the store."""
+    """A follower's state. Not thread-safe. If `after` is None, the follower starts at `head`."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class Following:
         self.scanned = head if after is None else after
         """The last position examined."""
         self._failures = store.changes.failures
-        """How many checks for changes had failed when the last part was fetched."""
+        """The number of failed checks for changes, as of the last fetch."""
         self._page = _FIRST_PAGE
         self._events: Sequence[RecordedEvent] = ()
         self._next = 0
@@ -67,7 +67,7 @@ class Following:
         self.outage = Outage(store, f"a follower of store {store.store_id!r}")
 
     def take(self) -> RecordedEvent | None:
-        """The next fetched event; None if there is none."""
+        """Return the next fetched event, or None if no fetched events remain."""
         number = self._next
         if number >= len(self._events):
             self._events = ()  # a follower that waits keeps no events in memory
@@ -87,13 +87,13 @@ class Following:
         return changes.head.position > self.scanned or changes.failures != self._failures
 
     def patience(self, end: float | None) -> float | None:
-        """How long one question may wait for a server that is away. `end`: monotonic seconds."""
+        """Return the timeout for one query to a server, given the deadline `end` (monotonic)."""
         if end is None:
             return None
         return min(self.store.timeout_s, max(_PATIENCE_S, end - time.monotonic()))
 
     def next_part(self) -> tuple[q.Examine, int]:
-        """The query for the next part of the store, and what `put` needs beside its answer.
+        """Return the query for the next part of the store, and the failure count for `put`.
 
         Nothing changes before `put`. If the query fails, the same part is examined again.
         """
@@ -101,7 +101,7 @@ class Following:
         return query, self.store.changes.failures
 
     def put(self, found: q.Examined, failures: int) -> None:
-        """Take the answer. Its events may be none although there is more to examine (`behind`)."""
+        """Store a query's result. It may have no events even if more remain (see `behind`)."""
         self.store.changes.head.seen(found.position)
         self.outage.over()
         # nothing is called from here on, so no signal handler can interrupt these assignments
@@ -113,22 +113,22 @@ class Following:
 
     @property
     def position(self) -> int:
-        """The last position examined of which all events were taken."""
+        """The last examined position up to which all selected events have been returned."""
         if self._next < len(self._events):
             return self._events[self._next].position - 1
         return self.scanned
 
     @property
     def cursor(self) -> Cursor:
-        """The same, with the history that it belongs to."""
+        """The position together with the store's incarnation."""
         return Cursor(self.store.incarnation, self.position)
 
     @property
     def caught_up(self) -> bool:
-        """Whether every event that this process knows of was taken."""
+        """True if the follower has returned every event known to this process."""
         return self._next >= len(self._events) and not self.behind
 
     @property
     def lag(self) -> int:
-        """How many positions lie between here and the end of the store that this process knows."""
+        """The number of positions between `position` and the head known to this process."""
         return max(0, self.store.changes.head.position - self.position)

@@ -1,13 +1,13 @@
-"""Whether a handler failed because something that it needs is down: a database or a service.
+"""Detects whether a handler failed because a database or a service that it needs is down.
 
-The error tells it; the libraries that raise such errors are not imported.
+Only the error is inspected. The libraries that raise such errors are not imported.
 """
 
 import errno
 import sqlite3
 
 _AWAY = {"OperationalError", "InterfaceError", "ConnectionError", "ConnectError", "TransportError"}
-"""What drivers of databases (PEP 249) and clients of services call it."""
+"""The names that database drivers (PEP 249) and service clients use for connection errors."""
 _NETWORK = {errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH}
 _SQLITE = {
     sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR,
@@ -16,12 +16,12 @@ _SQLITE = {
 
 
 def is_outage(error: BaseException | None) -> bool:
-    """Whether an error, or one that it came from, says so."""
+    """Return True if the error, or an error in its chain of causes, indicates an outage."""
     found = False
-    for _ in range(100):  # a chain may lead to itself
+    for _ in range(100):  # the chain may contain a cycle
         if error is None:
             break
-        if isinstance(error, sqlite3.Error):  # there a missing table is an OperationalError, too
+        if isinstance(error, sqlite3.Error):  # SQLite also uses OperationalError for missing tables
             return getattr(error, "sqlite_errorcode", 0) & 0xFF in _SQLITE
         names = {cls.__name__ for cls in type(error).__mro__}
         found = found or isinstance(error, TimeoutError) or bool(names & _AWAY)

@@ -1,4 +1,4 @@
-"""From the arguments of a call to its command or query, made by the caller outside every lock."""
+"""Builds commands and queries from a call's arguments. The caller does this without any lock."""
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime
@@ -29,19 +29,19 @@ from pyesdb.model.versions import Cursor, Token, expected_code
 
 
 def delete(stream: object, expected: object, *, tombstone: bool) -> c.DeleteStream:
-    """The command of delete_stream and tombstone_stream."""
+    """Build the command for `delete_stream` or `tombstone_stream`."""
     code = expected_code(expected)
     return c.with_digest(c.DeleteStream, uuid7_bytes(), check_target(stream), code, tombstone)
 
 
 def truncate(stream: object, before_version: object) -> c.TruncateStream:
-    """The command of truncate_stream."""
+    """Build the command for `truncate_stream`."""
     before = check_int(before_version, "before_version")
     return c.with_digest(c.TruncateStream, uuid7_bytes(), _kept(stream), before)
 
 
 def _kept(stream: object) -> str:
-    """A stream whose retention users may set: theirs, and the one of events without stream."""
+    """Check that users may set this stream's retention: it is a user stream or `EVENTS`."""
     return EVENTS if stream == EVENTS else check_target(stream)
 
 
@@ -51,7 +51,7 @@ UNCHANGED: Any = type("Unchanged", (), {"__repr__": lambda self: "unchanged"})()
 def stream_metadata(
     stream: object, max_age: object, max_count: object, custom: object
 ) -> c.SetStreamMetadata:
-    """The command of set_stream_metadata; None clears, UNCHANGED leaves."""
+    """Build the command for `set_stream_metadata`. None clears a value, and UNCHANGED keeps it."""
     changes: dict[str, int | bytes | None] = {}
     if max_age is not UNCHANGED:
         age = None if max_age is None else round(seconds(max_age, "max_age") * 1e6)
@@ -75,7 +75,7 @@ def _custom(custom: object) -> bytes:
 def snapshot(
     source: object, stream: object, version: object, data: object, metadata: object
 ) -> c.RecordSnapshot:
-    """The command of record_snapshot."""
+    """Build the command for `record_snapshot`."""
     encoded, kind = encoding.encode_data(data, None, "snapshot data")
     meta = encoding.encode_metadata(metadata)
     if len(encoded) + len(meta) > limits.APPEND_BYTES_MAX:
@@ -94,7 +94,7 @@ def snapshot(
 
 
 def snapshotted(command: c.RecordSnapshot, outcome: Outcome) -> Snapshot:
-    """The snapshot that was recorded, now or by an earlier identical call."""
+    """Return the snapshot that this call, or an earlier identical call, recorded."""
     created = outcome.value if isinstance(outcome, Done) else 0
     return snapshot_of(
         command.source,
@@ -107,7 +107,7 @@ def snapshotted(command: c.RecordSnapshot, outcome: Outcome) -> Snapshot:
 
 
 def snapshot_deletion(source: object, stream: object, version: object) -> c.DeleteSnapshot:
-    """The command of delete_snapshot."""
+    """Build the command for `delete_snapshot`."""
     return c.with_digest(
         c.DeleteSnapshot,
         uuid7_bytes(),
@@ -118,7 +118,7 @@ def snapshot_deletion(source: object, stream: object, version: object) -> c.Dele
 
 
 def snapshots(source: object, stream: object) -> q.Snapshots:
-    """The query of list_snapshots."""
+    """Build the query for `list_snapshots`."""
     return q.Snapshots(
         None if source is None else check_label(source, "source"),
         None if stream is None else check_stream(stream),
@@ -126,7 +126,7 @@ def snapshots(source: object, stream: object) -> q.Snapshots:
 
 
 def snapshot_at(source: object, stream: object, version: object) -> q.SnapshotAt:
-    """The query of read_snapshot."""
+    """Build the query for `read_snapshot`."""
     return q.SnapshotAt(
         check_label(source, "source"),
         check_stream(stream),
@@ -135,7 +135,7 @@ def snapshot_at(source: object, stream: object, version: object) -> q.SnapshotAt
 
 
 def snapshot_to_load(stream: object, source: object, to_version: object) -> q.SnapshotToLoad | None:
-    """The query for the snapshot that a load starts from; None: it starts from none."""
+    """Build the query for the snapshot that `load` starts from. Return None without a `source`."""
     name, most = check_stream(stream), check_optional_int(to_version, "to_version")
     if source is None:
         return None
@@ -145,7 +145,7 @@ def snapshot_to_load(stream: object, source: object, to_version: object) -> q.Sn
 # -- reading
 
 NAMES_PAGE = 1000
-"""Names of streams that are fetched at once."""
+"""The number of stream names fetched per query."""
 
 
 def read_stream(
@@ -158,9 +158,9 @@ def read_stream(
     backwards: object,
     missing_ok: object,
 ) -> q.ReadStream:
-    """The query of read."""
+    """Build the query for `read`."""
     until, until_time = (None, None) if as_of is None else _until(as_of)
-    return q.ReadStream(  # positional: a keyword costs a short read more
+    return q.ReadStream(  # positional, because keyword arguments slow down short reads
         check_stream(stream),
         None if from_version is None else check_int(from_version, "from_version"),
         None if to_version is None else check_int(to_version, "to_version"),
@@ -182,7 +182,7 @@ def read_all(
     backwards: object,
     system: object,
 ) -> q.ReadAll:
-    """The query of read_all."""
+    """Build the query for `read_all`."""
     until, until_time = _until(as_of)
     return q.ReadAll(
         check_int(after, "after"),
@@ -197,7 +197,7 @@ def read_all(
 
 
 def _until(as_of: object) -> tuple[int | None, int | None]:
-    """A position, or a moment in microseconds."""
+    """Split `as_of` into (position, time in microseconds). At most one of the two is set."""
     if as_of is None:
         return None, None
     if isinstance(as_of, datetime):
@@ -206,12 +206,12 @@ def _until(as_of: object) -> tuple[int | None, int | None]:
 
 
 def selected(select: object) -> Selector | None:
-    """The selector of a read or a follower; None if it selects everything."""
+    """Validate the selector of a read or a follower. Return None if it selects everything."""
     return None if select is None else restriction(check_selector(select))
 
 
 def position_after(after: object, store_id: str, incarnation: int) -> int | None:
-    """The position that a follower starts after; None: at the end of the store."""
+    """Return the position that a follower starts after, or None for the end of the store."""
     if isinstance(after, Cursor):
         if after.incarnation != incarnation:
             raise HistoryChanged(
@@ -234,14 +234,14 @@ CHECK_S = 0.005
 
 
 def check_consistency(consistency: object, at_least: object) -> None:
-    """Check what a read is to wait for."""
+    """Validate a read's `consistency` and `at_least` arguments."""
     check_one_of(consistency, "consistency", ("local", "linearizable"))
     if at_least is not None and not isinstance(at_least, Token):
         check_int(at_least, "at_least")
 
 
 def reached(found: q.Reached, at_least: Token | int, store_id: str, incarnation: int) -> bool:
-    """Whether a store has a position, or the entry of a token; raises HistoryChanged."""
+    """Return True if the store has reached a position or a token. Raises HistoryChanged."""
     if not isinstance(at_least, Token):
         return found.position >= at_least
     if at_least.incarnation != incarnation:
@@ -250,12 +250,12 @@ def reached(found: q.Reached, at_least: Token | int, store_id: str, incarnation:
 
 
 def not_reached(at_least: object) -> DeadlineExceeded:
-    """The error of a wait that was too long."""
+    """Build the error for a read that timed out while waiting for `at_least`."""
     return DeadlineExceeded(f"{at_least} was not reached before the deadline")
 
 
 def stream_names(prefix: object, after: object, limit: object, *, system: object) -> q.StreamNames:
-    """The query for the first names of streams."""
+    """Build the query for the first page of stream names."""
     name = check_stream(prefix) if prefix else ""
     check_optional_int(limit, "limit")
     check_bool(system, "system")
@@ -266,11 +266,11 @@ def stream_names(prefix: object, after: object, limit: object, *, system: object
 # -- subscriptions
 
 PARKED_PAGE = 200
-"""Parked events that are fetched at once."""
+"""The number of parked events fetched per query."""
 
 
 def check_subscription(name: object) -> str:
-    """A subscription's name: 1-512 bytes, no control characters; raises RequestError."""
+    """Validate a subscription name: 1-512 bytes, no control characters. Raises RequestError."""
     return check_label(name, "the name of a subscription")
 
 
@@ -285,7 +285,7 @@ def _after(after: object) -> int:
 def save_subscription(
     name: object, select: object, after: object, exist_ok: object, settings: Mapping[str, Any]
 ) -> c.SaveSubscription:
-    """The command that makes a subscription."""
+    """Build the command that creates a subscription."""
     return c.with_digest(
         c.SaveSubscription,
         uuid7_bytes(),
@@ -298,25 +298,25 @@ def save_subscription(
 
 
 def update_subscription(name: object, settings: Mapping[str, Any]) -> c.UpdateSubscription:
-    """The command that changes settings."""
+    """Build the command that changes a subscription's settings."""
     changes = checked_settings(settings)
     return c.with_digest(c.UpdateSubscription, uuid7_bytes(), check_subscription(name), changes)
 
 
 def remove_subscription(name: object) -> c.RemoveSubscription:
-    """The command that forgets a subscription."""
+    """Build the command that removes a subscription."""
     return c.with_digest(c.RemoveSubscription, uuid7_bytes(), check_subscription(name))
 
 
 def reset_subscription(name: object, after: object) -> c.ResetSubscription:
-    """The command that starts a subscription again."""
+    """Build the command that restarts a subscription after a position."""
     return c.with_digest(
         c.ResetSubscription, uuid7_bytes(), check_subscription(name), _after(after)
     )
 
 
 class Unparking:
-    """The commands that take parked events up again, or drop them: one step after the other."""
+    """Produces the commands that replay or discard parked events, one batch at a time."""
 
     def __init__(self, name: object, positions: object, *, replay: bool) -> None:
         self._name = check_subscription(name)
@@ -326,7 +326,7 @@ class Unparking:
         self.count = 0
 
     def next(self) -> c.Unpark | None:
-        """The next command; None when all is done."""
+        """Return the next command, or None if all batches are done."""
         if self._parts is None:
             if self._after is None:
                 return None
@@ -338,7 +338,7 @@ class Unparking:
         return c.with_digest(c.Unpark, uuid7_bytes(), *place)
 
     def done(self, answer: Any) -> None:
-        """What a command did."""
+        """Record the result of the last command."""
         count, self._after = answer
         self.count += count
 
@@ -349,10 +349,10 @@ def _parts(positions: object) -> list[tuple[int, ...]]:
         raise RequestError(f"positions must be an iterable of positions, not {name}")
     found = sorted({check_int(position, "a position", least=1) for position in positions})
     step = CLAIM_EVENTS_MAX
-    # an empty one asks as well whether there is such a subscription
+    # an empty list still yields one command, which checks that the subscription exists
     return [tuple(found[i : i + step]) for i in range(0, len(found) or 1, step)]
 
 
 def check_parked(name: object, after: object, limit: object) -> tuple[str, int, int | None]:
-    """The arguments of `parked`."""
+    """Validate the arguments of `parked`."""
     return check_subscription(name), check_int(after, "after"), check_optional_int(limit, "limit")

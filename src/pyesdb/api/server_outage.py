@@ -1,6 +1,6 @@
-"""Followers and consumers whose server cannot be reached: they wait for it, for any time.
+"""Lets followers and consumers wait indefinitely for a server that is unreachable.
 
-The client logs a lost connection once for all of them. For a directory nothing of this happens.
+The client logs a lost connection once, not per follower or consumer. A directory has no outages.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 
 class Outage:
-    """What one follower or consumer knows of an outage.
+    """Tracks a server outage for one follower or consumer.
 
-    A server that is connected and does not answer is logged once, and so is its first answer.
+    If a connected server does not answer, this is logged once. Its recovery is also logged.
     """
 
     def __init__(self, store: RunningStore, who: str) -> None:
@@ -26,7 +26,7 @@ class Outage:
         self._now = False
 
     def began(self, error: BaseException) -> bool:
-        """Whether an error means that the server cannot be reached, so that it is tried again."""
+        """Return True if the error means that the server is unreachable, so the caller retries."""
         if not self._store.is_away(error):
             return False
         if not self._now and isinstance(error, DeadlineExceeded):
@@ -35,7 +35,7 @@ class Outage:
         return True
 
     def over(self) -> None:
-        """The server has answered."""
+        """Record that the server has answered."""
         if self._now:
             self._now = False
             logger.info("%s goes on", self._who)

@@ -1,4 +1,4 @@
-"""The registered types of a store. The room `types` is loaded when a store is opened with some."""
+"""A store's registered types. The `types` package is imported only if a store uses types."""
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Protocol
@@ -11,15 +11,15 @@ if TYPE_CHECKING:
 
 
 class Types(Makes, Bodies, Protocol):
-    """Registered types: new events of objects, and objects of events."""
+    """Registered types, which convert objects to new events and stored events to objects."""
 
     def shapes(self, *, code: bool) -> Mapping[str, str]:
-        """What the body of each registered type is made by; `code`: also by which upcasters."""
+        """Return a digest of each registered type. With `code`, it covers the upcasters' code."""
         ...
 
 
 def resolved(types: "EventTypes | None") -> Types | None:
-    """What was registered until now; raises RequestError with everything that is wrong in it."""
+    """Resolve the types registered so far. Raises a RequestError that lists all their problems."""
     if types is None:
         return None
     from pyesdb.types.registry import resolve

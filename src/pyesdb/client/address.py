@@ -17,7 +17,8 @@ PORT = 2115
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _OPTIONS = ("tls", "tls_ca", "consistency", "spread", "path")
 _SECRET_AS_HOST = re.compile(r"pyesdb_[\w-]{30}|[\w+=-]{64}")
-"""A possibly truncated token, or a cluster secret. A host name's label has at most 63 letters."""
+"""Matches a token, even if truncated, or a cluster secret. A DNS label has at most 63
+characters."""
 
 
 class Address(NamedTuple):
@@ -36,22 +37,22 @@ class Address(NamedTuple):
     spread: bool = True
     """Whether the calls of each store go to its home node, instead of all to the first host."""
     path: str = ""
-    """The prefix below which a proxy or another application offers the server, like "/events"."""
+    """The path prefix under which a proxy or an application mounts the server, like "/events"."""
     token_file: str | None = None
-    """The file from which `token` was read. It may have another token later."""
+    """The file from which `token` was read. The file may contain a different token later."""
     between_nodes: bool = False
-    """Whether one node of a cluster connects to another. It never uses a proxy."""
+    """Whether this address connects one cluster node to another. Nodes never use a proxy."""
 
     def __str__(self) -> str:
-        """The address without its secret."""
+        """Return the address without its token."""
         hosts = ",".join(f"[{h}]:{p}" if ":" in h else f"{h}:{p}" for h, p in self.hosts)
         store = f"/{self.default}" if self.default else ""
         return f"{SCHEME}://{hosts}{store}" + (f"?path={self.path}" if self.path else "")
 
     def door(self, host: str, port: int) -> tuple[str, Secret]:
-        """The WebSocket of one of the hosts, and the token for it.
+        """Return the WebSocket URL of one of the hosts, and the token to send to it.
 
-        The local token is new after each start of the server, so it is read for each connection.
+        The local token changes whenever the server starts, so it is read for each connection.
         """
         token = self.token
         if not token and host in _LOOPBACK:
@@ -60,18 +61,18 @@ class Address(NamedTuple):
         return f"{'wss' if self.tls else 'ws'}://{name}:{port}{self.path}/connect", token
 
     def context(self) -> ssl.SSLContext | None:
-        """How the server's certificate is checked; None without TLS. Raises InvalidTarget."""
+        """Return the TLS context that verifies the server, if any. Raises InvalidTarget."""
         return tls_context(self.tls_ca) if self.tls else None
 
 
 def parse(target: str) -> Address:
     """Parse an address. Raises InvalidTarget, which never shows the token.
 
-    Everything before the last @ is the token: a secret may have any character.
+    Everything before the last @ is the token, because a secret may contain any character.
     """
     secret, _, rest = target.partition("://")[2].rpartition("@")
     if has_token(rest) or _SECRET_AS_HOST.search(re.split("[/?]", rest)[0]):
-        raise InvalidTarget(  # else it would be looked up as a name, and shown
+        raise InvalidTarget(  # otherwise the token would be sent to DNS and shown in errors
             f"the host is missing after the token: {SCHEME}://TOKEN@HOST"
         )
     places = re.split("[/?#]", rest)[0]  # urlsplit refuses a list that has an IPv6 address
@@ -105,7 +106,7 @@ def parse(target: str) -> Address:
 
 
 def _tls(options: dict[str, str], hosts: tuple[tuple[str, int], ...]) -> tuple[bool, str | None]:
-    """Whether to use TLS, and the file of the authority."""
+    """Return whether to use TLS, and the path of the CA file."""
     authority = options.get("tls_ca")
     is_local = all(host in _LOOPBACK for host, _ in hosts)
     tls = options.get("tls", "off" if is_local and authority is None else "on")
@@ -118,7 +119,7 @@ def _tls(options: dict[str, str], hosts: tuple[tuple[str, int], ...]) -> tuple[b
     if not authority or "\0" in authority:
         raise InvalidTarget("tls_ca needs the path of a file with the authority's certificate")
     authority = _absolute(authority)
-    tls_context(authority)  # a wrong path is an error now; later the client waits for the file
+    tls_context(authority)  # fail early on a wrong path; later the client waits for the file
     return True, authority
 
 
@@ -137,7 +138,7 @@ def _host(place: str) -> tuple[str, int]:
 
 
 def _token(in_address: str) -> tuple[Secret, str | None]:
-    """The token of the address, of PYESDB_TOKEN or of PYESDB_TOKEN_FILE, and its file if any."""
+    """Return the token from the address, PYESDB_TOKEN or PYESDB_TOKEN_FILE, and its file if any."""
     if token := check_token(unquote(in_address.removeprefix(":")), "the address"):
         return token, None
     if os.environ.get("PYESDB_TOKEN"):
@@ -149,9 +150,9 @@ def _token(in_address: str) -> tuple[Secret, str | None]:
 
 
 def _absolute(path: str) -> str:
-    """A path that stays valid when the program changes its working directory.
+    """Make a path absolute, so that it stays valid if the working directory changes.
 
-    Symbolic links are not resolved, because a mounted secret is replaced by changing one.
+    Symbolic links are not resolved, because a mounted secret is rotated by changing a link.
     """
     path = os.path.expanduser(path)
     return path if os.path.isabs(path) else os.path.join(os.getcwd(), path)

@@ -1,4 +1,4 @@
-"""Backup and restore through a server: the client names the paths, and files are sent in parts.
+"""Backup and restore through a server. The paths are the client's, and files are sent in parts.
 
 A part whose answer was lost is requested or sent again, so transfers survive a lost connection.
 On a fast connection several parts are in flight at once, because each needs a round trip.
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
             ...
 
     class Begin(Protocol):
-        """Sends a request; the function that it returns waits for the answer."""
+        """Sends a request, and returns a function that waits for the answer."""
 
         def __call__(self, request: Request[T]) -> Callable[[], T]:
             """Send the request."""
@@ -52,14 +52,14 @@ if TYPE_CHECKING:
 
 
 _AT_ONCE, _QUICK_S = 4, 0.25
-"""How many parts are in flight, as long as each takes no longer than this. On a slow connection,
-several parts would share the bandwidth and might miss their deadlines."""
+"""`_AT_ONCE` parts are in flight, as long as each part takes less than `_QUICK_S`. On a slow
+connection, several parts would share the bandwidth and might miss their deadlines."""
 _OWN = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
 """The entries of a database's directory."""
 
 
 def _answers(begin: Begin, requests: Iterable[Request[T]]) -> Iterator[T]:
-    """The answers to many requests, in order. The first one is answered before others are sent."""
+    """Yield the answers to pipelined requests, in order. The first request is sent alone."""
     waiting: deque[tuple[float, Callable[[], T]]] = deque()
     most = 1
     for request in requests:
@@ -81,7 +81,7 @@ def back_up(
     *,
     own: bool = False,
 ) -> BackupInfo:
-    """Let the server write a backup, and fetch it into a new file.
+    """Ask the server to write a backup, and download it into a new file.
 
     `own` allows a path inside a data directory, for a file that this database itself needs.
     The first half of the progress covers the writing, and the second half the download.
@@ -141,7 +141,7 @@ def _fetch(
 
 
 def restore(ask: Ask, begin: Begin, wanted: RestoreBackup, on_progress: OnProgress | None) -> str:
-    """Send a backup to the server, which restores it as a store. Returns the store's id."""
+    """Upload a backup to the server, which restores it as a store. Return the store's id."""
     source = new_file.checked_path(wanted.path)
     manifest = read_manifest(source)
     if wanted.as_ is not None:
@@ -181,7 +181,7 @@ def _end(ask: Ask, transfer: bytes) -> None:
     try:
         ask(files.EndTransfer(transfer))
     except PyesdbError:
-        pass  # the server deletes its file by itself
+        pass  # the server eventually deletes its file anyway
 
 
 def _check_not_own(target: Path) -> None:
@@ -193,7 +193,7 @@ def _check_not_own(target: Path) -> None:
 
 
 def carry_out(ask: Ask, begin: Begin, request: Any, on_progress: OnProgress | None) -> Any:
-    """Answer a request that names a path."""
+    """Run a backup or restore request, whose path refers to the client's machine."""
     if isinstance(request, BackUpStore):
         return back_up(ask, begin, request, on_progress)
     return restore(ask, begin, request, on_progress)

@@ -1,12 +1,12 @@
-"""A second connection, on which a thread sends its call and reads the answer by itself.
+"""A second connection, on which the calling thread itself sends a call and reads the answer.
 
-Through the link, such a call would change threads twice. This connection handles only the usual
-answer. Anything else closes it, and the link then sends the call.
+A call through the link needs two thread switches. This connection handles only ordinary answers.
+Any other message closes the connection, and the link then resends the call.
 
 Invariants:
-- It is used only while the link has no call, so no call overtakes another.
-- Opening it, sending and receiving all end at the deadline of the call.
-- Its server is the one to which the link is connected.
+- The connection is used only while the link has no pending call, so calls are never reordered.
+- Connecting, sending and receiving all time out at the call's deadline.
+- The connection goes to the same server as the link.
 """
 
 from __future__ import annotations
@@ -34,27 +34,27 @@ from pyesdb.wire.frames import binary
 OPEN_AFTER = 50
 """The connection is opened after this many consecutive calls that could have used it."""
 _OPEN_S, _AGAIN_S = 2.0, 60.0
-"""How long opening may take, and when to try again after a failure."""
+"""The timeout for opening the connection, and the pause before a retry after a failure."""
 _OPEN_SHARE = 0.25
-"""The part of a call's timeout that opening may use. The link needs the rest if that fails."""
+"""The fraction of a call's timeout that opening may use. If it fails, the link needs the rest."""
 _IDLE_S = 15.0
 """A connection that was idle for longer is not reused. The server starts to ping after 20 seconds,
 and closes a connection that does not answer."""
 _LOOK_S = 1.0
 """How often a waiting caller checks whether the link is still connected."""
 _STALLED_S = 2.0
-"""A call that follows a store continues past its deadline until nothing arrives for this long."""
+"""A follower's or consumer's query continues past its deadline until it stalls for this long."""
 _ALIVE_S = 5.0
 """How often a pong is sent while a long message arrives, because that message delays the pings."""
 _BINARY, _PING, _PONG = 0x82, 0x89, 0x8A
 
 
 class LostError(Exception):
-    """The call was sent, and has no answer. The link must send it again."""
+    """The call was sent but not answered. The link must resend it."""
 
 
 class Value(NamedTuple):
-    """The encoded answer, and the last entry that the server has applied."""
+    """The encoded answer, and the last log entry that the server has applied."""
 
     body: bytes
     applied: int
@@ -88,7 +88,7 @@ class BlockingConnection:
         """Whether only the beginning of a frame was sent."""
 
     def call(self, sent: OutgoingCall) -> Value | None:
-        """Make a call; None if the link must make it. Raises the server's error, or LostError."""
+        """Make a call, or return None if the link must. Raises LostError or the server's error."""
         if self._link.busy or not self._mutex.acquire(blocking=False):
             self._alone = 0
             return None
@@ -105,7 +105,7 @@ class BlockingConnection:
 
     @property
     def _is_beside_link(self) -> bool:
-        """Whether the link still has the connection beside which this one was opened."""
+        """Whether the link has stayed connected since this connection was opened."""
         return self._link.connected and self._welcome is self._link.welcome
 
     def _ask(self, sent: OutgoingCall, end: float) -> Value:
@@ -123,7 +123,7 @@ class BlockingConnection:
             raise
         except PyesdbError:
             raise
-        except Exception as error:  # noqa: BLE001  (of the network, or of a message)
+        except Exception as error:  # noqa: BLE001  (a network error or an invalid message)
             logger.debug("closing the blocking connection: %r", error)
             self._end()
             raise LostError from None
@@ -138,7 +138,7 @@ class BlockingConnection:
         return answer
 
     def _answer(self) -> Value:
-        """The answer to the last call; raises an error for everything else."""
+        """Receive the answer to the last call. Raises an error for any other message."""
         parts: list[bytes] = []
         while True:
             for message in m.from_server(self._message()):
@@ -150,12 +150,12 @@ class BlockingConnection:
                     case m.Failed():
                         error = codec.decode_error(message.code, message.message, message.fields)
                         again = type(error) is Unavailable and error.retry_after is not None
-                        if again and not message.n:  # it answers this call before it shuts down
+                        if again and not message.n:  # the server answers this call before it stops
                             continue
                         if again or message.n != self._n:
                             raise ConnectionError(str(error))
                         raise error
-                    case m.Welcome():  # the link gets it, too
+                    case m.Welcome():  # the link also receives this message
                         pass
                     case _:
                         raise ConnectionError(f"{message!r:.80}")
@@ -163,7 +163,7 @@ class BlockingConnection:
     # -- the connection
 
     def _open(self, now: float, timeout_s: float) -> bool:
-        """Connect if enough calls would have gained from it. Returns whether it is connected."""
+        """Connect if enough consecutive calls would have benefited. Return True if connected."""
         self._alone += 1
         if self._alone <= OPEN_AFTER or now < self._not_before or self._closed:
             return False
@@ -197,10 +197,10 @@ class BlockingConnection:
         found = self._socket
         if found is None:
             return
-        if not self._link.forked:  # else the connection is the parent's
+        if not self._link.forked:  # otherwise the connection belongs to the parent process
             with suppress(OSError):
                 found.shutdown(socket.SHUT_RDWR)
-            if self._mutex.acquire(blocking=False):  # else the caller ends it
+            if self._mutex.acquire(blocking=False):  # otherwise the waiting call closes it
                 self._end()
                 self._mutex.release()
         else:
@@ -219,7 +219,7 @@ class BlockingConnection:
         self._half_sent = False
 
     def _transfer(self, method: str, data: bytes | memoryview) -> int:
-        """Send or receive some bytes. After the deadline, it transfers only without blocking."""
+        """Send or receive some bytes. After the deadline, try only once, without waiting."""
         while True:
             if (found := self._socket) is None:
                 raise ConnectionError("the connection was closed")
@@ -234,7 +234,7 @@ class BlockingConnection:
                     raise
 
     def _message(self) -> bytes | bytearray:
-        """The next message of the server."""
+        """Receive the server's next message, and answer any pings before it."""
         while True:
             kind, data = self._frame()
             if kind == _BINARY:
@@ -244,7 +244,7 @@ class BlockingConnection:
             self._send_pong(bytes(data))
 
     def _frame(self) -> tuple[int, bytes | bytearray]:
-        """The first byte of the next frame, and its content."""
+        """Receive the next frame, and return its first byte and its payload."""
         data = self._held or self._receive()
         while not (start := _header(data)):
             data += self._receive()
@@ -316,6 +316,6 @@ def connected(
 
 
 def _header(data: bytes) -> int:
-    """The size of the header of a frame; 0 if it is incomplete."""
+    """Return the size of a frame's header, or 0 if the header is incomplete."""
     size = 2 if len(data) < 2 else {126: 4, 127: 10}.get(data[1], 2)
     return size if len(data) >= size else 0

@@ -1,4 +1,4 @@
-"""How threads and tasks wait for the answers to their calls."""
+"""Lets threads and tasks make a call and wait for its answer."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _ENDING_S = 10.0
-"""How long a call whose progress function raised an error waits for the end of its work."""
+"""How long a call waits for its operation to stop after the progress callback raised an error."""
 _BRIEF_S = 0.01
-"""A shorter time is not deducted from a timeout."""
+"""Delays shorter than this are not deducted from a call's timeout."""
 _STEPS = 1_000
-"""How many progress reports may wait for a slow callback. Older ones are dropped."""
+"""The maximum number of progress reports queued for a slow callback. Older reports are dropped."""
 
 
 class AwaitedAnswer:
@@ -43,18 +43,18 @@ class AwaitedAnswer:
         self.over = False
 
     def done(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
-        """Record the answer, on the thread of the link."""
+        """Record the answer. Called on the link's thread."""
         self._value, self._error = Value(value, applied), error
         self.over = True
         self._waiter.wake()
 
     def told(self, done: int, total: int) -> None:
-        """Record a progress report, on the thread of the link."""
+        """Record a progress report. Called on the link's thread."""
         self._steps.append((done, total))
         self._waiter.wake()
 
     def wait(self, on_progress: OnProgress | None) -> Value:
-        """Wait for the answer. The link supplies one at most a second after the deadline."""
+        """Wait for the answer. The link completes a call at most a second after its deadline."""
         while not self.over or self._steps:
             if not self._steps:
                 self._waiter.wait(None)
@@ -67,7 +67,7 @@ class AwaitedAnswer:
         return self._value
 
     def wait_for_end(self) -> None:
-        """Wait briefly until work that was cancelled has ended."""
+        """Wait briefly until a cancelled operation has stopped."""
         end = time.monotonic() + _ENDING_S
         while not self.over and (left := end - time.monotonic()) > 0:
             self._waiter.wait(left)
@@ -79,7 +79,7 @@ def call(
     on_progress: OnProgress | None = None,
     ahead: ReadAhead | None = None,
 ) -> Value:
-    """Make a call and wait on this thread. An error of `on_progress` ends the work."""
+    """Make a call and block until it is answered. If `on_progress` raises, cancel the call."""
     if connection.check_thread is not None:
         connection.check_thread()
     again = False

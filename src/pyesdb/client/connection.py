@@ -1,4 +1,4 @@
-"""What a client's database and its stores share: the links, and what is known of the stores."""
+"""The state that a client's database and stores share: the links, and each store's history."""
 
 from __future__ import annotations
 
@@ -38,13 +38,13 @@ SEEN_MAX = 100_000
 
 @dataclass(slots=True)
 class Seen:
-    """The last entry of a store that a server has reported. No read may see an older state."""
+    """A store's last log entry that a server has reported. No read may see an older state."""
 
     entry: int = 0
 
 
 class Known:
-    """What this client knows of one history of a store. All its handles share it."""
+    """The client's state for one history of a store, shared by all handles of that history."""
 
     def __init__(
         self,
@@ -66,22 +66,22 @@ class Known:
         self.watched = False
         """Whether the server was asked to report changes."""
         self.link: Link | None = None
-        """The link on which the server was asked."""
+        """The link on which the watch request was sent."""
         self.reported: tuple[int, ...] = ()
-        """The subscriptions whose changes it reports."""
+        """The subscriptions whose changes the server reports."""
         self.changes = Changes(lambda: watch(self))
 
     def subscriptions(self) -> tuple[int, ...]:
-        """The numbers of the subscriptions that have consumers here."""
+        """Return the numbers of the subscriptions that have consumers in this client."""
         return tuple(self.changes.groups.numbers())
 
     def saw(self, position: int, event_id: bytes) -> None:
-        """Record an event. If threads race, either event is part of this history."""
+        """Record the newest event seen. A race is harmless: both events belong to this history."""
         if position > self._newest[0]:
             self._newest = position, event_id
 
     def check_database(self, welcome: m.Welcome) -> None:
-        """End this history if a server has another database."""
+        """End this history if the server now serves a different database."""
         if self.welcome is not None and self.welcome.database != welcome.database:
             self.end(
                 HistoryChanged(
@@ -92,7 +92,7 @@ class Known:
             )
 
     def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
-        """The mark that a server must check after a reconnect, if any. Raises HistoryChanged."""
+        """Return the mark for the server to check after a reconnect. Raises HistoryChanged."""
         self.check_database(welcome)
         if isinstance(self.ended, HistoryChanged):
             raise self.ended.with_traceback(None)
@@ -114,7 +114,7 @@ _open: WeakSet[RemoteConnection] = WeakSet()
 
 
 class RemoteConnection:
-    """One client of a server or a cluster. `caller`: see `Link`."""
+    """A client's connection to a server or a cluster. For `caller`, see `Link`."""
 
     def __init__(
         self,
@@ -129,11 +129,11 @@ class RemoteConnection:
         self.timeout_s: float | None = None
         """The default timeout of calls on stores. If None, each store's setting applies."""
         self.catalog = 0
-        """The last entry of the catalog that this client has seen, on any node."""
+        """The last log entry of the catalog that this client has seen, on any node."""
         self._identity = ""
-        """The database of the last connection."""
+        """The database's id on the last connection."""
         self.blocking: dict[Link, BlockingConnection] = {}
-        """Empty for an asynchronous client."""
+        """The blocking connection of each link. Empty for an asynchronous client."""
         self.check_thread: Callable[[], None] | None = None
         """Called before a thread waits for an answer, if the links' loop can be blocked."""
 
@@ -147,7 +147,7 @@ class RemoteConnection:
         _open.add(self)
         self._known: WeakValueDictionary[tuple[str, int], Known] = WeakValueDictionary()
         self._seen: OrderedDict[tuple[str, int], Seen] = OrderedDict()
-        """It outlives the handles, because many programs make one for each call."""
+        """These entries outlive the handles, because many programs create a handle per call."""
 
     def call(
         self,
@@ -157,9 +157,9 @@ class RemoteConnection:
         *,
         again: bool = False,
     ) -> Callable[[], None]:
-        """Send a call; returns a function that withdraws it.
+        """Send a call, and return a function that cancels it.
 
-        `done(value, applied, error)` is called once, on the loop of the link. `again` is true if
+        `done(value, applied, error)` is called once, on the link's event loop. `again` is true if
         the blocking connection has already sent the call.
         """
         call = PendingCall(sent, time.monotonic() + sent.timeout_s, done, on_progress)
@@ -169,12 +169,12 @@ class RemoteConnection:
         return lambda: link.cancel(call)
 
     async def close(self) -> None:
-        """End all links. Calls in flight raise DatabaseClosed."""
+        """Close all links. Calls in flight raise DatabaseClosed."""
         for link in self.homes.links:
             await link.close()
 
     def reads_latest(self) -> bool:
-        """Whether a node must catch up before each read. A single server has everything anyway."""
+        """Return True if a node must catch up before each read. A single server never lags."""
         if not self.address.linearizable:
             return False
         welcome = self.link.welcome
@@ -190,7 +190,7 @@ class RemoteConnection:
         key, welcome = (store_id, found.incarnation), self.homes.of(store_id).welcome
         with self._mutex:
             known = self._known.get(key)
-            if known is None or known.ended is not None:  # perhaps it was recovered
+            if known is None or known.ended is not None:  # the store may have been recovered
                 self._seen[key] = seen = self._seen.pop(key, None) or Seen()
                 if len(self._seen) > SEEN_MAX:
                     self._seen.popitem(last=False)
@@ -199,7 +199,7 @@ class RemoteConnection:
             return known
 
     def known_of(self, store_id: str) -> list[Known]:
-        """The histories of a store id for which this client has handles."""
+        """Return the histories of a store id for which this client has handles."""
         with self._mutex:
             return [known for known in self._known.values() if known.store_id == store_id]
 
@@ -211,7 +211,7 @@ class RemoteConnection:
 
     def _watch(self, known: Known) -> None:
         """Ask the server to report changes. Called when a follower or consumer starts to wait."""
-        with self._watching:  # the server uses the last watch, so it must name every subscription
+        with self._watching:  # a watch replaces the previous one, so it lists all subscriptions
             subscriptions = known.subscriptions()
             if known.watched and known.reported == subscriptions:
                 return
@@ -230,7 +230,7 @@ class RemoteConnection:
         self.call(sent, done)
 
     def _connected(self, link: Link) -> None:
-        """After each connect: watch again, and let all waiters read what they may have missed."""
+        """After a connect, renew the watches and wake the waiters, which may have missed events."""
         assert link.welcome is not None
         if self._identity != link.welcome.database:
             self._identity, self.catalog = link.welcome.database, 0

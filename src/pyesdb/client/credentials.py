@@ -1,7 +1,7 @@
-"""The token of a client, and the authorities that it trusts.
+"""Loads a client's token and the certificate authorities that it trusts.
 
-Their files may be replaced while the client runs, so they are read again for each connection.
-No error shows a token.
+These files may be replaced while the client runs, so they are reread for each connection. No error
+message contains a token.
 """
 
 import os
@@ -17,7 +17,7 @@ _FILE_BYTES_MAX = 64 << 10
 
 
 def check_token(text: str, origin: str) -> Secret:
-    """A token without white space and byte order mark around it; raises InvalidTarget."""
+    """Validate a token, and strip white space and a byte order mark. Raises InvalidTarget."""
     text = Secret(text.removeprefix("\ufeff").strip())
     if not text.isprintable() or max(text, default="") > "\xff":  # a header is Latin-1
         raise InvalidTarget(
@@ -30,19 +30,19 @@ def check_token(text: str, origin: str) -> Secret:
 
 
 def read_token(path: str) -> Secret:
-    """The token in the file of PYESDB_TOKEN_FILE; raises InvalidTarget."""
+    """Read the token from the file that PYESDB_TOKEN_FILE names. Raises InvalidTarget."""
     origin = f"{masked(path)} (PYESDB_TOKEN_FILE)"
     try:
         with open(path, "rb") as file:
             return check_token(file.read(_FILE_BYTES_MAX).decode("utf-8", "replace"), origin)
     except OSError as error:
-        why = error.strerror  # the error itself has the path, which may be a token by mistake
+        why = error.strerror  # str(error) contains the path, which may be a token by mistake
     advice = ". A token itself belongs in PYESDB_TOKEN" if has_token(path) else ""
     raise InvalidTarget(f"{origin} cannot be read: {why}{advice}")
 
 
 def tls_context(authority: str | None) -> ssl.SSLContext:
-    """Trusts the authority in a file, or for None the system's authorities.
+    """Return a TLS context that trusts the CA file `authority`, or the system's CAs if it is None.
 
     Raises InvalidTarget.
     """
@@ -54,7 +54,7 @@ def tls_context(authority: str | None) -> ssl.SSLContext:
 
 
 def _system_state() -> tuple[object, ...]:
-    """A value that changes with the system's authorities, SSL_CERT_FILE and SSL_CERT_DIR."""
+    """Return a value that changes when the system's CAs, SSL_CERT_FILE or SSL_CERT_DIR change."""
     paths = ssl.get_default_verify_paths()
     state: list[object] = []
     for path in filter(None, (paths.cafile, paths.capath)):
@@ -66,5 +66,5 @@ def _system_state() -> tuple[object, ...]:
 
 @lru_cache(maxsize=8)
 def _context(authority: str | None, _state: object) -> ssl.SSLContext:
-    """Cached for each state of the files, because loading them takes longer than a call."""
+    """Create a context. It is cached per `_state`, because loading CAs takes longer than a call."""
     return ssl.create_default_context(cafile=authority)

@@ -52,20 +52,21 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 _DEFAULT_S = BY_NAME["timeout"].default
 _OPEN_MIN_S = 1.0
-"""The minimum timeout for opening. One that suffices for a call may be too short for handshakes."""
+"""The minimum timeout for opening a database. A call's timeout may be too short for a handshake."""
 _LONG_S = 24 * 3600.0
 _found = msgspec.msgpack.Decoder(m.Found)
 _READS = Audit, DescribeStore, ListStores, ListTemplates, ListTokens, ListTrash
-"""Reads of the catalog. Requests about nodes are not listed: they must work without a majority."""
+"""Requests that read the catalog. Requests about nodes are omitted: they must not need a
+majority."""
 
 
 class RemoteDatabase:
-    """The part that both backends share; see `api.backend.OpenDatabase`."""
+    """The base class of both database backends; see `api.backend.OpenDatabase`."""
 
     def __init__(
         self, connection: RemoteConnection, timeout_s: float | None, *, read_only: bool
     ) -> None:
-        """If `timeout_s` is None, calls on a store use its setting, and other calls the default."""
+        """If `timeout_s` is None, store calls use the store's timeout, other calls the default."""
         self.connection = connection
         welcome = connection.link.welcome
         if welcome is None:
@@ -77,7 +78,7 @@ class RemoteDatabase:
 
     @property
     def identity(self) -> str:
-        """The database of the last connection. A server may come back with another one."""
+        """The database's id on the last connection. A restarted server may serve another one."""
         welcome = self.connection.link.welcome
         assert welcome is not None
         return welcome.database
@@ -86,11 +87,11 @@ class RemoteDatabase:
         return "closed" if self.connection.link.ended else str(self.connection.address)
 
     def check(self) -> None:
-        """Raise DatabaseClosed or Forked, unless it is open."""
+        """Raise DatabaseClosed or Forked if the database cannot be used."""
         self.connection.link.check()
 
     def check_writable(self) -> None:
-        """Raise AccessDenied if it was opened read-only."""
+        """Raise AccessDenied if the database was opened read-only."""
         self.check()
         self.connection.check_writable()
 
@@ -119,7 +120,7 @@ class RemoteDatabase:
 
     @contextmanager
     def _ending_handles(self, request: Request[Any]) -> Generator[None]:
-        """End the handles of a store that a request removes: the server's notice may come later."""
+        """Invalidate a removed store's handles now, because the server's notice may arrive late."""
         is_removal = isinstance(request, RemoveStore)
         before = self.connection.known_of(request.store_id) if is_removal else []
         yield
@@ -127,7 +128,7 @@ class RemoteDatabase:
             known.end(StoreRemoved(f"store {known.store_id!r} was removed"))
 
     def _begin(self, request: Request[T]) -> Callable[[], T]:
-        """Send a request; the function that is returned waits for the answer."""
+        """Send a request without blocking. Return a function that waits for the answer."""
         reply = AwaitedAnswer()
         self.connection.call(self._request(request), reply.done)
         return lambda: self._answer(request, reply.wait(None))
@@ -135,10 +136,11 @@ class RemoteDatabase:
     def _finding(
         self, store_id: str, timeout_s: float | None
     ) -> Generator[OutgoingCall, Value, Known]:
-        """The calls that find a store for a new handle. Usually one is enough.
+        """Yield the calls that look up a store for a new handle. Usually one call is enough.
 
-        A new handle shares what older ones have seen, so that is checked after a reconnect. If a
-        call raises HistoryChanged, the older handles have ended, and the next search succeeds.
+        A new handle shares its history with the store's older handles, so the server must verify
+        that history after a reconnect. If a call raises HistoryChanged, the older handles are
+        invalidated, and the next lookup succeeds.
         """
         end = time.monotonic() + (self._timeout_s if timeout_s is None else timeout_s)
         known = yield from self._finding_at_home(store_id, end)
@@ -150,7 +152,7 @@ class RemoteDatabase:
         return known
 
     def _finding_at_home(self, store_id: str, end: float) -> Generator[OutgoingCall, Value, Known]:
-        """The calls that find a store at its home. `end`: monotonic seconds."""
+        """Yield the calls that look up a store on its home node, before `end` (monotonic)."""
         connection, homes = self.connection, self.connection.homes
 
         def find(body: bytes = b"") -> Generator[OutgoingCall, Value, m.Found]:
@@ -169,7 +171,7 @@ class RemoteDatabase:
         asked = homes.of(store_id)
         found = yield from find(m.encode(m.Find(connection.address.hosts)))
         if homes.settle(store_id, found.incarnation, found.home) is not asked:
-            found = yield from find()  # the home may not have heard of the store yet
+            found = yield from find()  # the home node's catalog may not list the store yet
         return connection.known(store_id, found)
 
     def _answer(self, request: Request[T], value: Value) -> T:
@@ -180,7 +182,7 @@ class RemoteDatabase:
 
 
 class SyncRemoteDatabase(RemoteDatabase):
-    """A database for callers that wait on their own thread."""
+    """The database backend for synchronous callers."""
 
     def __init__(
         self,
@@ -227,7 +229,7 @@ class SyncRemoteDatabase(RemoteDatabase):
         link = self.connection.link
         for blocking in self.connection.blocking.values():
             blocking.close()
-        if link.forked:  # the thread is the parent's
+        if link.forked:  # the thread belongs to the parent process
             return
         if self._thread.ended:
             return
@@ -249,24 +251,24 @@ class SyncRemoteDatabase(RemoteDatabase):
         """Warn that the database was not closed, and close it."""
         if self.connection.link.ended is None:
             _warn(self)
-        if not self._is_finalizing():  # then the link's thread never runs again
+        if not self._is_finalizing():  # during interpreter shutdown, the link's thread cannot run
             self.close()
 
 
 class AsyncRemoteDatabase(RemoteDatabase):
-    """A database for the tasks of one event loop."""
+    """The database backend for the tasks of one event loop."""
 
     _closed = False
 
     def check(self) -> None:
-        """Raise DatabaseClosed or Forked. After its loop has ended, calls raise WrongEventLoop."""
+        """Raise DatabaseClosed or Forked. If only the loop ended, calls raise WrongEventLoop."""
         link = self.connection.link
         if link.ended is not None and (self._closed or link.forked or not link.loop.is_closed()):
             link.check()
 
     @property
     def loop(self) -> Loop:
-        """The event loop that it belongs to."""
+        """The event loop that the database belongs to."""
         return self.connection.loop
 
     async def find(
@@ -305,11 +307,11 @@ class AsyncRemoteDatabase(RemoteDatabase):
             return
         try:
             await on_thread(asyncio.get_running_loop(), None, connection.close_members)
-        finally:  # also if this task is cancelled
+        finally:  # even if this task is cancelled
             await connection.close()
 
     def warn_if_open(self) -> None:
-        """Warn that the database was not closed. Its event loop may be gone, so it stays open."""
+        """Warn if the database is still open. Do not close it, because its loop may be gone."""
         if self.connection.link.ended is None:
             _warn(self)
 
@@ -335,7 +337,7 @@ async def _connected(address: Address, timeout_s: float | None) -> RemoteConnect
 def open_server(
     address: Address, timeout_s: float | None, *, read_only: bool
 ) -> SyncRemoteDatabase:
-    """Connect to a server, for callers on threads."""
+    """Connect to a server and return the synchronous backend."""
     thread = LoopThread()
     try:
         thread.check()
@@ -350,5 +352,5 @@ def open_server(
 async def open_server_async(
     address: Address, timeout_s: float | None, *, read_only: bool
 ) -> AsyncRemoteDatabase:
-    """Connect to a server, for tasks of the running loop."""
+    """Connect to a server and return the asynchronous backend, bound to the running loop."""
     return AsyncRemoteDatabase(await _connected(address, timeout_s), timeout_s, read_only=read_only)

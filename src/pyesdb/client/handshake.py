@@ -1,8 +1,8 @@
 """Opens the network connections of a link, and interprets refusals.
 
 Invariants:
-- Only a refusal by PyESDB itself ends a client. The answer of a proxy is a temporary failure.
-- No error shows the token or the password of a proxy, and none is chained to an error that does.
+- Only a refusal by PyESDB itself is permanent. An error from a proxy is a temporary failure.
+- No error contains the token or a proxy's password, or is chained to an error that does.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ Place = tuple[str, int]
 _CLOSE_S = 1.0
 """How long to wait for the server when the connection is closed."""
 _TOKENS_MAX = 3
-"""How many different tokens one attempt to connect tries."""
+"""The maximum number of different tokens tried in one connection attempt."""
 _UNMARKED_REFUSALS = (
     b"a token is needed",
     b"the token is not known, or was removed",
@@ -54,7 +54,7 @@ _log_of_websockets.setLevel(logging.INFO)  # DEBUG would log the handshake, and 
 
 
 class _Endpoint(NamedTuple):
-    """The WebSocket of a host, and the token for it."""
+    """A host's WebSocket URL, and the token to send to it."""
 
     url: str
     token: Secret
@@ -66,17 +66,17 @@ class Dialer:
     def __init__(self, address: Address) -> None:
         self._address = address
         self._token = address.token
-        """The token of the address, or the last one that its file had."""
+        """The token from the address, or the token last read from the token file."""
         self._file_problem = ""
-        """Why the token file had no token when it was last read."""
+        """Why the last read of the token file returned no token."""
         self._left_over = Secret("")
-        """A local token that the server has refused. A killed server left its file."""
+        """A local token that the server has refused. A killed server left its token file behind."""
         self._refusal: PyesdbError | None = None
         """The last refusal of a handshake."""
         self._proxied: WeakSet[WebSocket] = WeakSet()
 
     async def connect(self, host: str, port: int, connect_s: float) -> WebSocket:
-        """A new connection, after the WebSocket handshake."""
+        """Open a connection and complete the WebSocket handshake."""
         for _ in range(_TOKENS_MAX):
             endpoint = self._endpoint(host, port)
             found = await self._handshake(endpoint, host, port, connect_s)
@@ -94,27 +94,27 @@ class Dialer:
         raise ConnectionLost("the token was replaced during each attempt to connect")
 
     def beside(self, first: WebSocket | None, host: str, port: int) -> tuple[str, Secret, Place]:
-        """The URL, token and peer address for a second connection to the server of `first`."""
-        if first is None or first in self._proxied:  # a proxy as peer must not get the token
+        """Return the URL, token and peer address for a second connection to `first`'s server."""
+        if first is None or first in self._proxied:  # the token must not be sent to a proxy
             raise ConnectionError("the first connection is lost, or goes through a proxy")
         url, token = self._endpoint(host, port)
         return url, token, first.transport.get_extra_info("peername")[:2]
 
     def is_final(self, error: PyesdbError) -> bool:
-        """Whether connecting again is useless after this error."""
+        """Return True if reconnecting after this error is pointless."""
         if isinstance(error, Unauthenticated) and self._address.token_file is not None:
-            return error is self._refusal  # else the file may have a new token by now
+            return error is self._refusal  # otherwise the file may contain a new token by now
         return isinstance(error, (AccessDenied, RequestError, NewerFormat))
 
     def unreachable(self, cause: BaseException | None) -> PyesdbError:
-        """The error for a first connection that has failed at every host."""
+        """Build the error for a first connection that has failed on every host."""
         text = f"no connection to {self._address}: {cause}"
-        if not isinstance(cause, ConnectionLost):  # else it has its own advice
+        if not isinstance(cause, ConnectionLost):  # a ConnectionLost already includes advice
             text += ". Check the address, and that `pyesdb serve` runs there"
         return ConnectionLost(text)
 
     def _endpoint(self, host: str, port: int) -> _Endpoint:
-        """Reads the token file, or the local token, again."""
+        """Return a host's URL and token. Each call rereads the token file or the local token."""
         if (path := self._address.token_file) is not None:
             try:
                 token = read_token(path)
@@ -144,21 +144,21 @@ class Dialer:
                 compression=None,
                 max_size=m.FRAME_BYTES_MAX,
                 ssl=address.context(),
-                server_hostname=host if address.tls else None,  # `url` may have its address
+                server_hostname=host if address.tls else None,  # `url` may hold an IP address
                 max_queue=64,
                 logger=_log_of_websockets,
                 create_connection=WebSocket,
                 open_timeout=connect_s,
                 close_timeout=_CLOSE_S,
-                ping_interval=None,  # its ping would time out while queued after a long message
+                ping_interval=None,  # the library's ping would time out after a long message
             )
-        except InvalidTarget as error:  # the file of the authority may be back in a moment
+        except InvalidTarget as error:  # the CA file may reappear in a moment
             return ConnectionLost(str(error))
         except InvalidStatus as error:
             return _refusal(address, error.response, token)
         except (ssl.SSLError, ConnectionResetError, InvalidMessage, EOFError) as error:
             return ConnectionLost(_with_tls_advice(address, error))
-        except (InvalidProxy, ValueError):  # their texts may have the password
+        except (InvalidProxy, ValueError):  # their messages may contain the password
             if not proxied:
                 raise
             return ConnectionLost(
@@ -173,7 +173,7 @@ class Dialer:
 
 
 def _with_tls_advice(address: Address, error: Exception) -> str:
-    """Describe a handshake that was aborted. Most often only one side uses TLS."""
+    """Describe an aborted handshake. The usual cause is that only one side uses TLS."""
     what = str(error) or "the connection was closed during the handshake"
     if address.between_nodes:
         return f"{what}. Check that the node runs, and that all nodes have the same TLS options"
@@ -194,7 +194,7 @@ def _with_tls_advice(address: Address, error: Exception) -> str:
 
 
 def _refusal(address: Address, response: Response, token: Secret) -> PyesdbError:
-    """The error for an HTTP response in place of a WebSocket."""
+    """Build the error for an HTTP response that refuses the WebSocket upgrade."""
     body, status = bytes(response.body or b""), response.status_code
     is_own = m.REFUSAL_HEADER in response.headers or body.startswith(_UNMARKED_REFUSALS)
     text = body.decode("utf-8", "replace")

@@ -1,12 +1,13 @@
-"""The home of each store of a cluster: the node to which all clients send its calls.
+"""Routes each store's calls to its home: the cluster node that all clients use for that store.
 
-This spreads the work over the nodes, and the clients of one store see each other's events at once.
-A node names the home when a store is found, as one of the hosts in the client's address. Each host
-has a link, which connects when it is first needed and fails over to the other hosts.
+Homes spread the load over the nodes, and let a store's clients see each other's events at once.
+When a client looks up a store, the node chooses the home from the hosts in the client's address.
+Each host has a link, which connects on first use and fails over to the other hosts.
 
 Invariants:
-- A store that has handles keeps its link, so none of its calls overtakes another.
-- All links end with the first one, which carries the requests and the stores without a home.
+- A store keeps its link while it has handles, so its calls are never reordered.
+- The first link carries administrative requests and the calls of stores without a home. When the
+  first link ends, all links end.
 """
 
 from __future__ import annotations
@@ -23,9 +24,10 @@ if TYPE_CHECKING:
     from pyesdb.client.link import Link
 
 STORES_MAX = 100_000
-"""How many homes are remembered. At this limit, those stores that have no handles are forgotten."""
+"""The maximum number of cached homes. At this limit, stores without handles are evicted."""
 ASK_AGAIN_S = 60.0
-"""How often a store without handles may get another home, because the nodes may have changed."""
+"""How often the home of a store without handles is refreshed, because the nodes may have
+changed."""
 
 
 @dataclass(slots=True)
@@ -33,11 +35,11 @@ class _Home:
     incarnation: int
     link: Link
     due: float
-    """When to ask for it again (monotonic seconds)."""
+    """When to refresh this entry (monotonic seconds)."""
 
 
 class Homes:
-    """The links of one client. `link_to(address)` makes one; `used()`: the stores with handles."""
+    """A client's links. `link_to(address)` creates a link; `used()` lists stores with handles."""
 
     def __init__(
         self,
@@ -48,25 +50,25 @@ class Homes:
         hosts = address.hosts
         turns = range(len(hosts) if address.spread else 1)
         self.links = [link_to(address._replace(hosts=hosts[n:] + hosts[:n])) for n in turns]
-        """In the order of the hosts."""
+        """The links, in the order of the address's hosts."""
         self._used = used
         self._mutex = new_lock()
         self._by_store: dict[str, _Home] = {}
 
     def of(self, store_id: str) -> Link:
-        """The link for the calls of a store."""
+        """Return the link that carries a store's calls."""
         found = self._by_store.get(store_id)
         return self.links[0] if found is None else found.link
 
     def knows(self, store_id: str, incarnation: int | None = None) -> bool:
-        """Whether the home of a store id, or of one of its histories, is known without asking."""
+        """Return True if the store's home is cached (for `incarnation`), or there is one link."""
         found = self._by_store.get(store_id)
         if found is None:
             return len(self.links) == 1
         return incarnation is None or incarnation <= found.incarnation
 
     def is_due(self, store_id: str) -> bool:
-        """Whether it is time to ask for the home of a store again. True once per interval."""
+        """Return True if the store's home should be refreshed, at most once per interval."""
         found = self._by_store.get(store_id)
         if found is None or (now := time.monotonic()) < found.due:
             return False
@@ -74,14 +76,14 @@ class Homes:
         return True
 
     def forget(self, store_id: str) -> None:
-        """Let a store that has no handles get another home."""
+        """Drop the cached home of a store without handles, so that a node can choose a new home."""
         with self._mutex:
             self._by_store.pop(store_id, None)
 
     def settle(self, store_id: str, incarnation: int, host: int | None) -> Link:
-        """Record the index of the host that a node has named, unless the store already has a home.
+        """Cache the home that a node has chosen (a host's index), unless the store has a home.
 
-        Returns the link of the store.
+        Return the store's link.
         """
         link = self.links[0]
         if host is not None and 0 <= host < len(self.links):

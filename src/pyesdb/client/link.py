@@ -1,12 +1,12 @@
 """A client's logical connection to a server. It outlives each network connection.
 
 A link runs on one event loop and may be used from any thread. After a lost connection it reconnects
-and resends the unanswered calls. Commands have ids, so the server stores each one once.
+and resends the unanswered calls. Commands have ids, so the server stores each only once.
 
 Invariants:
 - Every call is answered once: by the server, or with an error at its deadline.
 - The error says whether the call may have been stored.
-- A call that the server may not have seen is sent again, with the same bytes.
+- A call that the server may not have received is resent, with the same bytes.
 """
 
 from __future__ import annotations
@@ -45,24 +45,24 @@ if TYPE_CHECKING:
 
 _LOST = "the connection was lost before the answer arrived"
 GRACE_S = 1.0
-"""How long after its deadline a command that was sent may still be answered."""
+"""How long past its deadline the client still waits for the answer to a command in flight."""
 _TOGETHER = 8
-"""Tasks send this many calls without waiting for the end of the loop's iteration. The server works
-on them while the other tasks prepare their calls."""
+"""Once tasks have queued this many calls, the calls are sent before the loop's iteration ends. The
+server processes them while the other tasks prepare their calls."""
 _AWAY_S = 1.0
 """How long the query of a follower or consumer waits for a connection. Its caller then checks
-whether it was stopped, and asks again."""
+whether it was stopped, and retries."""
 
 
 class History(Protocol):
-    """What a client has seen of one store; see `connection.Known`."""
+    """The client's record of one store's history; see `connection.Known`."""
 
     def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
-        """The mark that a server must check, if any. Raises HistoryChanged."""
+        """Return the mark that the server must check, if any. Raises HistoryChanged."""
         ...
 
     def end(self, error: PyesdbError) -> None:
-        """End all handles of this history."""
+        """Invalidate all handles of this history."""
         ...
 
 
@@ -76,26 +76,26 @@ class OutgoingCall(NamedTuple):
     timeout_s: float
     id: bytes = b""
     applied: int = 0
-    """The last entry of the store that this client has seen."""
+    """The store's last log entry that this client has seen."""
     about: str = ""
     """The store whose home must answer this request."""
     follows: bool = False
-    """Whether this is a query that a follower or consumer repeats after a failure. Its deadline is
-    extended while long messages arrive, because on a slow network no attempt would succeed."""
+    """Whether this is a query that a follower or consumer retries after a failure. Its deadline is
+    extended while long messages arrive; otherwise no attempt would succeed on a slow network."""
     known: History | None = None
     """The history that the caller's handle belongs to."""
     mark: m.Mark | None = None
-    """What the client of a forwarded call has seen."""
+    """For a forwarded call: the mark that the original client sent."""
 
     def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
-        """The mark that a server must check. Raises HistoryChanged if it must not get the call."""
+        """Return the mark for the server to check. After HistoryChanged, do not send the call."""
         return self.mark if self.known is None else self.known.mark_for(welcome)
 
 
 class PendingCall:
-    """A call that is not answered yet.
+    """A call that has not been answered yet.
 
-    `on_done(value, applied, error)` is called once, on the loop of the link.
+    `on_done(value, applied, error)` is called once, on the link's event loop.
     """
 
     __slots__ = (
@@ -110,7 +110,7 @@ class PendingCall:
         on_done: Callable[[bytes, int, PyesdbError | None], None],
         on_progress: Callable[[int, int], None] | None = None,
     ) -> None:
-        """`end`: the deadline, in monotonic seconds. The clock of uvloop lags behind."""
+        """`end` is the deadline on the `time.monotonic` clock, because uvloop's clock lags."""
         self.sent = sent
         self.end = end
         self.on_done = on_done
@@ -118,19 +118,19 @@ class PendingCall:
         self.size = len(sent.body)
         self.trace = traceparent()
         self.parts: list[bytes] = []
-        """The first parts of a long answer."""
+        """The parts of a long answer that have arrived so far."""
         self.n = 0
-        """Its number on the current connection, or 0 if it was not sent there."""
+        """The call's number on the current connection, or 0 if it was not sent there."""
         self.paused = False
-        """Whether the server has refused it for now, and asked for a pause."""
+        """Whether the server has refused the call temporarily, and asked for a pause."""
         self.late = False
-        """Whether the server was asked to cancel it, after its deadline or for its caller."""
+        """Whether a `Cancel` was sent, because the deadline passed or the caller cancelled."""
         self.doubtful = False
-        """Whether an earlier connection has sent it, so that it may have been carried out."""
+        """Whether the call was sent on an earlier connection, so it may have been executed."""
 
     @property
     def changes(self) -> bool:
-        """Whether it may change something on the server."""
+        """Whether the call may change the server's state."""
         return bool(self.sent.id)
 
 
@@ -138,8 +138,8 @@ class Link:
     """Sends calls and matches their answers. `reconnector` supplies the network connections.
 
     `on_changed` receives each `Changed`, and `on_connected` runs after each connect. `on_ended`
-    runs when the link is closed, or when the server refuses it permanently.
-    With `caller`, a node uses the link on behalf of a client, and it ends with its connection.
+    runs when the link is closed, or when the server refuses it permanently. With `caller`, a node
+    uses the link on behalf of a client, and the link does not reconnect.
     """
 
     def __init__(
@@ -159,10 +159,10 @@ class Link:
         self._on_ended = on_ended
         self._mark = fork_mark()
         self._thread = threading.get_ident()
-        """The thread of the loop."""
+        """The id of the event loop's thread."""
         self._mutex = new_lock()
         self._new: deque[PendingCall] = deque()
-        """New calls that the loop has not taken yet."""
+        """New calls that the event loop has not picked up yet."""
         self._waking = False
         self._waiting: deque[PendingCall] = deque()
         """Calls that wait for a connection, or for capacity on it."""
@@ -174,7 +174,7 @@ class Link:
         self._armed = float("inf")
         self.connected = False
         self._leaving = False
-        """Whether the server is shutting down. It answers sent calls; new ones wait here."""
+        """Whether the server is shutting down. It answers calls in flight; new calls are queued."""
         self.welcome: m.Welcome | None = None
         """The server's greeting on the current or last connection."""
         self.closed: PyesdbError | None = None
@@ -185,7 +185,7 @@ class Link:
 
     @property
     def forked(self) -> bool:
-        """Whether this process is a child of the one that owns the connection."""
+        """Whether this process was forked from the process that owns the connection."""
         return not self._mark[0]
 
     @property
@@ -205,7 +205,7 @@ class Link:
         return self._made != self._answered_calls
 
     def kinds_in_flight(self) -> set[m.Kind]:
-        """The kinds of the calls that were sent and are not answered."""
+        """Return the kinds of the calls in flight."""
         return {call.sent.kind for call in self._sent.values()}
 
     def check(self) -> None:
@@ -243,14 +243,14 @@ class Link:
             raise
 
     def after_sending(self, function: Callable[[], None]) -> None:
-        """Call a function after the new calls are sent; outside of the loop, immediately."""
+        """Run `function` after the new calls are sent, or at once if called outside the loop."""
         if threading.get_ident() == self._thread and self.closed is None:
             self.loop.call_soon(function)
         else:
             function()
 
     def cancel(self, call: PendingCall) -> None:
-        """Withdraw a call whose caller has stopped waiting. Any thread may call this."""
+        """Cancel a call whose caller has stopped waiting. Any thread may call this."""
         with suppress(RuntimeError):  # the loop is closed
             self.loop.call_soon_threadsafe(self._cancel, call)
 
@@ -281,7 +281,7 @@ class Link:
         self._send_waiting()
 
     def _limit_waiting(self, call: PendingCall) -> None:
-        """Let the query of a follower or consumer fail soon, unless there is a connection then."""
+        """Fail the query of a follower or consumer if there is no connection after `_AWAY_S`."""
 
         def check() -> None:
             if not self.connected:
@@ -358,7 +358,7 @@ class Link:
                 self._done(call, b"", 0, late(call.sent))
             elif call.late:
                 self._done(call, b"", 0, late(call.sent))
-            else:  # the server withdraws it, or answers when its commit has ended
+            else:  # the server either cancels the command or answers after its commit
                 call.late = True
                 call.end = now + GRACE_S
                 self._out.append(m.encode(m.Cancel(call.n)))
@@ -370,7 +370,7 @@ class Link:
     # -- connections
 
     async def start(self, timeout_s: float | None = None) -> None:
-        """Connect, or raise the reason why that failed. Later the link reconnects by itself."""
+        """Connect, or raise the connection error. Afterwards the link reconnects automatically."""
         await self.reconnector.start(timeout_s)
 
     def attach(self, welcome: m.Welcome) -> None:
@@ -382,7 +382,7 @@ class Link:
         self._send_waiting()
 
     def detach(self) -> None:
-        """The connection has ended: queue its unanswered calls for the next one."""
+        """Handle the end of a connection: queue its unanswered calls for the next connection."""
         self.moving.stop()
         self.connected = False
         for call in self._waiting:
@@ -394,7 +394,7 @@ class Link:
                 self._done(call, b"", 0, error)
                 continue
             call.n, call.doubtful = 0, call.changes
-            if call.late:  # its caller has left, so it must not be stored later
+            if call.late:  # the call was cancelled, so it must not be stored later
                 self._done(call, b"", 0, _not_sent(call, self.reconnector))
             else:
                 self._waiting.appendleft(call)
@@ -459,7 +459,7 @@ class Link:
         if self._leaving and not self._sent:
             self.reconnector.hang_up()
 
-    # -- the end
+    # -- closing
 
     async def close(self) -> None:
         """End the connection. Calls in flight raise DatabaseClosed. Any loop may call this."""
@@ -490,13 +490,13 @@ class Link:
 
 
 def late(sent: OutgoingCall) -> PyesdbError:
-    """The error of a call that was sent and not answered in time."""
-    why = "the server did not answer in time"  # `unanswered`: the error is not the server's own
+    """Build the error for a call that was sent but not answered in time."""
+    why = "the server did not answer in time"  # `unanswered` marks an error raised by the client
     return _unknown(sent, why) if sent.id else DeadlineExceeded(why, unanswered=True)
 
 
 def _not_sent(call: PendingCall, reconnector: Reconnector) -> PyesdbError:
-    """The error of a call whose deadline passed before it was sent on the current connection."""
+    """Build the error for a call that timed out before it was sent on the current connection."""
     if call.doubtful:
         return _unknown(call.sent, _LOST)
     if reconnector.socket is None:

@@ -1,8 +1,8 @@
 """The event loop on which the links of a synchronous database run, and its thread.
 
-Under gevent a thread is a greenlet, but asyncio knows one running loop for each thread of the
-operating system. All greenlets would see this loop as theirs, and no second one could run. So there
-the loop runs only while it has work, and waits for the network outside of `run_forever`.
+Under gevent a thread is a greenlet, but asyncio allows only one running loop per OS thread. All
+greenlets would see this loop as their own, and no second loop could run. So under gevent the loop
+runs only while it has work, and waits for the network outside of `run_forever`.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class LoopThread:
     def _run(self, creator: int, made: Future[None]) -> None:
         self.is_green = threading.get_native_id() == creator
         try:
-            # not the program's choice of loop: most calls come from other threads
+            # ignore the application's loop policy, because most calls come from other threads
             self.loop = loop = _GreenLoop() if self.is_green else asyncio.SelectorEventLoop()
         except Exception as error:  # noqa: BLE001  (raised by the constructor)
             made.set_exception(error)
@@ -56,7 +56,7 @@ class LoopThread:
 
     @property
     def is_blocked(self) -> bool:
-        """Whether the loop cannot run, because another one runs in a greenlet of this thread."""
+        """Whether this loop cannot run, because another loop is running in the same OS thread."""
         return self.is_green and _running_loop() not in (None, self.loop)
 
     def check(self) -> None:
@@ -71,7 +71,7 @@ class LoopThread:
             time.sleep(_POLL_S)
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine on the loop, and wait for it."""
+        """Run a coroutine on the loop, and wait for its result."""
         future: Future[T] = asyncio.run_coroutine_threadsafe(work, self.loop)
         try:
             return future.result()
@@ -120,7 +120,7 @@ class _GreenLoop(asyncio.SelectorEventLoop):
         super().__init__(self._outside)
 
     def run_forever(self) -> None:
-        """Wait until there is work, and return when it is done."""
+        """Wait until there is work, run it, and return."""
         self._outside.wait()
         while _running_loop() is not None:
             time.sleep(_POLL_S)
@@ -129,7 +129,7 @@ class _GreenLoop(asyncio.SelectorEventLoop):
     def run_in_executor(  # pyright: ignore[reportIncompatibleMethodOverride]
         self, executor: object, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
-        """Call a function in a new greenlet. An executor would wait here for its start."""
+        """Call a function in a new greenlet. An executor would block until its thread starts."""
         result: Future[T] = Future()
 
         def work() -> None:
@@ -144,7 +144,7 @@ class _GreenLoop(asyncio.SelectorEventLoop):
 
 
 class _OutsideSelector(selectors.BaseSelector):
-    """Stops its loop instead of waiting. `wait` then waits as long as the loop has asked for."""
+    """Stops its loop instead of blocking. `wait` then blocks for the timeout that the loop set."""
 
     def __init__(self, stop_loop: Callable[[], None]) -> None:
         self._real = selectors.DefaultSelector()

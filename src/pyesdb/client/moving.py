@@ -1,7 +1,7 @@
-"""Moves a link from a node that is cut off from other nodes to one that reaches more of them.
+"""Moves a link from a partitioned node to a node that can reach more of the cluster.
 
-The link stays until there is such a node, so reads continue while the cluster has no majority.
-A link whose first host is the home of stores returns there when that node runs again.
+The link stays until such a node exists, so reads continue while the cluster has no majority. A link
+whose first host is the home of some stores returns to that host once it has recovered.
 """
 
 from __future__ import annotations
@@ -17,20 +17,21 @@ from pyesdb.model.errors import Unavailable
 from pyesdb.wire.messages import Welcome
 
 PAUSE_S, PAUSE_MAX_S = 1.5, 30.0
-"""The pause before other nodes are probed; it doubles. If a node has stopped, all others have
-noticed that by the end of the first pause."""
+"""The pause before other nodes are probed; it doubles each time. The first pause is long enough for
+all nodes to notice that a node has stopped."""
 HOME_S = 10.0
-"""How often the home is probed. It must be healthy twice in a row, so it has time to catch up."""
+"""How often the home is probed. It must pass two probes in a row, which gives it time to catch
+up."""
 
 
 class Moving:
-    """Decides when a link changes its node. It runs on the event loop of the link."""
+    """Decides when a link moves to another node. Runs on the link's event loop."""
 
     def __init__(self, reconnector: Reconnector, calls: Calls) -> None:
         self._reconnector = reconnector
         self._calls = calls
         self._is_home = False
-        """Whether the link returns to its first host, because that is the home of stores."""
+        """Whether the link returns to its first host, because that host is some store's home."""
         self._unheard = 0
         self._tasks: set[asyncio.Task[None]] = set()
         self._transfers: list[None] = []
@@ -52,7 +53,7 @@ class Moving:
             self.note_unheard(self._unheard)
 
     def note_unheard(self, count: int) -> None:
-        """Record how many nodes the current node cannot reach, and search for a better one."""
+        """Record how many nodes the current node cannot reach, and probe for a better node."""
         self.stop()
         self._unheard = count
         hosts, place = self._reconnector.address.hosts, self._reconnector.place
@@ -72,7 +73,7 @@ class Moving:
             await asyncio.sleep(HOME_S)
             found = await self._welcome_of(home)
             is_well = found is not None and found.unheard <= unheard
-            # a request in flight would be carried out a second time
+            # a request in flight would be executed twice
             is_held = self._transfers or self._calls.kinds_in_flight() & {"job", "request"}
             if was_well and is_well and not is_held and self._reconnector.switch_to(home):
                 return
@@ -89,14 +90,14 @@ class Moving:
                     return
 
     def _go_to(self, place: Place) -> bool:
-        """Move to a host, unless that would abort a job or a transfer. Returns whether it moved."""
+        """Move to a host, unless that would abort a job or a transfer. Return True if it moved."""
         if self._transfers or "job" in self._calls.kinds_in_flight():
             return False
         cause = Unavailable(f"{self._reconnector.place[0]} is cut off from other nodes")
         return self._reconnector.switch_to(place, cause)
 
     async def _welcome_of(self, place: Place) -> Welcome | None:
-        """Probe another node with a new connection. Returns None if that fails."""
+        """Probe another node over a new connection. Return its greeting, or None on failure."""
         limit = reconnecting.FIRST_CONNECT_S
         try:
             socket = await self._reconnector.dialer.connect(*place, limit)
@@ -105,12 +106,12 @@ class Moving:
             finally:
                 socket.transport.abort()
                 await socket.wait_closed()
-        except Exception:  # noqa: BLE001  (of the network, the library, or the server)
+        except Exception:  # noqa: BLE001  (from the network, library or server)
             return None
 
     @contextmanager
     def postponed(self) -> Generator[None]:
-        """Stay on the current node during a block, because it has a file. For any thread."""
+        """Stay on the current node during a transfer, because it holds the file. Thread-safe."""
         self._transfers.append(None)
         try:
             yield

@@ -1,4 +1,4 @@
-"""Decides whether a connection goes through the proxy that the environment names."""
+"""Decides whether a connection uses the proxy that is configured in the environment."""
 
 import asyncio
 import socket
@@ -6,11 +6,11 @@ import urllib.request
 from ipaddress import IPv6Address, ip_address
 
 _LOOKUP_S = 1.0
-"""How long to wait for the addresses of a name. Often only the proxy can resolve it."""
+"""The timeout for resolving a host name. Often only the proxy can resolve the name."""
 
 
 async def uses_proxy(host: str, port: int, *, tls: bool) -> bool:
-    """True if the environment has a proxy for the host, and the host is not this machine."""
+    """Return True if the environment sets a proxy for the host, unless the host is this machine."""
     schemes = ("wss", "socks", "https") if tls else ("ws", "socks", "https", "http")
     if _is_loopback(host) or urllib.request.getproxies().keys().isdisjoint(schemes):
         return False
@@ -26,7 +26,7 @@ async def uses_proxy(host: str, port: int, *, tls: bool) -> bool:
 
 
 def _is_loopback(host: str) -> bool:
-    """Includes 0.0.0.0 and ::, because a connection to them reaches this machine."""
+    """Return True for a loopback host, and for 0.0.0.0 and ::, which also reach this machine."""
     try:
         address = ip_address(host)
     except ValueError:

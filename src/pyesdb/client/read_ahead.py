@@ -1,9 +1,9 @@
 """Prefetches the next page of a long read while the caller processes the current one.
 
 Invariants:
-- A read has at most one page that its caller has not asked for.
-- An error of such a page is dropped, and the page is asked for again within the caller's deadline.
-  Its own deadline may have passed while the caller worked.
+- A read prefetches at most one page.
+- If a prefetch fails, its error is dropped and the page is requested again within the caller's
+  deadline. The prefetch's own deadline may have passed while the caller was busy.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ AFTER_PAGES = 3
 
 
 class _Asked:
-    """A call for a page. Its answer may come before or after the caller wants it."""
+    """A call for a page. Its answer may arrive before or after the caller requests the page."""
 
     def __init__(self, connection: RemoteConnection, sent: OutgoingCall) -> None:
         self.body = sent.body
@@ -46,7 +46,7 @@ class _Asked:
             done(value, applied, error)
 
     def give_to(self, done: OnDone) -> None:
-        """Call a function with the answer, now or when it comes."""
+        """Call `done` with the answer, either now or when the answer arrives."""
         with self._mutex:
             answer, self._answer = self._answer, None
             self._done = None if answer else done
@@ -55,7 +55,7 @@ class _Asked:
 
 
 class ReadAhead:
-    """The pages of one read. `call_for(state)` makes the call for a page."""
+    """Fetches the pages of one read. `call_for(state)` builds the call for a page."""
 
     def __init__(
         self, connection: RemoteConnection, call_for: Callable[[ReadState], OutgoingCall]
@@ -65,7 +65,7 @@ class ReadAhead:
         self._next: _Asked | None = None
 
     def call(self, sent: OutgoingCall, done: OnDone) -> Callable[[], None]:
-        """Like `RemoteConnection.call`, for a page."""
+        """Request a page, like `RemoteConnection.call`, but use a prefetched page that matches."""
         self._connection.link.check()
         early, self._next = self._next, None
         give = partial(self._give, done)
@@ -92,8 +92,8 @@ class ReadAhead:
         return cancel
 
     def _give(self, done: OnDone, value: bytes, applied: int, error: PyesdbError | None) -> None:
-        with suppress(PyesdbError):  # the caller gets it for this page, or for the next one
+        with suppress(PyesdbError):  # the caller gets the error with this page or the next
             if error is None and (state := codec.following_of(value)) is not None:
                 self._next = _Asked(self._connection, self._call_for(state))
-        # otherwise the caller would hold the GIL, and nothing would be sent until it waits again
+        # send the prefetch first, or the caller would hold the GIL and delay it until its next wait
         self._connection.link.after_sending(partial(done, value, applied, error))

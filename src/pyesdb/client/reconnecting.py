@@ -1,6 +1,6 @@
 """Keeps a link connected: tries the hosts in order, greets the server, and pauses after a failure.
 
-Everything here runs on the event loop of the link.
+Everything in this module runs on the link's event loop.
 """
 
 from __future__ import annotations
@@ -25,15 +25,16 @@ if TYPE_CHECKING:
     from pyesdb.client.websocket import BytesLike, WebSocket
 
 _RETRY_S, _RETRY_MAX_S = 0.05, 2.0
-"""The pause before reconnecting. It doubles, and jitter keeps clients from arriving together."""
+"""The pause before reconnecting. It doubles, and jitter keeps clients from reconnecting
+together."""
 _CONNECT_S, FIRST_CONNECT_S = 10.0, 2.0
-"""The timeout for connecting. If there are several hosts, each gets the shorter one first."""
+"""The connect timeouts. With several hosts, each host is first tried with the shorter timeout."""
 _OFTEN_S = 5.0
 """The minimum time between two warnings about a lost connection."""
 
 
 class Calls(Protocol):
-    """The user of the connections. `Link` implements and describes these members."""
+    """The part of `Link` that the reconnector uses. `Link` documents these members."""
 
     loop: asyncio.AbstractEventLoop
     closed: PyesdbError | None
@@ -51,7 +52,7 @@ class Calls(Protocol):
 class Reconnector:
     """Opens one network connection after another, and attaches each to `calls`.
 
-    With `caller` it connects only once, because another node can answer forwarded calls.
+    With `caller`, it never reconnects, because another node can answer the forwarded calls.
     """
 
     def __init__(self, address: Address, calls: Calls, caller: m.ForwardedClient | None) -> None:
@@ -64,19 +65,19 @@ class Reconnector:
         self.place = address.hosts[0]
         """The host and port of the current or last connection."""
         self.trouble: BaseException | None = None
-        """Why there is no connection."""
+        """The error that explains why there is no connection."""
         self.blocking_call_waits: Callable[[], bool] = lambda: False
         """Whether a call on the blocking connection is unanswered."""
         self.task: asyncio.Task[None] | None = None
         self._was_cancelled = False
-        """Whether the program has cancelled that task, and no new one runs yet."""
+        """Whether the application has cancelled `task`, and no new task is running yet."""
         self._started: asyncio.Future[None] = calls.loop.create_future()
         self._share_s = float("inf")
         """Each host's share of the timeout of the first connection."""
         self._next_host = 0
         self._is_further = False
         """Whether this is an additional link of its client. A refusal ends only the first link,
-        because this one may have reached a node that does not know a new token yet."""
+        because an additional link may reach a node that has not received a new token yet."""
         self._skips_pause = False
         self._reported = -_OFTEN_S
         """When a lost connection was last logged."""
@@ -84,7 +85,7 @@ class Reconnector:
         """Whether the last logged message says that the connection is lost."""
 
     async def start(self, timeout_s: float | None) -> None:
-        """Make the first connection, or raise the reason why that failed."""
+        """Make the first connection, or raise the connection error."""
         if timeout_s is not None:  # a silent host must leave time for the others
             self._share_s = timeout_s / len(self.address.hosts)
         waits = [self._started, self._begin()]
@@ -102,13 +103,13 @@ class Reconnector:
         self._begin()
 
     def resume(self) -> None:
-        """Connect again if the program has cancelled the task."""
+        """Reconnect if the application has cancelled the connection task."""
         if self._was_cancelled and self._calls.closed is None:
             self._was_cancelled = False
             self._begin()
 
     def switch_to(self, place: Place, cause: PyesdbError | None = None) -> bool:
-        """Drop the connection and try this host next. Returns False if there is no connection.
+        """Drop the connection and try `place` next. Return False if there is no connection.
 
         With a cause, the switch counts as a lost connection: it is logged, and a pause follows.
         """
@@ -126,7 +127,7 @@ class Reconnector:
             self.socket.transport.close()
 
     def give_up(self, error: PyesdbError) -> None:
-        """Start to close the connection permanently. Calls in flight raise the error."""
+        """Start closing the connection permanently. Calls in flight raise `error`."""
         self._calls.end(error)
         if self.task is not None and not self.task.cancelling():
             self.task.cancel()
@@ -150,9 +151,10 @@ class Reconnector:
         return self.task
 
     def _stopped(self, task: asyncio.Task[None]) -> None:
-        """Handle the end of the task. A program that cancels all tasks may still clean up.
+        """Handle the end of the connection task.
 
-        So the task restarts for the next call, or after a pause in which the loop may end.
+        An application that cancels all tasks may still make calls to clean up. So the task restarts
+        at the next call, or after a pause that gives the loop time to end.
         """
         if self._calls.closed is not None or not self._started.done():
             return
@@ -171,7 +173,7 @@ class Reconnector:
         retry = _RETRY_S
         hosts = self.address.hosts
         number = failures = 0
-        attempts = len(hosts)  # of the first connection
+        attempts = len(hosts)  # the limit for the first connection
         while self._calls.closed is None:
             self.place = hosts[self._next_host]
             self._next_host = (self._next_host + 1) % len(hosts)
@@ -185,10 +187,10 @@ class Reconnector:
                 if self._refused(error):
                     return
                 self.trouble = error
-            except Exception as error:  # noqa: BLE001  (of the network, the library, or the server)
+            except Exception as error:  # noqa: BLE001  (from the network, library or server)
                 self.trouble = error
                 if is_brief and isinstance(error, TimeoutError):
-                    attempts = number + len(hosts)  # until this host has had the longer timeout
+                    attempts = number + len(hosts)  # so that this host also gets the longer timeout
             if not self._started.done() and number >= attempts:
                 self._started.set_exception(self.dialer.unreachable(self.trouble))
                 return
@@ -203,7 +205,7 @@ class Reconnector:
                 retry = min(_RETRY_MAX_S, retry * 2)
 
     def _refused(self, error: PyesdbError) -> bool:
-        """End all calls with the error and return True if another attempt is useless."""
+        """If a retry is pointless, fail all calls with the error and return True."""
         if self._is_further or not self.dialer.is_final(error):
             return False
         if not self._started.done():
@@ -247,15 +249,15 @@ class Reconnector:
             await socket.end()
 
     def _received(self, data: BytesLike) -> bool:
-        """Handle a message. Returns False if it raises an error that must end the connection."""
+        """Handle a message. Return False if it raises an error that must end the connection."""
         try:
             self._calls.receive(data)
-        except Exception:  # noqa: BLE001  (`_use` receives the message, and raises it again)
+        except Exception:  # noqa: BLE001  (`_use` handles the message again, and raises)
             return False
         return True
 
     def _would_go_elsewhere(self) -> bool:
-        """Whether calls are waiting that another node could answer. A job cannot be moved."""
+        """Return True if another node could answer the waiting calls. A job cannot be moved."""
         if len(self.address.hosts) == 1 and self._caller is None:
             return False
         kinds = self._calls.kinds_in_flight()
@@ -272,5 +274,5 @@ class Reconnector:
 
 
 def _log(level: int, text: str, *values: object) -> None:
-    """Log on a thread: a user's handler may call the database, which waits for this loop."""
+    """Log on another thread, because a log handler may call the database, which needs this loop."""
     start_thread(logger.log, level, text, *map(str, values))

@@ -35,14 +35,14 @@ JOB_S = 30 * 24 * 3600.0
 _position = itemgetter(3)
 _WITH_EVENTS = q.Page, q.Examined, q.PollResult
 _FROM_ANY_COPY = q.ContinueRead, q.Progress, q.Head, q.Examine, q.EventsAt, q.Poll
-"""Queries that need not be linearizable. The end of a read is fixed by its first page; followers
-and consumers get every event in order, however late their node is."""
+"""Queries that need not be linearizable. A read's first page fixes its end, and followers and
+consumers receive every event in order, however far their node lags."""
 _FOLLOWING = frozenset((q.Examine, q.EventsAt, q.Poll))
-"""Queries that followers and consumers repeat until answered; see `OutgoingCall.follows`."""
+"""Queries that followers and consumers retry until answered; see `OutgoingCall.follows`."""
 
 
 class RemoteStore:
-    """The part that both backends share; see `api.backend.RunningStore`."""
+    """The base class of both store backends; see `api.backend.RunningStore`."""
 
     def __init__(self, connection: RemoteConnection, known: Known, types: Types | None) -> None:
         self.connection = connection
@@ -59,15 +59,15 @@ class RemoteStore:
         return self.known.ended or self.connection.link.ended
 
     def token(self, applied: int = 0) -> Token:
-        """Names the last entry that this client has seen, and at least `applied`."""
+        """Return a token for the last log entry that this client has seen, at least `applied`."""
         return Token(self.incarnation, max(applied, self.known.seen.entry))
 
     def is_away(self, error: BaseException) -> bool:
-        """True if the error means that the server did not answer; False if the server raised it."""
+        """Return True if the server did not answer, and False if the server raised the error."""
         return isinstance(error, ConnectionLost) or getattr(error, "unanswered", False)
 
     def blocked_by(self) -> str:
-        """Always empty, because only the server knows what blocks commands."""
+        """Always return "", because only the server knows what is blocking commands."""
         return ""
 
     def post(self, command: Command, on_answer: OnAnswer) -> None:
@@ -122,9 +122,9 @@ class RemoteStore:
         )
 
     def _latest(self, timeout_s: float) -> OutgoingCall | None:
-        """A call that is answered when its node has applied every earlier commit.
+        """Build a call that a node answers once it has applied every earlier commit.
 
-        Returns None for a single server, which is always up to date.
+        Return None for a single server, which is always up to date.
         """
         welcome = self.connection.link.welcome
         if welcome is None or not welcome.shared:
@@ -133,7 +133,7 @@ class RemoteStore:
 
     def _saw(self, applied: int) -> None:
         seen = self.known.seen
-        if applied > seen.entry:  # not max(): another thread may run after a call
+        if applied > seen.entry:  # not max(): a function call would allow a thread switch
             seen.entry = applied
 
     def _outcome(self, command: Command, value: Value) -> Outcome:
@@ -156,21 +156,21 @@ class RemoteStore:
         return cast(T, answer)
 
     def _saw_appended(self, command: Command, outcome: Appended) -> None:
-        """Record the last event of an append, by which a server recognizes this history."""
+        """Record an append's last event, which lets a server verify this client's history."""
         if isinstance(command, AppendEvents) and command.appends and not outcome.duplicate:
             events = command.appends[-1].events
             if events:
                 self.known.saw(_position(outcome.results[-1]), events[-1][1])
 
     def _saw_read(self, answer: q.Page | q.Examined | q.PollResult) -> None:
-        """Record the newest event of an answer, which may be in reverse order."""
+        """Record the newest event of an answer, whose events may be in reverse order."""
         for event in answer.events[:1] + answer.events[-1:]:
             self.known.saw(event.position, event._id)  # pyright: ignore[reportPrivateUsage]
         if isinstance(answer, q.Examined) and answer.scanned_id:
             self.known.saw(answer.scanned, answer.scanned_id)
 
     def _result(self, job: Job[T], value: Value) -> T:
-        """The answer to a job. Nodes of earlier releases wrongly report a scavenge as `erased`."""
+        """Decode a job's result. Correct `erased`, which nodes of older releases wrongly set."""
         found, welcome = self._answer(job, value), self.connection.link.welcome
         if isinstance(found, ScavengeResult) and found.erased and welcome and welcome.shared:
             return replace(found, erased=False, kept_by_cluster=True)
@@ -178,21 +178,21 @@ class RemoteStore:
 
 
 class SyncRemoteStore(RemoteStore):
-    """A store for callers that wait on their own thread; see `api.backend.StoreBackend`."""
+    """The store backend for synchronous callers; see `api.backend.StoreBackend`."""
 
     def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
-        """Store a command; returns its outcome, or raises its refusal."""
+        """Submit a command and return its outcome. Raises an error if the command is refused."""
         return self._outcome(command, call(self.connection, self._command(command, timeout_s)))
 
     def ask(
         self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
     ) -> T:
-        """The answer to a query."""
+        """Run a query and return its result."""
         sent = self._query(query, timeout_s)
         return self._answer(query, call(self.connection, sent, ahead=ahead))
 
     def catch_up(self, timeout_s: float) -> None:
-        """Let reads after this call see everything that was committed before it, on any node."""
+        """Wait until reads see everything that was committed before this call, on any node."""
         if latest := self._latest(timeout_s):
             self._saw(call(self.connection, latest).applied)
 
@@ -201,7 +201,7 @@ class SyncRemoteStore(RemoteStore):
         return PagedRead(self, query)
 
     def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
-        """Run a job on the server. An error of `on_progress` ends it."""
+        """Run a job on the server. If `on_progress` raises an error, the job is cancelled."""
         check_progress(on_progress)
         return self._result(job, call(self.connection, self._job(job), on_progress))
 
@@ -210,7 +210,7 @@ R = TypeVar("R", SyncRemoteStore, "AsyncRemoteStore")
 
 
 class _Position(Generic[R]):
-    """The position of a read. Each page is a separate query, so it survives a lost connection."""
+    """A read's position. Each page is a separate query, so a read survives a lost connection."""
 
     def __init__(self, store: R, query: q.ReadStream | q.ReadAll) -> None:
         self._store = store
@@ -244,15 +244,15 @@ class _Position(Generic[R]):
 
 
 class PagedRead(_Position[SyncRemoteStore]):
-    """A read for callers on threads."""
+    """A synchronous read."""
 
     def open(self) -> list[RecordedEvent]:
-        """Fix the end and return the first page; it is empty only at the end."""
+        """Fix the read's end and return the first page, which is empty only if the read is over."""
         found = self._take(self._store.ask(self._next()))
         return found if found or self.over else self.next_page()
 
     def next_page(self) -> list[RecordedEvent]:
-        """The next page; empty at the end."""
+        """Return the next page, or an empty list if the read is over."""
         found: list[RecordedEvent] = []
         while not found and not self.over:
             found = self._take(self._store.ask(self._next(), ahead=self._ahead))
@@ -260,22 +260,22 @@ class PagedRead(_Position[SyncRemoteStore]):
 
 
 class AsyncPagedRead(_Position["AsyncRemoteStore"]):
-    """A read for tasks."""
+    """An asynchronous read."""
 
     async def begin(self) -> list[RecordedEvent]:
-        """Fix the end and return the first page."""
+        """Fix the read's end and return the first page."""
         return self._take(await self._store.ask(self._next()))
 
     async def piece(self) -> list[RecordedEvent]:
-        """The next page, which may be empty."""
+        """Return the next page, which may be empty."""
         return self._take(await self._store.ask(self._next(), ahead=self._ahead))
 
 
 class AsyncRemoteStore(RemoteStore):
-    """A store for the tasks of one event loop; see `api.backend.AsyncStoreBackend`."""
+    """The store backend for the tasks of one event loop; see `api.backend.AsyncStoreBackend`."""
 
     async def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
-        """Store a command; returns its outcome, or raises its refusal."""
+        """Submit a command and return its outcome. Raises an error if the command is refused."""
         return self._outcome(
             command, await call_async(self.connection, self._command(command, timeout_s))
         )
@@ -283,12 +283,12 @@ class AsyncRemoteStore(RemoteStore):
     async def ask(
         self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
     ) -> T:
-        """The answer to a query."""
+        """Run a query and return its result."""
         sent = self._query(query, timeout_s)
         return self._answer(query, await call_async(self.connection, sent, ahead=ahead))
 
     async def catch_up(self, timeout_s: float) -> None:
-        """Let reads after this call see everything that was committed before it, on any node."""
+        """Wait until reads see everything that was committed before this call, on any node."""
         if latest := self._latest(timeout_s):
             self._saw((await call_async(self.connection, latest)).applied)
 
@@ -297,5 +297,5 @@ class AsyncRemoteStore(RemoteStore):
         return AsyncPagedRead(self, query)
 
     async def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
-        """Run a job on the server. Cancelling ends it."""
+        """Run a job on the server. Cancelling stops the job."""
         return self._result(job, await call_async(self.connection, self._job(job), on_progress))

@@ -20,28 +20,28 @@ BytesLike = bytes | bytearray | memoryview
 TICK_S = 0.5
 """Silence is counted in ticks, because a program that blocks its event loop receives nothing."""
 KEEPALIVE_TICKS, DEAD_TICKS = 10, 30
-"""How often a server gets a ping, and after how much silence it is abandoned. The pings also show
-the server that a client is alive while it receives a long message."""
+"""The ping interval, and the silence after which a server is abandoned. The pings also show the
+server that the client is alive while the client receives a long message."""
 PING_TICKS, SILENT_TICKS = 2, 8
 """The same two limits while calls are waiting that another node could answer."""
 STALLED_S = 2.0
-"""A message has stopped arriving if no part of it came for this long."""
+"""A message counts as stalled if no part of it has arrived for this long."""
 TICK_BYTES = 16 << 10
-"""What a slow network carries in a tick. A ping is delayed by the calls sent before it,
-and older servers send nothing while they receive a long message."""
+"""The bytes that a slow network carries per tick. Calls sent before a ping delay the ping, and
+older servers send nothing while they receive a long message."""
 
 
 class WebSocket(ClientConnection):
-    """A connection whose messages go to `on_message` as they arrive, once that is set.
+    """A connection that passes each message directly to the callback `on_message`, if it is set.
 
-    `on_message(data)` returns False for a message that `recv` is to return.
+    If `on_message(data)` returns False, `recv` returns the message instead.
     """
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self.on_message: Callable[[BytesLike], bool] | None = None
         self._begun: list[BytesLike] = []
-        """The first frames of a message. A proxy may fragment it."""
+        """The frames received so far of a message that a proxy has fragmented."""
         self._incoming = Frames(masked=False)
         self._heard = False
         """Whether something was received since the last tick."""
@@ -91,12 +91,12 @@ class WebSocket(ClientConnection):
 
     def send_now(self, frames: list[bytes]) -> None:
         """Send messages without waiting for the network. A closing connection ignores them."""
-        if self._is_open:  # else `recv` raises why it ends
+        if self._is_open:  # otherwise `recv` raises the reason for the close
             for data in frames:
                 self.transport.write(binary(data, masked=True))
 
     async def end(self) -> None:
-        """Close the connection. If this is cancelled, it ends without the server's answer."""
+        """Close the connection. If cancelled, abort it without waiting for the server's answer."""
         try:
             await self.close()
         except asyncio.CancelledError:  # the loop may end next, and would leave the socket open
@@ -110,10 +110,10 @@ class WebSocket(ClientConnection):
     ) -> None:
         """Send pings, and end the connection if no byte at all arrives for too long.
 
-        `is_urgent()`: whether calls are waiting that another node could answer.
+        `is_urgent()` returns True if calls are waiting that another node could answer.
         """
         silent = urgent = 0
-        ahead: int | None = None  # the size of the calls before the first ping of this silence
+        ahead: int | None = None  # bytes of the calls sent before the first unanswered ping
         for tick in count(1):
             await asyncio.sleep(TICK_S)
             if self._heard:

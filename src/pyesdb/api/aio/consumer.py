@@ -1,4 +1,4 @@
-"""`AsyncConsumer`: events of a persistent subscription, one after the other, asynchronous."""
+"""`AsyncConsumer`: delivers the events of a persistent subscription to asyncio tasks."""
 
 import asyncio
 import warnings
@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 
 
 def task_gone(owner: Owner) -> bool:
-    """True if a task is done. It has then passed its event on, like the task of a `wait_for`."""
+    """Return True if the task is done. Like a `wait_for` task, it has then passed its event on."""
     return not isinstance(owner, asyncio.Task) or owner.done()
 
 
 class AsyncHandling:
-    """See `Handling`. A task that is cancelled in the block settles nothing."""
+    """See `Handling`. If the task is cancelled inside the block, the event stays unsettled."""
 
     def __init__(self, steps: ConsumerSteps, event: DeliveredEvent) -> None:
         self._steps = steps
@@ -48,7 +48,7 @@ class AsyncHandling:
 class AsyncConsumer(AsyncIterator[DeliveredEvent]):
     """See `Consumer`; tasks of one event loop may share it.
 
-    It starts when it is entered or first asked for an event.
+    The consumer starts when it is entered, or when the first event is requested.
     """
 
     def __init__(
@@ -78,14 +78,14 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
             return self._steps
         self._loop.check()
         store, made = await self._begin()
-        if self._steps is None:  # of two tasks that started it the first one counts
+        if self._steps is None:  # if two tasks started the consumer, the first one wins
             self._store, self._steps = store, made
             if self._stopped:
                 made.stop()
         return self._steps
 
     async def _drive(self, steps: Generator[Step, Any, Any], waiter: AsyncWaiter) -> Any:
-        """Take the steps without blocking the loop; returns their result."""
+        """Run the steps without blocking the event loop, and return their result."""
         store = self._store
         try:
             step = next(steps)
@@ -99,7 +99,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
                         found = await store.submit(step.command, step.timeout_s)
                     else:
                         found = await waiter.wait(step.timeout_s)
-                except BaseException as error:  # noqa: BLE001  (the steps decide)
+                except BaseException as error:  # noqa: BLE001  (the generator handles it)
                     step = steps.throw(error)
                 else:
                     step = steps.send(found)
@@ -133,7 +133,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         return await self._next(wait_s(timeout))
 
     def handling(self, event: DeliveredEvent) -> AsyncHandling:
-        """See `Consumer.handling`; an asynchronous context manager."""
+        """See `Consumer.handling`. Use the result with `async with`."""
         return AsyncHandling(self._started(), self._started().own(event))
 
     def ack(self, event: DeliveredEvent | Iterable[DeliveredEvent]) -> None:
@@ -162,9 +162,9 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         await self._drive(steps.flush(waiter), waiter)
 
     async def run(self, handler: Handler, *, workers: int = 1) -> None:
-        """Call `handler`, a function or a coroutine function, with each event until `stop`.
+        """Call `handler`, a function or coroutine function, for each event until `stop` is called.
 
-        It runs in `workers` tasks, and closes the consumer at the end. See `Consumer.run`.
+        The handler runs in `workers` tasks. The consumer is closed at the end. See `Consumer.run`.
         """
         count = check_run(handler, workers)
         try:

@@ -1,4 +1,4 @@
-"""`AsyncDatabase`: the asynchronous class of a database."""
+"""`AsyncDatabase`: the asynchronous API of a database."""
 
 from collections.abc import AsyncIterator, Callable, Iterable
 from datetime import datetime
@@ -138,8 +138,7 @@ class AsyncDatabase:
     ) -> AsyncStore:
         """See `Database.restore_backup`; `on_progress` is called on another thread.
 
-        Cancelling aborts the restore before the store appears. If it comes too late, the store is
-        restored.
+        Cancelling aborts the restore, unless it is too late to keep the store from appearing.
         """
         return self.store(await self._backend.administer(a.RestoreBackup(path, as_), on_progress))
 

@@ -1,4 +1,4 @@
-"""`AsyncEvents` and `AsyncLoaded`: what reads return, asynchronous."""
+"""`AsyncEvents` and `AsyncLoaded`: the results of asynchronous reads."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 
 class AsyncEvents(AsyncIterator[RecordedEvent]):
-    """The events of a read, fetched page by page. It starts when it is entered or iterated."""
+    """The events of a read, fetched page by page. The read starts when entered or iterated."""
 
     def __init__(self, find: "Callable[[], Awaitable[AsyncRead]]") -> None:
-        """`find` returns the read when it starts."""
+        """`find` is called when the read starts, and returns the backend's read."""
         self._find = find
         self._read: AsyncRead | None = None
         self._page: list[RecordedEvent] = []
@@ -45,11 +45,11 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
 
     @property
     def head(self) -> int:
-        """The position for `after=` of a condition; RuntimeError before the read started."""
+        """See `Events.head`. Raises RuntimeError if the read has not started."""
         return self._started().head
 
     async def to_list(self) -> list[RecordedEvent]:
-        """The remaining events, as a list."""
+        """Return the remaining events as a list."""
         found = self._page[self._next :]
         while await self._turn():
             found += self._page
@@ -79,7 +79,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         return self._page[number]
 
     async def _turn(self) -> bool:
-        """Fetch the next page; returns whether there is one."""
+        """Fetch the next page. Return False if there are no more pages."""
         if self._read is None:
             await self._start()
         else:
@@ -91,11 +91,11 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         return bool(self._page)
 
     def _goes_on(self, read: "AsyncRead") -> bool:
-        """Whether there is more to fetch. Most streams have one page."""
+        """Return True if more pages remain. Most streams fit into one page."""
         return not read.over or self._coming is not None
 
     async def _fetch(self, read: "AsyncRead") -> list[RecordedEvent]:
-        """The next piece, which may be empty. If the caller is cancelled, the next one gets it."""
+        """Fetch the next page, which may be empty. After a cancellation, the next call gets it."""
         coming = self._coming
         if coming is None:
             coming = self._coming = asyncio.ensure_future(read.piece())

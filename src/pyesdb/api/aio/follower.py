@@ -1,4 +1,4 @@
-"""`AsyncFollower`: a store's events as they come, asynchronous."""
+"""`AsyncFollower`: an asynchronous iterator over a store's existing and new events."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -47,22 +47,22 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
 
     @property
     def position(self) -> int:
-        """See `Follower.position`; RuntimeError before it started."""
+        """See `Follower.position`. Raises RuntimeError if the follower has not started."""
         return self._follow.position
 
     @property
     def cursor(self) -> Cursor:
-        """See `Follower.cursor`; RuntimeError before it started."""
+        """See `Follower.cursor`. Raises RuntimeError if the follower has not started."""
         return self._follow.cursor
 
     @property
     def caught_up(self) -> bool:
-        """See `Follower.caught_up`; RuntimeError before it started."""
+        """See `Follower.caught_up`. Raises RuntimeError if the follower has not started."""
         return self._follow.caught_up
 
     @property
     def lag(self) -> int:
-        """See `Follower.lag`; RuntimeError before it started."""
+        """See `Follower.lag`. Raises RuntimeError if the follower has not started."""
         return self._follow.lag
 
     def __aiter__(self) -> Self:
@@ -88,7 +88,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
     async def _start(self) -> "tuple[AsyncStoreBackend, Following, AsyncWaiter]":
         loop = self._loop.check()
         store, follow = await self._begin()
-        if self._started is None:  # of two tasks that started it the first one counts
+        if self._started is None:  # if two tasks started the follower, the first one wins
             self._started = store, follow, AsyncWaiter(loop)
         return self._started
 
@@ -96,7 +96,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         self, store: "AsyncStoreBackend", follow: Following, waiter: AsyncWaiter, end: float | None
     ) -> RecordedEvent | None:
         loop = self._loop.check()
-        enough: int | None = None  # where the store ended when the time had passed
+        enough: int | None = None  # the store's head when the deadline passed
         while not self._stopped:
             self._check_open()
             follow.check()
@@ -121,7 +121,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         return None
 
     async def _fill(self, store: "AsyncStoreBackend", follow: Following, end: float | None) -> None:
-        """Fetch the next part. If the caller is cancelled, the next one waits for the same part."""
+        """Fetch the next part. If the caller is cancelled, the next call awaits the same fetch."""
         filling = self._filling
         if filling is None:
             filling = self._filling = asyncio.ensure_future(_fetch(store, follow, end))
@@ -133,7 +133,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
             if failed and self._filling is filling:
                 self._filling = None
             raise
-        if self._filling is filling:  # of two that waited for it one takes it
+        if self._filling is filling:  # if two tasks awaited this fetch, only one uses the result
             follow.put(*part)
             self._filling = None
 
@@ -178,6 +178,6 @@ async def _fetch(store: "AsyncStoreBackend", follow: Following, end: float | Non
 
 
 def _retrieve(filling: asyncio.Future[Part]) -> None:
-    """Mark its error as seen: perhaps no caller is left. The next call meets it again."""
+    """Mark a fetch's error as retrieved, in case no caller is waiting. The next call raises it."""
     if not filling.cancelled():
         filling.exception()

@@ -1,4 +1,4 @@
-"""`AsyncStore.handle`: the steps of a decision, awaited one after the other."""
+"""Runs the steps of `AsyncStore.handle` on the event loop."""
 
 import asyncio
 from collections.abc import Awaitable
@@ -25,7 +25,7 @@ async def handle(store: Any, order: "Order[S]", deadline: "Deadline") -> "Handle
         while True:
             try:
                 answer = await _carried_out(store, order, step, deadline)
-            except BaseException as error:  # noqa: BLE001  (the steps decide what it means)
+            except BaseException as error:  # noqa: BLE001  (the generator handles the error)
                 step = steps.throw(error)
             else:
                 step = steps.send(answer)
@@ -34,7 +34,7 @@ async def handle(store: Any, order: "Order[S]", deadline: "Deadline") -> "Handle
 
 
 async def _carried_out(store: Any, order: "Order[Any]", step: "Step", deadline: "Deadline") -> Any:
-    """The answer of a step."""
+    """Run one step and return its result."""
     from pyesdb.api import decisions
     from pyesdb.deciders import handling as h
 
@@ -69,7 +69,7 @@ async def _carried_out(store: Any, order: "Order[Any]", step: "Step", deadline: 
 
 
 async def _decided(answer: Any) -> Any:
-    """What a function, a coroutine function or an asynchronous generator decides."""
+    """Return the result of `decide`: await a coroutine, or collect an asynchronous generator."""
     if isasyncgen(answer):
         return [item async for item in answer]
     if isawaitable(answer):
@@ -100,7 +100,7 @@ async def _loaded(store: Any, order: "Order[Any]", step: "Load") -> Any:
 
 
 async def _holds(store: Any, order: "Order[Any]", step: "Holds") -> bool:
-    """Deleting a stream drops its snapshots, and hides all that it held."""
+    """Return False if the stream was deleted since the load, which also drops its snapshots."""
     from pyesdb.api.decisions import cut
 
     if step.base >= 0:

@@ -1,4 +1,4 @@
-"""`AsyncStore`: the asynchronous class of one store, with its persistent subscriptions."""
+"""`AsyncStore`: the asynchronous API of one store and its persistent subscriptions."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
@@ -60,18 +60,18 @@ _NO_WAIT = "local", None, None
 
 
 class AsyncStoreCalls:
-    """One store, for the tasks of one event loop."""
+    """The private helpers through which an asynchronous store handle calls its backend."""
 
     def __init__(
         self, database: "AsyncDatabaseBackend", store_id: str, types: "Types | None", owner: object
     ) -> None:
-        """`owner`: the `AsyncDatabase`. It stays open as long as one of its stores is in use."""
+        """`owner` is the `AsyncDatabase`. This reference keeps it open while the store is used."""
         self.id: str = store_id
         self._database = database
         self._types = types
         self._owner = owner
         self._place = database.identity, store_id
-        """Where the events of an append go."""
+        """Identifies the database and the store, to detect events that are appended twice."""
         self._binding: Binding[AsyncStoreBackend] = Binding(store_id)
 
     def __repr__(self) -> str:
@@ -233,7 +233,7 @@ class AsyncStore(AsyncSubscribing):
         tracking: tuple[str, int] | None = None,
         timeout: Duration | None = None,
     ) -> AppendResult:
-        """See `Store.append`. If it is cancelled while it is queued, nothing is stored."""
+        """See `Store.append`. If the call is cancelled while still queued, nothing is stored."""
         place, types = self._place, self._types
         if events.__class__ is not NewEvent:
             events = appending.events_of(events, stream, expected, types)
@@ -336,7 +336,7 @@ class AsyncStore(AsyncSubscribing):
         waiting: tuple[Any, Any, Any],
         query: Callable[[], q.ReadStream | q.ReadAll],
     ) -> "AsyncRead":
-        """A read whose arguments are checked now, when it starts."""
+        """Create the backend's read. The arguments are validated only now, when the read starts."""
         if waiting != _NO_WAIT:
             await self._wait(*waiting)
         return (await self._store()).read(query())
@@ -424,7 +424,7 @@ class AsyncStore(AsyncSubscribing):
         on_progress: Callable[[int, int], None] | None = None,
         rewrite: bool | None = None,
     ) -> ScavengeResult:
-        """See `Store.scavenge`; `on_progress` is called on another thread, cancelling ends it."""
+        """See `Store.scavenge`. `on_progress` runs on another thread. Cancelling stops the job."""
         self._database.check_writable()
         check_progress(on_progress)
         wanted = None if rewrite is None else check_bool(rewrite, "rewrite")
@@ -459,7 +459,7 @@ class AsyncStore(AsyncSubscribing):
     async def load(
         self, stream: str, *, source: str | None = None, to_version: int | None = None
     ) -> AsyncLoaded:
-        """See `Store.load`. The read of the events has already started."""
+        """See `Store.load`. The read in the result's `events` has already started."""
         newest = requests.snapshot_to_load(stream, source, to_version)
         snapshot = None if newest is None else await self._ask(newest)
         while True:
@@ -484,8 +484,8 @@ class AsyncStore(AsyncSubscribing):
     ) -> "Handled[S]":
         """See `Store.handle`. `decide` may be a function or a coroutine function.
 
-        `evolve` is a function, and runs on the event loop, at most a page of events at a time. If
-        the call is cancelled before the append, nothing is stored.
+        `evolve` must be a plain function. It runs on the event loop, for at most one page of events
+        at a time. If the call is cancelled before the append, nothing is stored.
         """
         from pyesdb.api.decisions import Deadline, order_of
 
@@ -506,7 +506,7 @@ class AsyncStore(AsyncSubscribing):
             store = await self._store()
             first = requests.position_after(after, store.store_id, store.incarnation)
             head = await store.ask(q.Head())
-            if is_past(after, head):  # this node may only be late
+            if is_past(after, head):  # this node may just be lagging
                 await store.catch_up(store.timeout_s)
                 head = await store.ask(q.Head())
                 check_not_past(after, head, store.store_id)
@@ -521,7 +521,7 @@ class AsyncStore(AsyncSubscribing):
     async def verify(
         self, *, on_progress: Callable[[int, int], None] | None = None
     ) -> VerifyResult:
-        """See `Store.verify`; `on_progress` is called on another thread, cancelling ends it."""
+        """See `Store.verify`. `on_progress` runs on another thread. Cancelling stops the job."""
         check_progress(on_progress)
         return await (await self._store()).run(a.Verify(), on_progress)
 

@@ -1,1 +1,1 @@
-"""The algorithm of a consumer: it polls, claims, delivers and settles, where the handler runs."""
+"""The consumer algorithm: poll, claim, deliver and settle. It runs in the handler's process."""

@@ -1,10 +1,10 @@
-"""Sends a consumer's acks and nacks in time, also while its handler runs and no call is made.
+"""Sends a consumer's acks and nacks promptly, even while its handler runs and it makes no calls.
 
-The process's timer queues the command and goes on; the answer arrives on another thread.
+The process-wide timer queues the command without blocking. The answer arrives on another thread.
 
 Invariants:
-- Every ack and nack is stored, or was sent, or is in `InFlight`.
-- An error of this is not raised by a call that has done its part.
+- Every ack and nack is stored, in flight, or queued in `InFlight`.
+- An error in the background never fails a call that has completed its own work.
 """
 
 import threading
@@ -24,19 +24,19 @@ from pyesdb.model.outcomes import Done, Outcome, Refused, error_of
 from pyesdb.telemetry.log import logger
 
 RETRY_S, RETRY_MAX_S = 1.0, 10.0
-"""The pause after an error. It doubles with each one, up to the second figure."""
+"""The first and the maximum pause after an error. The pause doubles with each error."""
 
 _POLL_S = 0.01
 
 FAR_S = 5.0
-"""A later moment is checked after this time once more. It may not matter any more by then, and the
-timer's thread can end earlier."""
+"""The timer is never set further ahead than this. The work may be obsolete by then, which lets the
+timer's thread exit earlier."""
 
 
 class BackgroundSender:
-    """Sends the acks and nacks of one consumer by time.
+    """Sends one consumer's acks and nacks from a timer.
 
-    `on_answer(error)` is called when some were stored or refused.
+    `on_answer(error)` is called after a batch was stored or refused.
     """
 
     def __init__(
@@ -50,25 +50,25 @@ class BackgroundSender:
         self._number = number
         self._in_flight = in_flight
         self._on_answer = on_answer
-        # reentrant: a task that is collected as garbage leaves, whatever this thread is doing
+        # reentrant, because garbage collection of a task can call `leave` at any point
         self._mutex = new_rlock()
         self._armed = inf
-        """When the timer calls next (monotonic seconds)."""
+        """When the timer fires next (monotonic seconds)."""
         self._posted: tuple[Command, Settlements | None] | None = None
-        """The command that was sent. Without settlements it says that the consumer left."""
+        """The command in flight and its batch. The `Gone` command has no batch."""
         self._not_before = 0.0
         self._retry_s = RETRY_S
         self._error: type[BaseException] | None = None
-        """The error of the last attempt. It is logged once."""
+        """The type of the last attempt's error, so that a repeated error is logged only once."""
         self._abandoned: deque[Settlements] = deque()
-        """Batches that were sent, and whose senders do not wait for the answer any more."""
+        """Batches in flight whose senders have stopped waiting for the answer."""
         self.stopped = False
         self._left_at: float | None = None
-        """Since when this tries to store that the consumer left (monotonic seconds)."""
+        """When `leave` was called (monotonic seconds)."""
         self._send_all_again = False
-        """Whether all batches that were sent must be sent once more."""
+        """Whether all batches in flight must be resent."""
         self.tried = threading.Event()
-        """Set when everything is stored, or could not be stored at once."""
+        """Set when everything is stored, or when an attempt after `leave` has failed."""
 
     @property
     def _next_time(self) -> float:
@@ -77,7 +77,7 @@ class BackgroundSender:
         return inf if self._posted else self._not_before
 
     def arm(self) -> None:
-        """Let the timer call when something must be done, unless it calls earlier."""
+        """Set the timer for the next due work, unless it is already set to fire earlier."""
         when = self._next_time
         if when >= self._armed or self.stopped:
             return
@@ -96,19 +96,19 @@ class BackgroundSender:
                 self._armed = inf
 
     def send_again(self, batch: Settlements) -> None:
-        """No caller waits for the answer to this batch any more: send it once more, in time.
+        """Schedule a batch to be resent, because no caller waits for its answer any more.
 
-        This neither blocks nor takes a lock of `InFlight`, as `leave`.
+        Like `leave`, this neither blocks nor takes the lock of `InFlight`.
         """
         self._abandoned.append(batch)
         self.arm()
 
     def leave(self) -> None:
-        """Send the rest from here, and that the consumer left properly.
+        """Send the remaining acks and nacks in the background, then record a clean departure.
 
-        This neither blocks nor takes a lock of `InFlight`: a task may be collected as garbage while
-        its thread holds that lock. What was sent is sent once more. This goes on until the leases
-        have ended.
+        This neither blocks nor takes the lock of `InFlight`, because a task may be garbage
+        collected while its thread holds that lock. Batches in flight are resent. Retries continue
+        until the leases have expired.
         """
         if self.stopped:
             return
@@ -118,9 +118,9 @@ class BackgroundSender:
         self.arm()
 
     def wait_until_left(self, end: float) -> None:
-        """Wait until the rest was sent or could not be, or until `end`.
+        """Wait until the work of `leave` has succeeded or failed, or until `end`.
 
-        If the timer has no thread, send it from this one.
+        If the timer has no thread, send the commands from the calling thread.
         """
         while not self.tried.is_set() and (left := end - time.monotonic()) > 0:
             if timer().running:
@@ -131,13 +131,13 @@ class BackgroundSender:
                 self.tried.wait(min(left, _POLL_S))
 
     def stop(self) -> None:
-        """Send nothing more."""
+        """Stop sending."""
         self.stopped = True
         timer().drop(self._on_time)
         self.tried.set()
 
     def _on_time(self) -> float | None:
-        """On the timer's thread: send what is due. Returns when to be called again, or None."""
+        """Send what is due, on the timer's thread. Return the time of the next call, or None."""
         with self._mutex:
             self._armed = inf
         if self.stopped or self._store.ended is not None:
@@ -195,13 +195,13 @@ class BackgroundSender:
 
         try:
             self._store.post(command, answered)
-        except Exception as error:  # noqa: BLE001  (whatever it is, the batch is kept)
+        except Exception as error:  # noqa: BLE001  (the batch is kept after any error)
             answered(None, error)
 
     def _answered(
         self, command: Command, outcome: Outcome | None, error: BaseException | None
     ) -> None:
-        """Take the outcome, or put the batch back. It may be called twice."""
+        """Record the outcome, or requeue the batch after a failure. This may be called twice."""
         posted = self._posted
         if posted is None or posted[0] is not command:
             return
@@ -231,5 +231,5 @@ class BackgroundSender:
             )
             self.stop()
         self._on_answer(error if isinstance(error, PyesdbError) else None)
-        self._posted = None  # last: if an exception arrives before, this is called once more
+        self._posted = None  # last, so that a second call can finish after an exception
         self.arm()

@@ -1,4 +1,4 @@
-"""The commands of a consumer, until their outcome is known: claims, and acks and nacks.
+"""Sends a consumer's claims, acks and nacks, and tracks each command until its outcome is known.
 
 Invariants:
 - No command of unknown outcome is forgotten.
@@ -25,14 +25,14 @@ from pyesdb.model.subscriptions import DeliveredEvent, Lease, delivered
 
 
 class Ask(NamedTuple):
-    """Answer a query, waiting for a server that is away for at most `timeout_s` seconds."""
+    """Run a query. Wait at most `timeout_s` seconds for an unreachable server."""
 
     query: q.Query[Any]
     timeout_s: float | None = None
 
 
 class Submit(NamedTuple):
-    """Store a command, and wait for its outcome for at most `timeout_s` seconds."""
+    """Submit a command, and wait at most `timeout_s` seconds for its outcome."""
 
     command: c.Command
     timeout_s: float
@@ -45,18 +45,18 @@ class Wait(NamedTuple):
 
 
 Step = Ask | Submit | Wait
-"""What a consumer needs next. The synchronous class does it on its thread, the asynchronous one
-awaits it, and both send back the result."""
+"""The next operation that a consumer needs. `Consumer` runs it on its thread, and `AsyncConsumer`
+awaits it. Both send the result back to the generator."""
 Steps = Generator[Step, Any, Any]
 
 _EXPIRED_S = 150.0
-"""A command that is not recorded so long after it was made will never be stored."""
+"""A command that is still unrecorded this long after its creation will never be stored."""
 
 
 class PageSize:
-    """How many events a claim takes: as many as are handled in a short time, and fit into memory.
+    """Sizes claims so that their events can be handled quickly and fit into memory.
 
-    Claimed events that wait for their delivery use up their lease.
+    The size matters because a claimed event uses up its lease while it waits for delivery.
     """
 
     _FIRST = 32
@@ -66,21 +66,21 @@ class PageSize:
     def __init__(self) -> None:
         self.events = self._FIRST
         self._received: tuple[int, int, float] | None = None
-        """How many events the last claim gave, their bytes, and when (monotonic seconds)."""
+        """The last claim's number of events, their size in bytes, and its time (monotonic)."""
 
     def received(self, events: Sequence[RecordedEvent]) -> None:
-        """A claim gave these events."""
+        """Record the events that a claim returned."""
         if events:
             size = sum([len(event.data) for event in events])
             self._received = len(events), size, time.monotonic()
 
     def none_free(self, taken: int) -> None:
-        """A claim took `taken` events, and all of them wait for others."""
+        """Double the size if a claim took a full page of events and all of them were blocked."""
         if taken >= self.events:
             self.events = min(CLAIM_EVENTS_MAX, self.events * 2)
 
     def delivered(self, lease_s: float) -> None:
-        """All events that were received are delivered: adapt to the time that it took."""
+        """Adapt the size to the time that it took to deliver the last claim's events."""
         if self._received is None:
             return
         count, size, since = self._received
@@ -95,7 +95,7 @@ class PageSize:
 
 
 class SentCommand(NamedTuple):
-    """A command, its acks and nacks, the events that it claims, and when it was made."""
+    """A command, its acks and nacks, the events that it claims, and its creation time."""
 
     command: c.Command
     batch: Settlements
@@ -107,17 +107,17 @@ class Claimed(NamedTuple):
     """The outcome of a claim."""
 
     given: bool = False
-    """Whether it gave events."""
+    """Whether the claim returned events to deliver."""
     taken: int = 0
-    """How many of the selected events the log has taken."""
+    """How many of the selected events the claim accepted, including blocked events."""
     alone: bool = False
-    """Whether the next due event is delivered alone."""
+    """Whether the next due event must be delivered alone, but this consumer holds others."""
     settled: bool = False
-    """Whether it had acks or nacks."""
+    """Whether the claim carried acks or nacks."""
 
 
 class Claims:
-    """The commands of one consumer. `on_answer(error)` gets the outcome of background batches."""
+    """Sends one consumer's commands. `on_answer(error)` is called after each background batch."""
 
     def __init__(
         self,
@@ -138,12 +138,12 @@ class Claims:
         """Commands whose outcome is not known."""
         self._mutex = new_lock()
         self._awaited: set[bytes] = set()
-        """Ids of those of them whose outcome a call waits for. No other call asks for it."""
+        """Ids of the `unknown` commands that a call is waiting for. No other call resends them."""
         self.flushing: list[Waiter] = []
 
     @property
     def timeout_s(self) -> float:
-        """How long a command may take."""
+        """The timeout of a command, in seconds."""
         return self.store.timeout_s
 
     def _send(
@@ -152,9 +152,9 @@ class Claims:
         events: list[RecordedEvent],
         timeout_s: float,
     ) -> Generator[Step, Any, Any]:
-        """Store the command that `make` gives for the next acks and nacks, if it gives one.
+        """Submit the command that `make` builds from the next acks and nacks, unless it is None.
 
-        As long as its outcome is unknown, the command is kept and sent again.
+        The command is kept and resent until its outcome is known.
         """
         made: list[SentCommand] = []
 
@@ -172,11 +172,11 @@ class Claims:
         finally:
             if made:
                 self._not_awaited(made[0])
-                if made[0].batch and made[0] in self.unknown:  # better stored twice than late
+                if made[0].batch and made[0] in self.unknown:  # a duplicate ack beats a late ack
                     self.background.send_again(made[0].batch)
 
     def _not_awaited(self, sent: SentCommand) -> None:
-        """No call waits for the outcome any more, or it is known."""
+        """Record that no call is waiting for this command any more, and wake flushing callers."""
         self._awaited.discard(sent.command.id)
         for waiter in list(self.flushing):
             waiter.wake()
@@ -209,7 +209,7 @@ class Claims:
         epoch, cursor, counted, again, taken, waiting, alone = answer
         if epoch != self.in_flight.lease.epoch:
             self.in_flight.stored(sent.batch, len(sent.batch))
-            return Claimed()  # the subscription was reset meanwhile: the next poll finds that
+            return Claimed()  # the subscription was reset meanwhile; the next poll detects that
         self.in_flight.stored(sent.batch, counted)
         not_free = set(waiting)
         lease = self.in_flight.lease
@@ -230,7 +230,7 @@ class Claims:
     def _read_again(
         self, again: list[Any], lease: Lease
     ) -> Generator[Step, Any, list[DeliveredEvent]]:
-        """Read events that are delivered again. Those that were removed need no handling."""
+        """Read the events to redeliver. Events that were removed are acknowledged instead."""
         positions = [position for position, _, _ in again]
         events: dict[int, RecordedEvent] = {}
         left: list[int] = sorted(positions)
@@ -259,9 +259,9 @@ class Claims:
         return c.with_digest(c.Settle, uuid7_bytes(), *place, batch.acks, batch.nacks)
 
     def _resolve(self, timeout_s: float) -> Generator[Step, Any, bool]:
-        """Send commands of unknown outcome again, with their own ids.
+        """Resend the commands with an unknown outcome, under their original ids.
 
-        Returns whether there were any: then `InFlight` may have new events.
+        Return True if any command was resent, in which case `InFlight` may have new events.
         """
         found = False
         for sent in list(self.unknown):

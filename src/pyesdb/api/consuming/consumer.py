@@ -1,17 +1,17 @@
-"""The steps of a consumer: poll, claim, deliver, settle. Both halves of the interface share them.
+"""A consumer's steps: poll, claim, deliver, settle. Shared by `Consumer` and `AsyncConsumer`.
 
-A method that has to ask the store, store a command or wait is a generator of steps. The synchronous
-consumer takes each step on its thread, the asynchronous one awaits it; both send back the result.
+A method that must query the store, submit a command or wait is a generator of steps. `Consumer`
+runs each step on its thread, and `AsyncConsumer` awaits it. Both send the result to the generator.
 
-There is no dispatcher: a consumer without events claims the next ones itself. Its acks and nacks
-are part of its next claim, or are sent in the background if that takes long.
+There is no dispatcher: a consumer that runs out of events claims more itself. Its acks and nacks
+are sent with its next claim, or in the background if that claim does not come soon.
 
 Invariants:
-- No event is delivered that is not claimed in the log.
+- An event is delivered only after its claim is in the log.
 - No accepted ack or nack is lost, whatever exception ends the consumer.
-- `flush` returns only after they are stored.
+- `flush` returns only after the acks and nacks are stored.
 - No event stays in flight after its consumer was closed.
-- No call waits for something that never comes.
+- No call waits for something that cannot happen.
 """
 
 import time
@@ -49,21 +49,22 @@ WARN_EVERY_S = 60.0
 _PAUSE_S, _PAUSE_MAX_S = 0.01, 1.0
 
 _GRACE_S = 1.0
-"""A call whose time has passed goes on for this long, and its commands may wait this long for their
-turn after others or another process: a call that does not wait returns what is stored."""
+"""How long a call may continue past its deadline, for example while its commands wait for other
+writers. This lets a call with a zero timeout return an event that is already stored."""
 
 _INTERRUPTED_S = 1.0
 """How long a consumer that was interrupted or cancelled waits for its events to be returned."""
 
 _POLLS = 8
-"""A call polls at least this many times, as long as each poll finds something. Polls are counted,
-because time also passes while the process is stopped or the machine is busy."""
+"""A call polls at least this many times, as long as each poll makes progress. The limit is a count,
+because time also passes while the process is suspended or the machine is busy."""
 
 _CURSOR_LAG = 1000
-"""An examined range without a match is recorded at once if it is longer than this."""
+"""The cursor is stored immediately once this many positions were examined without a match."""
 
 _QUIET_S = 0.5
-"""A shorter one is recorded when it has not grown for this long, not once for each event."""
+"""For a shorter range, the cursor is stored once the range has not grown for this long. This avoids
+one write for each event."""
 
 
 class ConsumerSteps(Claims):
@@ -78,7 +79,7 @@ class ConsumerSteps(Claims):
         ended: Callable[[Owner], bool],
         check_open: Callable[[], None],
     ) -> None:
-        """`share`: how many events it may hold. `ended(owner)`: see `InFlight`."""
+        """`share` is the maximum number of events to hold. For `ended(owner)`, see `InFlight`."""
         in_flight = InFlight(urandom(16), row.kept, ended)
         super().__init__(store, row.number, in_flight, row.cursor, self._on_background)
         self.name = name
@@ -91,36 +92,38 @@ class ConsumerSteps(Claims):
         self.handled_at = -inf
         """When an event was last handled successfully (monotonic)."""
         self._error: PyesdbError | None = None
-        """What ended the subscription. The errors of the database and the store are theirs."""
+        """The error that ended the subscription. The database and the store keep their own
+        errors."""
         self._waiting: list[Waiter] = []
         self._asking: list[Owner] = []
         """The owners that wait for more events."""
         self._wanted = False
-        """Whether a thread or task waits for events that others of this consumer hold."""
+        """Whether a thread or task is waiting for events that this consumer's other owners hold."""
         self._warn_at = 0.0
         self._idle = False
         """Whether the last poll found nothing for any consumer."""
         self._examined, self._examined_at = row.cursor, 0.0
-        """The position up to which the store is examined, and since when (monotonic)."""
+        """The last examined position, and when it last changed (monotonic)."""
         self._pause_s = _PAUSE_S
         self._outage = Outage(store, f"a consumer of subscription {name!r}")
         self._hold_until = 0.0
         self._hold_streams: set[str] = set()
-        """Until then (monotonic) nothing new of these streams is claimed: all of it had to wait."""
+        """Until `_hold_until`, these streams trigger no claim, because their events were
+        blocked."""
         self.group = store.changes.groups.of(self.number)
         self.group.join(self)
 
     # -- delivering
 
     def take(self, owner: Owner) -> DeliveredEvent | None:
-        """The next claimed event that `owner` may have; raises the error that ended this."""
+        """Return the next claimed event for `owner`. Raises the error that ended the consumer."""
         in_flight = self.in_flight
         if in_flight.closed or self._error is not None or self.store.ended is not None:
             self.check()
         return in_flight.take(owner)
 
     def get(self, owner: Owner, waiter: Waiter, timeout_s: float | None) -> Steps:
-        """The next event; None when the time has passed, or after `stop`."""
+        """Return the next event, or None after the timeout or after `stop`."""
         end = inf if timeout_s is None else time.monotonic() + timeout_s
         polls = 0
         self._waiting.append(waiter)
@@ -135,9 +138,9 @@ class ConsumerSteps(Claims):
                 if self.group.enter(waiter):
                     self._listen(waiter)
                     limit = yield from self._find(end)
-                    if not self._idle:  # it waits for something of its own, so let others poll
+                    if not self._idle:  # only this consumer is blocked, so let others poll
                         self.group.leave(waiter)
-                    if limit == 0:  # the events that are ready now may be for others
+                    if limit == 0:  # the ready events may be for other owners
                         self.wake(but=waiter)
                         polls += 1
                         if polls < _POLLS or time.monotonic() < end + _GRACE_S:
@@ -149,7 +152,7 @@ class ConsumerSteps(Claims):
                 yield Wait(None if limit == inf else limit)
             return None
         finally:
-            self.group.leave(waiter)  # first, because others may wait for nothing but the turn
+            self.group.leave(waiter)  # first, because other waiters may need only the turn
             self._waiting.remove(waiter)
             self._asking.remove(owner)
             for signal in self._signals:
@@ -161,15 +164,15 @@ class ConsumerSteps(Claims):
         return changes.head, changes.external, self.group.changed
 
     def _listen(self, waiter: Waiter) -> None:
-        """Register the waiter before the poll, so that whatever comes after the poll wakes it."""
+        """Register the waiter before the poll, so that any change after the poll wakes it."""
         for signal in self._signals:
             signal.add(waiter)
 
     def _check_full(self) -> None:
-        """Raise WindowFull if no event can come, because the callers hold the whole window."""
+        """Raise WindowFull if the waiting callers hold the whole window, so no event can arrive."""
         in_flight = self.in_flight
         if self._room() <= 0:
-            in_flight.check_leases()  # events whose lease has ended do not count
+            in_flight.check_leases()  # events with an expired lease do not count
         full = self._room() <= 0 and not in_flight.ready and not in_flight.unsent
         if full and in_flight.held and in_flight.all_held_by(self._asking):
             raise WindowFull(
@@ -185,7 +188,7 @@ class ConsumerSteps(Claims):
     # -- polling
 
     def _find(self, end: float, grace_s: float | None = None) -> Generator[Step, Any, float]:
-        """Poll and claim. Returns 0 if there may be events now, else the longest time to wait."""
+        """Poll and claim. Return 0 if events may be ready, otherwise the maximum time to wait."""
         left = max(_GRACE_S if grace_s is None else grace_s, end - time.monotonic())
         try:
             return (yield from self._poll(min(self.timeout_s, left)))
@@ -194,7 +197,7 @@ class ConsumerSteps(Claims):
                 return self._pause()
             if time.monotonic() < end:
                 raise
-            if grace_s is None:  # perhaps this process was stopped in that time, not the store
+            if grace_s is None:  # this process may have been suspended, so try once more
                 return (yield from self._find(end, _GRACE_S / 4))
             return inf
         except StoreFrozen as error:
@@ -238,7 +241,7 @@ class ConsumerSteps(Claims):
             raise SubscriptionRemoved("removed")
         self._use(found)
         if found.late:
-            yield from self._settle(timeout_s)  # what was settled in time is not counted as late
+            yield from self._settle(timeout_s)  # store acks first, so they do not count as late
             yield Submit(c.with_digest(c.Tick, uuid7_bytes(), self.number), timeout_s)
             return 0
         selected = found.events and (found.more or not self._held_back(found))
@@ -263,17 +266,17 @@ class ConsumerSteps(Claims):
             self.scanned = found.events[0].position - 1
 
     def _held_back(self, found: q.PollResult) -> bool:
-        """Whether all selected events are of streams that had to wait a moment ago."""
+        """Return True if all selected events belong to streams that were blocked a moment ago."""
         if time.monotonic() >= self._hold_until:
             return False
         return all(event.stream in self._hold_streams for event in found.events)
 
     def _far(self, found: q.PollResult) -> bool:
-        """Whether an examined range without a match must be recorded now."""
+        """Return True if the cursor must now be stored past a range without a match."""
         return found.scanned - found.cursor >= _CURSOR_LAG or self._unrecorded_s(found) <= 0
 
     def _unrecorded_s(self, found: q.PollResult) -> float:
-        """In how many seconds an examined range without a match must be recorded."""
+        """Return the seconds until the cursor must be stored past a range without a match."""
         if found.events or found.scanned <= found.cursor:
             return inf
         now = time.monotonic()
@@ -286,7 +289,7 @@ class ConsumerSteps(Claims):
     ) -> Generator[Step, Any, float]:
         in_flight = self.in_flight
         positions = tuple([event.position for event in found.events])
-        # a caller that asks for more while it holds events wants several, also of what is repeated
+        # a caller that asks for more while holding events wants a batch, even of redeliveries
         together = bool(in_flight.held) and in_flight.all_held_by(self._asking)
         consumer = in_flight.lease.consumer
         place = self.number, self.kept.epoch, consumer, found.cursor, found.scanned
@@ -298,7 +301,7 @@ class ConsumerSteps(Claims):
             return c.with_digest(c.Claim, uuid7_bytes(), *place, *rest)
 
         claimed: Claimed | None = yield from self._send(claim, found.events, timeout_s)
-        if claimed is None:  # the consumer ends
+        if claimed is None:  # the consumer is closing
             return inf
         if claimed.given or claimed.settled:
             self._pause_s = _PAUSE_S
@@ -313,7 +316,7 @@ class ConsumerSteps(Claims):
             return 0
         if not found.events:
             return _wait_s(found)
-        self._wanted = True  # the selected events wait for others, so claim in small steps
+        self._wanted = True  # the selected events are blocked, so claim in small steps
         pause = self._pause()
         self._hold_until = time.monotonic() + pause
         self._hold_streams = {event.stream for event in found.events}
@@ -322,21 +325,21 @@ class ConsumerSteps(Claims):
     # -- settling
 
     def ack(self, events: object) -> None:
-        """One event was handled, or several were."""
+        """Acknowledge one or more events."""
         self._check_not_closed()
         self.in_flight.ack(events)
         self._warn_if_slow()
         self._settled()
 
     def ack_until(self, event: object) -> None:
-        """All events up to this one that no other owner holds were handled."""
+        """Acknowledge all events up to this one, except those held by another owner."""
         self._check_not_closed()
         self.in_flight.ack_until(event)
         self._warn_if_slow()
         self._settled()
 
     def nack(self, event: object, action: object, reason: object, delay: object) -> None:
-        """An event could not be handled: retry it after a delay, park it, or skip it."""
+        """Reject an event: retry it after a delay, park it, or skip it."""
         self._check_not_closed()
         check_one_of(action, "action", ("retry", "park", "skip"))
         if not isinstance(reason, str):
@@ -362,13 +365,13 @@ class ConsumerSteps(Claims):
             self._check_open()
 
     def _settled(self) -> None:
-        """Send the ack or nack in time, and wake callers that waited for it."""
+        """Schedule the sending of the ack or nack, and wake the callers that it may unblock."""
         self.background.arm()
         if self._waiting and (self._wanted or self.in_flight.ready):
             self.wake()
 
     def _warn_if_slow(self) -> None:
-        """Handlers may take longer than a lease, but then their events are handled twice."""
+        """Warn if a handler took longer than its lease, because its event may be handled twice."""
         took = self.in_flight.slow_s
         if not took:
             return
@@ -387,7 +390,7 @@ class ConsumerSteps(Claims):
         )
 
     def flush(self, waiter: Waiter, end: float | None = None) -> Steps:
-        """Wait until all acks and nacks are stored; raises the error that prevents it."""
+        """Wait until all acks and nacks are stored. Raises an error if storing fails."""
         end = time.monotonic() + self.timeout_s if end is None else end
         self._waiting.append(waiter)
         self.flushing.append(waiter)
@@ -400,7 +403,7 @@ class ConsumerSteps(Claims):
                 if unsent:
                     yield from self._settle(_left(end))
                     continue
-                # the batches that other callers had sent when nothing was unsent any more
+                # wait only for batches that were in flight when the last ack or nack was sent
                 others = sent if others is None else others & sent
                 if not others:
                     return
@@ -414,7 +417,7 @@ class ConsumerSteps(Claims):
             self.flushing.remove(waiter)
 
     def _wait_until(self, end: float) -> Wait:
-        """Wait for a batch that was sent; raises DeadlineExceeded."""
+        """Return the step that waits for a batch in flight. Raises DeadlineExceeded after `end`."""
         if time.monotonic() >= end:
             why = self.store.blocked_by()
             raise DeadlineExceeded(
@@ -424,15 +427,15 @@ class ConsumerSteps(Claims):
             )
         return Wait(_left(end))
 
-    # -- the end
+    # -- stopping and closing
 
     def stop(self) -> None:
-        """Deliver nothing more. Any thread and any signal handler may call this."""
+        """Stop delivering events. Safe in any thread or signal handler."""
         self.stopped = True
         self.wake()
 
     def wake(self, but: Waiter | None = None) -> None:
-        """Let all waiting callers check again. It takes no lock: a signal handler may call it."""
+        """Wake the waiting callers. This takes no lock, so a signal handler may call it."""
         for waiter in list(self._waiting):
             if waiter is not but:
                 waiter.wake()
@@ -445,7 +448,7 @@ class ConsumerSteps(Claims):
             raise error.with_traceback(None)
 
     def _on_background(self, error: PyesdbError | None) -> None:
-        """Take the outcome of a batch that was sent in the background."""
+        """Handle the outcome of a batch that was sent in the background."""
         if isinstance(error, Ended):
             self._end(error)
             self.background.stop()
@@ -457,15 +460,15 @@ class ConsumerSteps(Claims):
 
     @property
     def abandoned(self) -> bool:
-        """Whether it was not closed, and holds something."""
+        """Whether the consumer is still open and holds events."""
         over = self.closed or self._error or self.store.ended or self.in_flight.closed
         return not (over or self.in_flight.empty)
 
     def close(self, waiter: Waiter, cause: BaseException | None = None) -> Steps:
-        """Store the last acks and nacks, and return what is held. No attempt is counted.
+        """Store the last acks and nacks, and release the held events without counting an attempt.
 
-        `cause`: the exception that ends the consumer. After an interrupt or a cancellation this
-        waits only briefly, and leaves the rest to the background.
+        `cause` is the exception that ends the consumer. After an interrupt or a cancellation, this
+        waits only briefly, and the background sender does the rest.
         """
         if self.closed:
             return
@@ -473,10 +476,10 @@ class ConsumerSteps(Claims):
             self.closed = True
             self.stop()
             if self.store.ended is not None or self._error is not None:
-                self.background.stop()  # in a forked child, too: it takes no lock of the parent
+                self.background.stop()  # takes no lock, so it is safe in a forked child
                 return
             self.in_flight.close()
-            if self.orphaned:  # its handle of the database is closed, and others are open
+            if self.orphaned:  # its `Database` is closed, but others still use the store
                 self.leave()
                 return
             interrupted = cause is not None and not isinstance(cause, (Exception, GeneratorExit))
@@ -503,7 +506,7 @@ class ConsumerSteps(Claims):
         yield from self.flush(waiter, end)
         self.flushing.append(waiter)
         try:
-            while self.unknown:  # a claim of another thread: its events would stay in flight
+            while self.unknown:  # another thread's claim would leave its events in flight
                 if not (yield from self._resolve(_left(end))):
                     yield self._wait_until(end)
         finally:
@@ -513,11 +516,11 @@ class ConsumerSteps(Claims):
             gone = c.with_digest(c.Gone, uuid7_bytes(), self.number, consumer, well=True)
             yield Submit(gone, _left(end))
 
-    # -- the end of the database; see `concurrency.groups.Member`
+    # -- closing the database; see `concurrency.groups.Member`
 
     @property
     def orphaned(self) -> bool:
-        """Whether the database that it was made with is closed."""
+        """Whether the database that created this consumer is closed."""
         try:
             self._check_open()
         except PyesdbError:
@@ -525,11 +528,11 @@ class ConsumerSteps(Claims):
         return False
 
     def return_ready(self) -> None:
-        """Return what was claimed and not delivered yet."""
+        """Return claimed but undelivered events to the subscription."""
         self.in_flight.return_ready()
 
     def leave(self) -> bool:
-        """Begin to return what it holds, without waiting; whether there is anything to return."""
+        """Start releasing the held events without blocking. Return True if there is work to do."""
         self.in_flight.close()
         self.wake()
         holds = bool(self.unknown) or not self.in_flight.empty or any(self.in_flight.unstored())
@@ -539,7 +542,7 @@ class ConsumerSteps(Claims):
         return True
 
     def wait_until_left(self, end: float) -> None:
-        """Wait, after `leave`, until all is returned, or until `end` (monotonic seconds)."""
+        """After `leave`, wait until all events are released, or until `end` (monotonic seconds)."""
         self.background.wait_until_left(end)
         if not self.background.stopped:
             logger.warning(

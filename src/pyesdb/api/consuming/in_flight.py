@@ -1,8 +1,8 @@
 """The events that one consumer has in flight, and the acks and nacks that are not stored yet.
 
-Any thread may use this, and nothing here blocks. The events of a claim are `ready` until a thread
-or a task takes them. It then owns them, as `held`, until they are settled. No owner gets an event
-while another one holds an earlier event of the same stream.
+`InFlight` is thread-safe and never blocks. Claimed events are `ready` until a thread or a task
+takes them. They are then `held` by that owner until they are settled. No owner receives an event
+while another owner holds an earlier event of the same stream.
 
 Invariants:
 - An event is not delivered twice under one lease, nor after it was acknowledged.
@@ -28,11 +28,11 @@ Owner = object
 
 _LATE_MAX = 20_000
 _REASONS_MAX = 500_000
-"""Characters of reasons in one batch: it must fit into an entry of a shared log."""
+"""The maximum total length of the reasons in a batch, which must fit into one shared log entry."""
 
 
 class Settlements(NamedTuple):
-    """Acks and nacks that are being stored, their epoch, and the number of this batch."""
+    """A numbered batch of acks and nacks that is being stored, with the subscription's epoch."""
 
     acks: tuple[int, ...]
     nacks: tuple[Nack, ...]
@@ -44,7 +44,7 @@ class Settlements(NamedTuple):
 
 
 class Held(NamedTuple):
-    """An event that an owner is handling. `until`: when its lease ends (monotonic)."""
+    """An event that an owner is handling. Its lease expires at `until` (monotonic)."""
 
     owner: Owner
     stream: str
@@ -57,8 +57,9 @@ class Held(NamedTuple):
 class InFlight:
     """The events of one consumer.
 
-    `ended(owner)`: whether others may settle what this owner holds, and get what follows it. Else
-    the owner keeps it until it is settled or its lease ends, even if the thread or task ended.
+    If `ended(owner)` is true, other owners may settle that owner's events and receive later events
+    of their streams. Otherwise an owner keeps an event until it is settled or its lease expires,
+    even if the thread or task has ended.
     """
 
     def __init__(self, consumer: bytes, kept: Kept, ended: Callable[[Owner], bool]) -> None:
@@ -68,35 +69,35 @@ class InFlight:
         self.held: dict[int, Held] = {}
         self._deliveries = 0
         self._late: dict[int, Held] = {}
-        """Events whose lease ended before they were settled. They may still be settled."""
+        """Events whose lease expired before they were settled. They can still be settled."""
         self._before: dict[int, Held] = {}
-        """The earlier delivery of events that were delivered to this consumer again."""
+        """The previous delivery of each event that was redelivered to this consumer."""
         self._done: set[int] = set()
-        """Those of them whose earlier delivery was acknowledged while another owner handles them.
-        The ack is stored when that owner ends, so that what follows in the stream waits for it."""
+        """Redelivered events whose previous delivery was acked while another owner handles them.
+        The ack is sent when that owner finishes, so that later events of the stream wait."""
         self.slow_s = 0.0
-        """The longest time that a handler took whose lease had ended."""
+        """The longest duration of a handler that outlasted its lease."""
         self._streams: dict[str, list[Owner]] = {}
         """The owners of events by stream, one entry for each event."""
         self._acks: list[int] = []
         self._nacks: list[Nack] = []
         self._sent: dict[int, Settlements] = {}
-        """Batches whose outcome is not known yet, by number. Their senders wait for it."""
+        """Batches with an unknown outcome, by number. Their senders are waiting for the outcome."""
         self._number = 0
         self.closed = False
-        """Whether nothing more may be claimed."""
+        """Whether claiming has stopped permanently."""
         self.since = inf
-        """Since when an ack or a nack waits to be sent (monotonic seconds)."""
+        """When the oldest unsent ack or nack was queued (monotonic seconds)."""
         self.stale_at = inf
         """When `ready` events are returned instead of delivered (monotonic seconds)."""
         self._stale_us = 0
-        """The same by the clock of leases, which goes on while the machine sleeps."""
+        """`stale_at` on the lease clock, which keeps running while the machine sleeps."""
         self._until = 0.0
         self.lease = Lease(consumer, kept.epoch)
         self.use(kept)
 
     def use(self, kept: Kept) -> None:
-        """Use the present settings. After a reset, forget everything from before."""
+        """Apply the current settings. If the subscription was reset, discard all earlier state."""
         self._in_order = kept.in_order
         self._parks_streams = kept.parks_streams
         self.lease_s = kept.ack_timeout / 1_000_000
@@ -110,18 +111,18 @@ class InFlight:
 
     @property
     def send_after_s(self) -> float:
-        """How long an ack or a nack waits at most until it is sent."""
+        """The maximum delay before an ack or a nack is sent."""
         return min(0.1, self.lease_s / 4)
 
     # -- delivering
 
     def receive(self, events: Iterable[DeliveredEvent], claimed: float) -> None:
-        """Take the events of a committed claim that was made at `claimed`."""
+        """Add the events of a committed claim, which was created at `claimed` (monotonic)."""
         found = sorted(events, key=lambda event: event.position)
         if not found:
             return
         with self._mutex:
-            for event in found:  # the lease of an earlier delivery has ended
+            for event in found:  # the lease of any earlier delivery has expired
                 before = self.held.get(event.position) or self._late.get(event.position)
                 self._release(event.position)
                 if before is not None:
@@ -135,7 +136,7 @@ class InFlight:
             self.ready.extend(found)
 
     def take(self, owner: Owner) -> DeliveredEvent | None:
-        """The next event that `owner` may have. From now on it holds the event."""
+        """Return the next event that `owner` may handle, and record `owner` as its holder."""
         if not self.ready:
             return None
         with self._mutex:
@@ -163,7 +164,7 @@ class InFlight:
         return owners is None or all(o == owner or self._ended(o) for o in owners)
 
     def all_held_by(self, owners: Collection[Owner]) -> bool:
-        """Whether these owners, and those that ended, hold everything that is held."""
+        """Return True if every held event belongs to one of `owners` or to an owner that ended."""
         with self._mutex:
             return all(
                 held.owner in owners or self._ended(held.owner) for held in self.held.values()
@@ -172,7 +173,7 @@ class InFlight:
     # -- settling
 
     def ack(self, events: object) -> None:
-        """One event was handled, or several were."""
+        """Acknowledge one or more events."""
         if isinstance(events, DeliveredEvent) or not isinstance(events, Iterable):
             events = [events]
         found = [self.own(event) for event in events]  # pyright: ignore[reportUnknownVariableType]
@@ -183,7 +184,7 @@ class InFlight:
             self._note_unsent()
 
     def _is_handled_again(self, event: DeliveredEvent) -> bool:
-        """Whether another owner handles an event whose earlier delivery is acknowledged."""
+        """Defer the ack and return True if another owner is handling a redelivery of the event."""
         held, before = self.held.get(event.position), self._before.get(event.position)
         again = held is not None and event.attempt < held.attempt
         self._note_time(before if again else held or self._late.get(event.position))
@@ -195,7 +196,7 @@ class InFlight:
         return True
 
     def _is_delivered_again(self, event: DeliveredEvent) -> bool:
-        """Whether an event was delivered to this consumer again since."""
+        """Return True if the event has been redelivered to this consumer since this delivery."""
         held = self.held.get(event.position)
         if held is not None:
             return event.attempt < held.attempt
@@ -205,16 +206,16 @@ class InFlight:
         )
 
     def _note_time(self, held: Held | None) -> None:
-        """Note how long the handler took, if its lease has ended."""
+        """Record how long the handler took, if its lease has expired."""
         late = 0 if held is None else time.monotonic() - held.until
         if late > 0:
             self.slow_s = max(self.slow_s, late + self.lease_s)
 
     def ack_until(self, event: object) -> None:
-        """All events up to this one that its owner holds, or an owner that ended, were handled.
+        """Acknowledge all events up to this one that its owner, or an owner that ended, holds.
 
-        That includes events whose lease has ended: the ack may still count. If the event itself is
-        not held any more, it alone is acknowledged.
+        This includes events with an expired lease, because their acks may still be accepted. If the
+        given event is no longer held, only that event is acknowledged.
         """
         last = self.own(event)
         with self._mutex:
@@ -236,7 +237,7 @@ class InFlight:
             self._note_unsent()
 
     def nack(self, event: object, action: str, reason: str, delay_us: int) -> None:
-        """An event could not be handled. What is `ready` of its stream is returned with it."""
+        """Reject an event. If it blocks its stream, also release the stream's `ready` events."""
         found = self.own(event)
         with self._mutex:
             if self._is_delivered_again(found):
@@ -249,7 +250,7 @@ class InFlight:
                 self._note_unsent()
                 return
             if before is not None:
-                self._late[found.position] = before  # it may still be done
+                self._late[found.position] = before  # the earlier delivery may still be acked
             nack = Nack(found.position, action, reason[:REASON_CHARACTERS_MAX], delay_us)
             self._nacks.append(nack)
             stays = action in ("retry", "return") or (action == "park" and self._parks_streams)
@@ -261,7 +262,7 @@ class InFlight:
             self._note_unsent()
 
     def skip_missing(self, positions: Iterable[int]) -> None:
-        """Acknowledge events of a claim that do not exist any more."""
+        """Acknowledge claimed events that no longer exist."""
         with self._mutex:
             self._acks += positions
             self._note_unsent()
@@ -317,19 +318,19 @@ class InFlight:
 
     @property
     def unsent(self) -> int:
-        """How many acks and nacks wait to be sent."""
+        """The number of unsent acks and nacks."""
         return len(self._acks) + len(self._nacks)
 
     def unstored(self) -> tuple[int, frozenset[int]]:
-        """`unsent`, and the numbers of the batches that were sent, at one moment."""
+        """Return `unsent` and the numbers of the batches in flight, read atomically."""
         with self._mutex:
             return self.unsent, frozenset(self._sent)
 
     def send(self, take: Callable[[Settlements], bool]) -> None:
-        """Pass the next batch to `take`, which returns whether it sends the batch.
+        """Pass the next batch to `take`, which returns True if it sends the batch.
 
-        Then it calls `stored` or `send_again` later. If an exception arrives in between, the batch
-        is sent twice and never lost.
+        The sender must later call `stored` or `send_again`. If an exception interrupts this method,
+        the batch may be sent twice, but it is never lost.
         """
         with self._mutex:
             acks, nacks, since = self._acks, self._nacks, self.since
@@ -350,13 +351,13 @@ class InFlight:
                 raise
 
     def send_again(self, batch: Settlements) -> None:
-        """The batch was not stored: it is unsent again."""
+        """Requeue a batch that was not stored."""
         with self._mutex:
             if self._sent.pop(batch.number, None) is not None:
                 self._put_back(batch)
 
     def send_all_again(self) -> None:
-        """No caller waits for outcomes any more: all batches that were sent are unsent again."""
+        """Requeue all batches in flight, because no caller waits for their outcomes any more."""
         with self._mutex:
             for batch in self._sent.values():
                 self._put_back(batch)
@@ -369,24 +370,24 @@ class InFlight:
             self._note_unsent()
 
     def stored(self, batch: Settlements, counted: int) -> None:
-        """The batch is stored. If not all of it counted, leases ended, and `ready` may be stale."""
+        """Mark a batch as stored. If some of its leases had expired, also release `ready`."""
         with self._mutex:
             self._sent.pop(batch.number, None)
             if counted != len(batch):
                 self._return_ready()
 
     def close(self) -> None:
-        """Claim nothing from now on. Every claim that was made is known here."""
+        """Stop claiming. Claims are created under the mutex, so no claim can follow this call."""
         with self._mutex:
             self.closed = True
             self._acks += self._done
             self._done.clear()
             self._note_unsent()
 
-    # -- time
+    # -- leases and timers
 
     def check_leases(self) -> None:
-        """Release events whose lease has ended, and return those that were `ready` for too long."""
+        """Release events whose lease has expired, and events that were `ready` for too long."""
         now = time.monotonic()
         with self._mutex:
             late = {position: held for position, held in self.held.items() if held.until < now}
@@ -405,12 +406,12 @@ class InFlight:
 
     @property
     def next_lease_end(self) -> float:
-        """When the next lease of a held event ends (monotonic seconds)."""
+        """When the earliest lease of a held event expires (monotonic seconds)."""
         with self._mutex:
             return min([held.until for held in self.held.values()], default=inf)
 
     def return_ready(self) -> None:
-        """Return the events that are not delivered. Their attempt does not count."""
+        """Return undelivered events to the subscription, without counting an attempt."""
         with self._mutex:
             self._return_ready()
 
@@ -422,17 +423,17 @@ class InFlight:
 
     @property
     def empty(self) -> bool:
-        """Whether the consumer holds nothing, as far as it knows."""
+        """Whether the consumer has no ready, held or late events."""
         return not (self.ready or self.held or self._late)
 
     @property
     def next_time(self) -> float:
-        """When there is something to do even if no owner calls (monotonic seconds)."""
+        """When the background sender next has work to do (monotonic seconds)."""
         return min(self.since + self.send_after_s, self.stale_at if self.ready else inf)
 
 
 def _fitting(nacks: list[Nack]) -> int:
-    """How many of these fit into one command."""
+    """Return how many of these nacks fit into one command."""
     characters = 0
     for count, nack in enumerate(nacks[:CLAIM_EVENTS_MAX]):
         characters += len(nack.reason)

@@ -1,4 +1,4 @@
-"""`Consumer`: the events of a persistent subscription, and `Consumer.run`, which handles them.
+"""`Consumer`: delivers the events of a persistent subscription, and runs handlers on them.
 
 Invariant: an event does not count as handled if its handler returned only a coroutine or a
 generator.
@@ -31,7 +31,7 @@ WORKERS_MAX = 1_000
 
 
 def check_run(handler: object, workers: object) -> int:
-    """The number of workers of a run; raises RequestError."""
+    """Validate the arguments of `run` and return the number of workers. Raises RequestError."""
     if not callable(handler):
         raise RequestError(f"handler must be callable, not {handler!r:.60}")
     if _is_any(handler, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
@@ -45,8 +45,8 @@ def check_run(handler: object, workers: object) -> int:
 
 
 def _is_any(handler: object, *kinds: Callable[[Any], bool]) -> bool:
-    """Whether a function, or what is called of an object, is of one of these kinds."""
-    called = getattr(type(handler), "__call__", None)  # noqa: B004  (the method, not whether)
+    """Return True if the handler, or its `__call__` method, satisfies one of the predicates."""
+    called = getattr(type(handler), "__call__", None)  # noqa: B004  (the method itself is needed)
     return any(kind(handler) or kind(called) for kind in kinds)
 
 
@@ -65,7 +65,7 @@ def run(consumer: "Consumer", handler: Handler, workers: int) -> None:
 
 
 class _Unawaited(BaseException):
-    """A handler returned an awaitable. It leaves the event neither acknowledged nor rejected."""
+    """A handler returned an awaitable. This exception leaves the event unsettled."""
 
 
 def _awaits(handler: Handler) -> RequestError:
@@ -87,7 +87,7 @@ def _work(consumer: "Consumer", handler: Handler) -> None:
 
 
 def _work_together(consumer: "Consumer", handler: Handler, count: int) -> None:
-    """The calling thread waits, so a signal reaches it; what ends one worker ends all."""
+    """Run `count` workers until one ends. The calling thread only waits, so signals reach it."""
     errors: list[BaseException] = []
 
     def work() -> None:
@@ -114,9 +114,9 @@ def _work_together(consumer: "Consumer", handler: Handler, count: int) -> None:
 
 
 def thread_gone(owner: Owner) -> bool:
-    """Always False: it is unknown whether a thread that ended had handled its events.
+    """The result is always False, because a thread that ended may not have handled its events.
 
-    So later events of their streams wait until those events are delivered again.
+    Later events of the same streams therefore wait until the thread's events are redelivered.
     """
     return False
 
@@ -125,25 +125,26 @@ _RETRY_FIRST_S, _RETRY_MOST_S = 0.1, 30.0
 
 
 def retry_after_s(attempt: int) -> float:
-    """The delay before a failed event is delivered again.
+    """Return the delay before a failed event is redelivered.
 
-    It doubles after each attempt, so that an outage of a few minutes does not use up the attempts
-    of all events that arrive during it.
+    The delay doubles after each attempt, so that an outage of a few minutes does not use up the
+    attempts of all events that arrive during the outage.
     """
     return min(_RETRY_MOST_S, _RETRY_FIRST_S * 2 ** min(attempt - 1, 20))
 
 
 _PATIENT = 10
-"""The attempt (after nearly a minute) from which on an outage does not count. By default, an event
-is parked when the next one fails."""
+"""From this attempt on (after nearly a minute), failures caused by an outage do not count. By
+default, an event is parked when the following attempt fails."""
 _ALONE_S = 20.0
-"""Of an outage nothing else was handled for so long; else the event itself may be the cause."""
+"""A failure counts as an outage only if no event was handled successfully for this long. Otherwise
+the event itself may be the cause."""
 
 
 class Handling:
-    """A block that handles an event: ack if it ends normally, nack if it raises an exception.
+    """A context manager that acks an event, or nacks it if the block raises an exception.
 
-    The exception is logged and suppressed. The event is delivered again, and the loop continues.
+    The exception is logged and suppressed. The event is redelivered, and the loop continues.
     """
 
     def __init__(self, steps: ConsumerSteps, event: DeliveredEvent) -> None:
@@ -163,12 +164,12 @@ class Handling:
 
 
 def settled(steps: ConsumerSteps, event: DeliveredEvent, error: BaseException | None) -> bool:
-    """Settle an event after its handler ended. Returns whether to suppress `error`."""
+    """Settle an event after its handler has ended. Return True if `error` is to be suppressed."""
     if error is None:
         steps.ack([event])
         steps.handled_at = time.monotonic()
         return False
-    if not isinstance(error, Exception):  # the program ends, or the task: nothing is known
+    if not isinstance(error, Exception):  # an exit or a cancellation: the outcome is unknown
         return False
     logger.warning(
         "handling %r of subscription %r failed in attempt %d",
@@ -189,8 +190,8 @@ def settled(steps: ConsumerSteps, event: DeliveredEvent, error: BaseException | 
 class Consumer(Iterator[DeliveredEvent]):
     """Delivers the events of a persistent subscription at least once. Created by `Store.consume`.
 
-    Settle each event, with `consumer.handling(event)` or with `ack` and `nack`. Threads may share a
-    consumer: no thread gets an event while another thread holds an earlier event of the same
+    Settle each event with `consumer.handling(event)`, or with `ack` and `nack`. Threads may share a
+    consumer: no thread receives an event while another thread holds an earlier event of the same
     stream. Leaving the consumer's `with` block returns unsettled events to the subscription,
     without counting an attempt.
 
@@ -199,17 +200,17 @@ class Consumer(Iterator[DeliveredEvent]):
     """
 
     def __init__(self, store: "StoreBackend", steps: ConsumerSteps, owner: object) -> None:
-        """`owner`: the `Database`. It stays open as long as this is in use."""
+        """`owner` is the `Database`. This reference keeps it open while the consumer is in use."""
         self._store = store
         self._steps = steps
         self._take = steps.take
-        self._owner = owner  # not in the steps: they refer to each other, and would keep it longer
+        self._owner = owner  # not in `steps`, whose reference cycle would keep it alive longer
 
     def __repr__(self) -> str:
         return f"<Consumer of {self._steps.name!r} in {self._store.store_id!r}>"
 
     def _drive(self, steps: Generator[Step, Any, Any], waiter: SyncWaiter) -> Any:
-        """Take the steps on this thread; returns their result."""
+        """Run the steps on this thread and return their result."""
         store = self._store
         try:
             step = next(steps)
@@ -221,7 +222,7 @@ class Consumer(Iterator[DeliveredEvent]):
                         found = store.submit(step.command, step.timeout_s)
                     else:
                         found = waiter.wait(step.timeout_s)
-                except BaseException as error:  # noqa: BLE001  (the steps decide)
+                except BaseException as error:  # noqa: BLE001  (the generator handles it)
                     step = steps.throw(error)
                 else:
                     step = steps.send(found)
@@ -233,7 +234,7 @@ class Consumer(Iterator[DeliveredEvent]):
     def _next(self, timeout_s: float | None) -> DeliveredEvent | None:
         if self._steps.stopped:
             return None
-        owner = current_thread()  # not its number: that of one that ended is used again
+        owner = current_thread()  # not the thread's id, because ids are reused
         event = self._take(owner)
         if event is None:
             waiter = SyncWaiter()
@@ -250,18 +251,18 @@ class Consumer(Iterator[DeliveredEvent]):
         return event
 
     def get(self, timeout: Duration | None = None) -> DeliveredEvent | None:
-        """The next event; None after `timeout` (seconds, None: no limit) or after `stop`.
+        """Return the next event, or None after `timeout` seconds (None: no limit) or `stop`.
 
         The timeout limits the wait for new events. Claiming a stored event may take up to a second
-        longer, if others are writing or another process holds the store.
+        longer, if other writes are queued or another process has locked the store.
         """
         return self._next(wait_s(timeout))
 
     def handling(self, event: DeliveredEvent) -> Handling:
-        """A context manager that settles `event` at the end of its block.
+        """Return a context manager that settles `event` at the end of its block.
 
         If the block ends normally, the event is acknowledged. An exception is logged and
-        suppressed, and the event is delivered again (nack "retry", with the exception as reason)
+        suppressed, and the event is redelivered (nack "retry", with the exception as the reason)
         until its attempts are used up. The delay starts at 0.1 s and doubles each time, up to 30 s.
         While a database or a service is down and no other event can be handled, attempts after the
         tenth do not count.
@@ -272,11 +273,11 @@ class Consumer(Iterator[DeliveredEvent]):
         return Handling(self._steps, self._steps.own(event))
 
     def ack(self, event: DeliveredEvent | Iterable[DeliveredEvent]) -> None:
-        """Acknowledge one or more events. The ack is stored soon; `flush` waits for that."""
+        """Acknowledge one or more events without blocking. `flush` waits until acks are stored."""
         self._steps.ack(event)
 
     def ack_until(self, event: DeliveredEvent) -> None:
-        """Acknowledge this event and all delivered before it, unless another thread holds them."""
+        """Acknowledge all events delivered up to this one, except those held by another thread."""
         self._steps.ack_until(event)
 
     def nack(
@@ -291,15 +292,15 @@ class Consumer(Iterator[DeliveredEvent]):
         self._steps.nack(event, action, reason, delay)
 
     def flush(self) -> None:
-        """Wait until all acks and nacks so far are durable. Raises the error that prevents it."""
+        """Wait until all earlier acks and nacks are durable. Raises an error if storing fails."""
         waiter = SyncWaiter()
         self._drive(self._steps.flush(waiter), waiter)
 
     def run(self, handler: Callable[[DeliveredEvent], Any], *, workers: int = 1) -> None:
-        """Call `handler` with each event until `stop`, in `workers` threads.
+        """Call `handler` for each event, in `workers` threads, until `stop` is called.
 
-        Then unsettled events are returned, as at the end of the consumer's `with` block. Events of
-        one stream are handled one after the other. See `handling` for exceptions.
+        Unsettled events are then returned to the subscription, as at the end of the consumer's
+        `with` block. Events of one stream are handled sequentially. See `handling` for exceptions.
         """
         with self:
             run(self, handler, workers)

@@ -1,4 +1,4 @@
-"""`Database`: the synchronous class of a database."""
+"""`Database`: the synchronous API of a database."""
 
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
@@ -31,11 +31,11 @@ class Database:
         return f"<Database {self._backend}>"
 
     def store(self, store_id: str | None = None, *, types: "EventTypes | None" = None) -> Store:
-        """A store by id, or the default store. It is looked up at the first operation.
+        """Return a handle to a store, or to the default store. The first operation looks it up.
 
-        `types`: the classes of its events, as registered at this call. With them, you can append
-        objects of these classes, and events that you read have a `body`. Raises RequestError with
-        all problems in `types`.
+        `types` holds the event classes; classes registered after this call are ignored. With
+        `types`, you can append objects of these classes, and events that you read have a `body`.
+        Raises a RequestError that lists all problems in `types`.
         """
         name = self._backend.default if store_id is None else check_store_id(store_id)
         self._backend.check()
@@ -51,36 +51,36 @@ class Database:
     ) -> Store:
         """Create a store. When this returns, the store is running and survives a crash.
 
-        `template` supplies the values that are not in `settings`, also when it changes later.
-        `exist_ok`: return an existing store unchanged. Raises StoreAlreadyExists, InvalidStoreId,
-        InvalidConfig, LimitExceeded (`max_stores` of open(config=)).
+        `template` supplies the values that `settings` omits, and later changes to the template also
+        apply. With `exist_ok`, an existing store is returned unchanged. Raises StoreAlreadyExists,
+        InvalidStoreId, InvalidConfig, LimitExceeded (`max_stores` of open(config=)).
         """
         check_bool(exist_ok, "exist_ok")
         self._backend.administer(a.CreateStore(store_id, settings, exist_ok, template))
         return self.store(store_id)
 
     def remove_store(self, store_id: str, *, missing_ok: bool = False, purge: bool = False) -> None:
-        """Remove a store. Its data stays in the trash for the time of its setting `trash_keep`.
+        """Remove a store. Its data stays in the trash for the period set by `trash_keep`.
 
-        `purge`: erase it now and permanently, together with everything in the trash under this id.
-        The nodes of a cluster erase it later, and not completely: see "Personal data". Raises
-        StoreNotFound (unless `missing_ok`), RequestError for the default store.
+        `purge` erases the store immediately and permanently, along with everything in the trash
+        under this id. A cluster's nodes erase it later, and not completely: see "Personal data".
+        Raises StoreNotFound (unless `missing_ok`), and RequestError for the default store.
         """
         check_bool(missing_ok, "missing_ok")
         check_bool(purge, "purge")
         self._backend.administer(a.RemoveStore(store_id, missing_ok, purge))
 
     def recover_store(self, store_id: str, *, as_: str | None = None) -> Store:
-        """Take a store out of the trash, unchanged. `as_` gives it another id.
+        """Recover a store from the trash, unchanged. `as_` recovers it under another id.
 
-        It keeps its incarnation, so its handles, tokens and cursors work again. If the trash has
-        several stores with this id, the one that was removed last is recovered. Raises
+        The store keeps its incarnation, so its handles, tokens and cursors work again. If the trash
+        holds several stores with this id, the most recently removed store is recovered. Raises
         StoreNotFound, StoreAlreadyExists, LimitExceeded (`max_stores`).
         """
         return self.store(self._backend.administer(a.RecoverStore(store_id, as_)))
 
     def trash(self) -> list[TrashedStore]:
-        """The stores that can be recovered, the oldest removal first."""
+        """Return the stores that can be recovered, in order of removal."""
         return self._backend.administer(a.ListTrash())
 
     def list_stores(
@@ -90,30 +90,30 @@ class Database:
         tags: Iterable[str] | None = None,
         system: bool = False,
     ) -> dict[str, StoreInfo]:
-        """The existing stores, sorted by id. `tags`: only stores that have all of these tags."""
+        """Return the stores, sorted by id. With `tags`, a store must have all of these tags."""
         return self._backend.administer(a.ListStores(prefix, tags, system))
 
     def get_store_status(self, store_id: str) -> StoreStatus:
-        """The state of a store in its lifecycle. Raises StoreNotFound."""
+        """Return a store's lifecycle state. Raises StoreNotFound."""
         return self._backend.administer(a.DescribeStore(store_id)).status
 
     def get_store_config(self, store_id: str) -> StoreConfig:
-        """The effective settings of a store, with origins; raises StoreNotFound."""
+        """Return a store's effective settings and the origin of each. Raises StoreNotFound."""
         return self._backend.administer(a.DescribeStore(store_id)).config
 
     def update_store(self, store_id: str, **settings: Unpack[StoreChanges]) -> StoreConfig:
-        """Change settings of a store, durably and in every process. Returns all its settings.
+        """Change a store's settings, durably and in every process. Return all its settings.
 
         None resets a setting to the template's, the server's or the default value. `template`
-        assigns another template (None: no template); the store keeps its own settings. Raises
-        StoreNotFound, InvalidConfig.
+        assigns another template, or no template if it is None; the store keeps its own settings.
+        Raises StoreNotFound, InvalidConfig.
         """
         return self._backend.administer(a.UpdateStore(store_id, settings))
 
     def freeze_store(self, store_id: str) -> None:
-        """Make a store read-only: all other calls raise StoreFrozen, in every process.
+        """Make a store read-only. Writes then raise StoreFrozen, in every process.
 
-        Does nothing if the store is frozen already. Raises StoreNotFound.
+        Does nothing if the store is already frozen. Raises StoreNotFound.
         """
         self._backend.administer(a.SetFrozen(store_id, frozen=True))
 
@@ -125,13 +125,13 @@ class Database:
         """Save settings under a name, for create_store(template=name).
 
         A change applies to the stores that use the template, but their own settings take
-        precedence. Stores that are open here get it now, others before their next command. Raises
-        InvalidConfig.
+        precedence. Stores that are open in this process apply it immediately, other stores before
+        their next command. Raises InvalidConfig.
         """
         self._backend.administer(a.SaveTemplate(name, settings))
 
     def templates(self) -> dict[str, StoreSettings]:
-        """The templates by name, each with its settings."""
+        """Return the settings of each template, keyed by the template's name."""
         return self._backend.administer(a.ListTemplates())
 
     def remove_template(self, name: str) -> None:
@@ -148,17 +148,17 @@ class Database:
         *,
         on_progress: Callable[[int, int], None] | None = None,
     ) -> BackupInfo:
-        """Write the current state of a store into one new file, while others continue to write.
+        """Back up the current state of a store into one new file, while writes continue.
 
         `on_progress` is called with (bytes done, bytes total); if it raises, the backup is aborted.
-        When this returns, the file is complete and durable. After an error, there is no file with
-        this name. Raises StoreNotFound, RequestError (the path exists), DiskFull, Corrupt (the
-        store is damaged).
+        When the call returns, the file is complete and durable. A failed backup leaves no file at
+        `path`. Raises StoreNotFound, RequestError (the path exists), DiskFull, Corrupt (the store
+        is damaged).
         """
         return self._backend.administer(a.BackUpStore(store_id, path), on_progress)
 
     def store_stats(self, store_id: str) -> StoreStats:
-        """The statistics of a store, in constant time. Raises StoreNotFound."""
+        """Return a store's statistics, in constant time. Raises StoreNotFound."""
         return self.store(store_id).stats()
 
     def restore_backup(
@@ -168,12 +168,13 @@ class Database:
         as_: str | None = None,
         on_progress: Callable[[int, int], None] | None = None,
     ) -> Store:
-        """Create a store from a backup, under its old id or another one, with its old settings.
+        """Create a store from a backup, with its original settings. `as_` sets another id.
 
-        The store appears once all its content is verified. Nothing is overwritten; only a default
-        store that was never used is moved to the trash to make room. The store has a new
-        incarnation, so tokens and cursors of the old one raise HistoryChanged. `on_progress` is
-        called with (done, total) bytes; if it raises, the restore is aborted and leaves nothing.
+        The store appears once all its content is verified. Nothing is overwritten, but an unused
+        default store with the same id is moved to the trash. The restored store has a new
+        incarnation, so the original's tokens and cursors raise HistoryChanged. `on_progress` is
+        called with (bytes done, bytes total); if it raises, the restore is aborted and leaves
+        nothing behind.
 
         Raises RequestError, Corrupt, NewerFormat (the file), StoreAlreadyExists, LimitExceeded.
         """
@@ -187,18 +188,21 @@ class Database:
         select: Selector | None = None,
         as_of: int | datetime | None = None,
     ) -> Store:
-        """Create `target` as a copy of the store `source` and its settings, while others write.
+        """Copy the store `source` and its settings to a new store `target`, while writes continue.
 
-        `as_of`: copy the history up to a position or a time (`created`), with its versions,
-        positions and ids. `select`: copy the visible events that match, with their ids, order,
-        `created` and `time`; they get new versions and positions. Both can be combined. Raises
-        StoreNotFound, StoreAlreadyExists, LimitExceeded (`max_stores`), InvalidSelector.
+        `as_of` copies the history up to a position or a time (`created`), and preserves versions,
+        positions and ids. `select` copies the visible events that match; they keep their ids,
+        order, `created` and `time`, but get new versions and positions. You can combine both.
+        Raises StoreNotFound, StoreAlreadyExists, LimitExceeded (`max_stores`), InvalidSelector.
         """
         self._backend.administer(a.CopyStore(source, target, select, as_of))
         return self.store(target)
 
     def audit(self, *, after: int = 0, store_id: str | None = None) -> Iterator[RecordedEvent]:
-        """Lifecycle events after a position: who (metadata "actor"), when, what, from where."""
+        """Iterate over the audit log: the stores' lifecycle events past the position `after`.
+
+        Each event records what was done, when, from where, and by whom (metadata "actor").
+        """
         check_int(after, "after")
         store_id = None if store_id is None else check_store_id(store_id)
         return self._audit(after, store_id)

@@ -1,4 +1,4 @@
-"""`Events` and `Loaded`: what reads return, synchronous."""
+"""`Events` and `Loaded`: the results of synchronous reads."""
 
 from collections.abc import Iterator
 from itertools import chain
@@ -20,9 +20,9 @@ def _pages(read: "Read", page: list[RecordedEvent]) -> Iterator[list[RecordedEve
 
 
 class Events(Iterator[RecordedEvent]):
-    """The events of a read, fetched page by page. Its end was fixed when the read started.
+    """The events of a read, fetched page by page. The read's end is fixed when it starts.
 
-    Between pages it holds neither a connection nor a lock. It is also a context manager.
+    The iterator holds neither a connection nor a lock between pages. It is also a context manager.
     """
 
     def __init__(self, read: "Read") -> None:
@@ -32,20 +32,20 @@ class Events(Iterator[RecordedEvent]):
 
     @property
     def version(self) -> StreamVersion:
-        """The stream's last version when the read started (read of one stream)."""
+        """For a read of one stream: the stream's last version when the read started."""
         return self._read.version
 
     @property
     def head(self) -> int:
-        """The position for `after=` of a condition: the store's head in the read's own snapshot.
+        """The store's head when the read started. Pass it as `after=` of an append condition.
 
-        If `limit` ended the read, it is the last returned position. With `as_of`, `before` or
-        `to_version` it is the end of the read, so a condition sees all later events.
+        If `limit` ended the read, this is the last returned position. With `as_of`, `before` or
+        `to_version`, it is the end of the range read, so that a condition checks all later events.
         """
         return self._read.head
 
     def to_list(self) -> list[RecordedEvent]:
-        """The remaining events, as a list."""
+        """Return the remaining events as a list."""
         return list(self._events)
 
     def first(self) -> RecordedEvent | None:

@@ -1,4 +1,4 @@
-"""`Follower`: a store's events as they come, synchronous."""
+"""`Follower`: a synchronous iterator over a store's existing and new events."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 
 
 class Follower(Iterator[RecordedEvent]):
-    """Stored events after a position, then new ones as they arrive, without gaps or duplicates.
+    """Yields stored events after a position, then new events, without gaps or duplicates.
 
-    Created by `Store.follow`. It waits for new events until `stop()`. Between pages it holds
-    neither a connection nor a lock. Raises StoreRemoved, HistoryChanged or DatabaseClosed if it
-    cannot continue. Use it from one thread at a time, except `stop()`. It is also a context
-    manager.
+    Created by `Store.follow`. A follower waits for new events until `stop()` is called. Between
+    pages it holds neither a connection nor a lock. Raises StoreRemoved, HistoryChanged or
+    DatabaseClosed if it cannot continue. Use it from one thread at a time; only `stop()` is
+    thread-safe. It is also a context manager.
     """
 
     def __init__(
@@ -33,7 +33,7 @@ class Follower(Iterator[RecordedEvent]):
         check_open: Callable[[], None],
         owner: object,
     ) -> None:
-        """`owner`: the `Database`. It stays open as long as this is in use."""
+        """`owner` is the `Database`. This reference keeps it open while the follower is in use."""
         self._store = store
         self._follow = follow
         self._check_open = check_open
@@ -47,12 +47,12 @@ class Follower(Iterator[RecordedEvent]):
 
     @property
     def position(self) -> int:
-        """The last position examined, selected or not: where to resume."""
+        """The position to resume after: the last one examined, whether or not it was selected."""
         return self._follow.position
 
     @property
     def cursor(self) -> Cursor:
-        """Where to resume, including the store's history. Pass it as `after=`."""
+        """The position together with the store's incarnation. Pass it as `after=` to resume."""
         return self._follow.cursor
 
     @property
@@ -62,7 +62,7 @@ class Follower(Iterator[RecordedEvent]):
 
     @property
     def lag(self) -> int:
-        """The number of positions between `position` and the last one known to this process."""
+        """The number of positions between `position` and the head known to this process."""
         return self._follow.lag
 
     def __iter__(self) -> Self:
@@ -75,7 +75,7 @@ class Follower(Iterator[RecordedEvent]):
         return event
 
     def get(self, timeout: Duration | None = None) -> RecordedEvent | None:
-        """The next event; None after `timeout` (seconds, None: no limit) or after `stop`.
+        """Return the next event, or None after `timeout` seconds (None: no limit) or after `stop`.
 
         The timeout limits only the wait for new events. A stored event is always returned, however
         long it takes to skip the events that are not selected.
@@ -88,7 +88,7 @@ class Follower(Iterator[RecordedEvent]):
 
     def _wait_for_one(self, end: float | None) -> RecordedEvent | None:
         follow = self._follow
-        enough: int | None = None  # where the store ended when the time had passed
+        enough: int | None = None  # the store's head when the deadline passed
         while not self._stopped:
             self._check_open()
             follow.check()
@@ -100,7 +100,7 @@ class Follower(Iterator[RecordedEvent]):
                     return event
             if end is not None and time.monotonic() >= end:
                 if enough is None:
-                    # without waiting, nothing notifies it of events of other processes
+                    # only a waiting follower is notified of events from other processes
                     enough = self._store.ask(q.Head(), follow.patience(end))
                     self._store.changes.head.seen(enough)
                 if follow.scanned >= enough:
@@ -110,7 +110,7 @@ class Follower(Iterator[RecordedEvent]):
         return None
 
     def _fetch(self, end: float | None) -> bool:
-        """Fetch the next part; False if the server is away, and there is time to try again."""
+        """Fetch the next part. Return False if the server is unreachable and time remains."""
         query, failures = self._follow.next_part()
         try:
             found = self._store.ask(query, self._follow.patience(end))
@@ -132,7 +132,7 @@ class Follower(Iterator[RecordedEvent]):
             head.discard(self._waiter)
 
     def stop(self) -> None:
-        """End the iteration, after the event in progress. Safe in any thread or signal handler.
+        """End the iteration after the current event. Safe in any thread or signal handler.
 
         Events that were not returned yet are not lost: resume at `cursor`.
         """

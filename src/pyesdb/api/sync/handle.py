@@ -1,4 +1,4 @@
-"""`Store.handle`: the steps of a decision, carried out on the calling thread."""
+"""Runs the steps of `Store.handle` on the calling thread."""
 
 import time
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -23,7 +23,7 @@ def handle(store: Any, order: "Order[S]", deadline: "Deadline") -> "Handled[S]":
         while True:
             try:
                 answer = _carried_out(store, order, step, deadline)
-            except BaseException as error:  # noqa: BLE001  (the steps decide what it means)
+            except BaseException as error:  # noqa: BLE001  (the generator handles the error)
                 step = steps.throw(error)
             else:
                 step = steps.send(answer)
@@ -32,7 +32,7 @@ def handle(store: Any, order: "Order[S]", deadline: "Deadline") -> "Handled[S]":
 
 
 def _carried_out(store: Any, order: "Order[Any]", step: "Step", deadline: "Deadline") -> Any:
-    """The answer of a step."""
+    """Run one step and return its result."""
     from pyesdb.api import decisions
     from pyesdb.deciders import handling as h
 
@@ -84,7 +84,7 @@ def _loaded(store: Any, order: "Order[Any]", step: "Load") -> Any:
 
 
 def _holds(store: Any, order: "Order[Any]", step: "Holds") -> bool:
-    """Deleting a stream drops its snapshots, and hides all that it held."""
+    """Return False if the stream was deleted since the load, which also drops its snapshots."""
     from pyesdb.api.decisions import cut
 
     if step.base >= 0:

@@ -1,4 +1,4 @@
-"""`Store`: the synchronous class of one store, with its persistent subscriptions."""
+"""`Store`: the synchronous API of one store and its persistent subscriptions."""
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -56,27 +56,28 @@ T = TypeVar("T")
 
 
 class StoreCalls:
-    """One store, for callers that wait on their own thread."""
+    """The private helpers through which a synchronous store handle calls its backend."""
 
     def __init__(
         self, database: "DatabaseBackend", store_id: str, types: "Types | None", owner: object
     ) -> None:
-        """`owner`: the `Database`. It stays open as long as one of its stores is in use."""
+        """`owner` is the `Database`. This reference keeps it open while the store is in use."""
         self.id: str = store_id
         self._database = database
         self._types = types
         self._owner = owner
         self._place = database.identity, store_id
-        """Where the events of an append go."""
+        """Identifies the database and the store, to detect events that are appended twice."""
         self._binding: Binding[StoreBackend] = Binding(store_id)
 
     def __repr__(self) -> str:
         return f"<Store {self.id!r}>"
 
     def _store(self, timeout: object = None) -> "StoreBackend":
-        """The running store; raises StoreNotFound, StoreRemoved, StoreStarting.
+        """Return the store's backend. Raises StoreNotFound, StoreRemoved or StoreStarting.
 
-        `timeout`: how long to wait for a store that is being created; None: its setting.
+        `timeout` limits the wait for a store that is being created. None uses the configured
+        timeout.
         """
         binding = self._binding
         found = binding.store
@@ -92,7 +93,7 @@ class StoreCalls:
             raise other from None
 
     def _submit(self, command: "Command", timeout: object = None) -> Outcome:
-        """Store a command and return its outcome; a refusal is raised."""
+        """Submit a command and return its outcome. Raises an error if the command is refused."""
         store = self._binding.store
         if store is None or store.ended is not None:
             self._database.check_writable()
@@ -103,12 +104,12 @@ class StoreCalls:
         return self._store().ask(query)
 
     def _timeout_s(self, timeout: object) -> float:
-        """The timeout of a call in seconds; None: the store's setting."""
+        """Return a call's timeout in seconds. If `timeout` is None, the store's setting applies."""
         store = self._store(timeout)
         return store.timeout_s if timeout is None else timeout_s(timeout)
 
     def _wait(self, consistency: Any, at_least: Any, timeout: Any) -> None:
-        """Wait until the store has what a read needs; raises DeadlineExceeded."""
+        """Wait until the store satisfies `consistency` and `at_least`. Raises DeadlineExceeded."""
         requests.check_consistency(consistency, at_least)
         limit = self._timeout_s(timeout)
         store, end = self._store(), time.monotonic() + limit
@@ -138,9 +139,9 @@ class Subscribing(StoreCalls):
     ) -> SubscriptionInfo:
         """Create a persistent subscription that starts after a position ("end": new events only).
 
-        Repeating the call with the same name, selector and settings changes nothing. With another
-        selector or other settings it raises SubscriptionAlreadyExists, or with `exist_ok` keeps the
-        existing subscription unchanged.
+        Repeating the call with the same name, selector and settings changes nothing. If the
+        selector or the settings differ, the call raises SubscriptionAlreadyExists. With `exist_ok`,
+        it keeps the existing subscription unchanged instead.
         """
         self._submit(requests.save_subscription(name, select, after, exist_ok, settings))
         return self.subscription_info(name)
@@ -148,14 +149,14 @@ class Subscribing(StoreCalls):
     def update_subscription(
         self, name: str, **settings: Unpack[SubscriptionSettings]
     ) -> SubscriptionInfo:
-        """Change the given settings. They apply at once, also to events in flight."""
+        """Change the given settings. They apply immediately, even to events in flight."""
         self._submit(requests.update_subscription(name, settings))
         return self.subscription_info(name)
 
     def remove_subscription(self, name: str, *, missing_ok: bool = False) -> None:
         """Remove a subscription, with its record of events in flight and parked events.
 
-        Its consumers end with SubscriptionRemoved.
+        The subscription's consumers raise SubscriptionRemoved.
         """
         try:
             self._submit(requests.remove_subscription(name))
@@ -164,24 +165,24 @@ class Subscribing(StoreCalls):
                 raise
 
     def reset_subscription(self, name: str, *, after: int | Literal["end"]) -> SubscriptionInfo:
-        """Start again after a position. The record of in-flight and parked events is cleared."""
+        """Restart a subscription after a position, and forget its in-flight and parked events."""
         self._submit(requests.reset_subscription(name, after))
         return self.subscription_info(name)
 
     def subscriptions(self) -> list[SubscriptionInfo]:
-        """All persistent subscriptions, by name."""
+        """Return all persistent subscriptions, sorted by name."""
         return self._ask(q.Subscriptions())
 
     def subscription_info(self, name: str) -> SubscriptionInfo:
-        """The settings and the progress of a subscription. Raises SubscriptionNotFound."""
+        """Return a subscription's settings and progress. Raises SubscriptionNotFound."""
         name = requests.check_subscription(name)
         return self._ask(q.SubscriptionNamed(name))
 
     def consume(self, name: str, *, window: int | None = None) -> "Consumer":
-        """Create a consumer. Any number of consumers share the events, in threads and processes.
+        """Create a consumer. A subscription's consumers share its events, even across processes.
 
-        `window`: the most events that this consumer may hold, never more than the window of the
-        subscription.
+        `window` is the maximum number of events that this consumer may hold. The subscription's
+        window caps it.
         """
         from pyesdb.api.consuming.consumer import ConsumerSteps
         from pyesdb.api.sync.consumer import Consumer, thread_gone
@@ -196,7 +197,7 @@ class Subscribing(StoreCalls):
     def parked(
         self, name: str, *, after: int = 0, limit: int | None = None
     ) -> Iterator[ParkedEvent]:
-        """The parked events past the position `after`, in order of position."""
+        """Iterate over the parked events past the position `after`, in order of position."""
         name, after, limit = requests.check_parked(name, after, limit)
         self.subscription_info(name)
         return self._parked(name, after, limit)
@@ -212,14 +213,14 @@ class Subscribing(StoreCalls):
             left = None if left is None else left - len(page)
 
     def replay_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
-        """Deliver parked events again, in order, starting at attempt 1. Returns their number.
+        """Redeliver parked events in order, starting at attempt 1, and return their count.
 
         If `positions` is None, all parked events are replayed.
         """
         return self._unpark(Unparking(name, positions, replay=True))
 
     def discard_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
-        """Discard parked events, which unblocks the events after them. Returns their number."""
+        """Discard parked events, which unblocks the events after them. Return the count."""
         return self._unpark(Unparking(name, positions, replay=False))
 
     def _unpark(self, unparking: Unparking) -> int:
@@ -250,10 +251,10 @@ class Store(Subscribing):
         If the store was opened with `types`, you can also append objects of registered classes. If
         `stream` is None, the events belong to no stream.
 
-        `expected`: the version that the stream must have, or a StreamState. `condition`: no
-        matching event may exist (DCB). `command_id`: makes it safe to repeat the call for 15
-        minutes. `tracking`: (source, position); the position must increase with each append, and
-        its record never expires.
+        `expected` is the version that the stream must have, or a StreamState. `condition` refuses
+        the append if a matching event exists (DCB). `command_id` makes it safe to repeat the call
+        for 15 minutes. `tracking` is a (source, position) pair. The position must increase with
+        each append, and its record never expires.
 
         Raises WrongExpectedVersion, ConditionFailed, TrackingConflict, LimitExceeded, InvalidEvent,
         DeadlineExceeded (nothing was stored), OutcomeUnknown.
@@ -280,9 +281,9 @@ class Store(Subscribing):
         tracking: tuple[str, int] | None = None,
         timeout: Duration | None = None,
     ) -> AppendManyResult:
-        """Append to several streams in one transaction; each stream at most once.
+        """Append to several streams in one transaction. Each stream may appear only once.
 
-        Raises what `append` raises; then nothing is stored in any of the streams.
+        Raises the same errors as `append`. If one append is refused, no stream is changed.
         """
         place, parts = self._place, appending.appends_of(appends)
         command = appending.append_many(place, parts, condition, command_id, tracking, self._types)
@@ -296,18 +297,18 @@ class Store(Subscribing):
     def outcome(
         self, command_id: UUID
     ) -> AppendResult | AppendManyResult | Literal["not applied"] | None:
-        """The outcome of an append: its result, "not applied" if it was refused, None if unknown.
+        """Return an append's result, "not applied" if it was refused, or None if it is unknown.
 
-        None means that nothing is recorded. The append may still arrive until 120 s after the call,
-        or its record is older than the setting `dedup_window`. A result has no stream name ("") if
-        the stream was deleted and scavenged since, which erases its name, or if an empty append
-        named a stream that did not exist.
+        None means that no outcome is recorded. Either the append has not arrived (it can arrive up
+        to 120 s after the call), or its record is older than the `dedup_window` setting. A result's
+        stream name is "" if the stream has since been deleted and scavenged, which erases its name,
+        or if an empty append named a stream that did not exist.
         """
         found = self._ask(q.CommandOutcome(check_uuid(command_id, "command_id").bytes))
         return appending.recorded(found, self._binding.last.token(found.applied))
 
     def tracked(self, source: str) -> int | None:
-        """The position recorded by `append(tracking=(source, position))`."""
+        """Return the last position recorded by `append(tracking=(source, position))`, or None."""
         return self._ask(q.TrackedPosition(check_label(source, "source")))
 
     # -- reading
@@ -326,10 +327,10 @@ class Store(Subscribing):
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
     ) -> Events:
-        """Events of a stream, versions `from_version` to `to_version` inclusive.
+        """Read a stream's events, from `from_version` to `to_version` inclusive.
 
-        `as_of`: read the stream as it was at a position or time. Raises StreamNotFound,
-        StreamDeleted, StreamTombstoned; with `missing_ok`, the result is empty instead.
+        `as_of` reads the stream as it was at a position or time. Raises StreamNotFound,
+        StreamDeleted or StreamTombstoned. With `missing_ok`, the result is empty instead.
         """
         if consistency != "local" or at_least is not None or timeout is not None:
             self._wait(consistency, at_least, timeout)
@@ -358,7 +359,7 @@ class Store(Subscribing):
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
     ) -> Events:
-        """Events of the store in order of position: `after` < position < `before`."""
+        """Read the store's events in order of position, where `after` < position < `before`."""
         if consistency != "local" or at_least is not None or timeout is not None:
             self._wait(consistency, at_least, timeout)
         query = requests.read_all(
@@ -367,11 +368,11 @@ class Store(Subscribing):
         return Events(self._store().read(query))
 
     def version(self, stream: str) -> StreamVersion:
-        """A stream's last version; NO_STREAM if it is missing, deleted or tombstoned."""
+        """Return a stream's last version, or NO_STREAM if it is missing, deleted or tombstoned."""
         return self._ask(q.LastVersion(check_stream(stream)))
 
     def exists(self, stream: str) -> bool:
-        """True if `read(stream)` would succeed."""
+        """Return True if `read(stream)` would succeed."""
         return self.version(stream) is not StreamState.NO_STREAM
 
     def streams(
@@ -382,7 +383,7 @@ class Store(Subscribing):
         limit: int | None = None,
         system: bool = False,
     ) -> Iterator[str]:
-        """Names of the streams that exist, in order of code points."""
+        """Iterate over the names of the existing streams, sorted by code point."""
         query = requests.stream_names(prefix, after, limit, system=system)
         self._store()
         return self._streams(query, limit)
@@ -397,7 +398,10 @@ class Store(Subscribing):
             query = replace(query, after=following)
 
     def stream_info(self, stream: str) -> StreamInfo:
-        """A stream's versions, state and retention, deleted or not; raises StreamNotFound."""
+        """Return a stream's versions, state and retention, even if the stream is deleted.
+
+        Raises StreamNotFound.
+        """
         return self._ask(q.StreamDetails(check_stream(stream)))
 
     # -- deleting and retention
@@ -441,8 +445,9 @@ class Store(Subscribing):
     ) -> StreamInfo:
         """Change the retention and the custom metadata of a stream.
 
-        An omitted argument keeps its value, and None clears it. `max_age` is seconds or a
-        timedelta, counted from `created`. `max_count` is a number of events.
+        An omitted argument leaves the stored value unchanged, and None clears it. `max_age` is in
+        seconds or a timedelta, measured from each event's `created`. `max_count` is a number of
+        events.
         """
         self._submit(requests.stream_metadata(stream, max_age, max_count, custom))
         return self.stream_info(stream)
@@ -453,13 +458,13 @@ class Store(Subscribing):
         on_progress: Callable[[int, int], None] | None = None,
         rewrite: bool | None = None,
     ) -> ScavengeResult:
-        """Remove hidden events and free their space, while others continue to use the store.
+        """Remove hidden events and free their space, while the store stays in use.
 
-        Progress is (done, total) events. `rewrite`: whether the file is rewritten at the end, so
-        that no trace of removed events is left in it; writers wait for about a second per 100 MB.
-        By default this happens if at most 64 MiB are left. A larger file keeps traces until a call
-        with `rewrite=True`, and the result has `erased=False`. In a cluster, `erased` is always
-        False.
+        `on_progress` is called with (events done, events total). `rewrite` controls whether the
+        file is rewritten at the end, which erases all traces of the removed events and blocks
+        writers for about a second per 100 MB. By default, the file is rewritten if at most 64 MiB
+        remain. A larger file keeps the traces until a call with `rewrite=True`, and the result has
+        `erased=False`. In a cluster, `erased` is always False.
         """
         self._database.check_writable()
         check_progress(on_progress)
@@ -481,27 +486,27 @@ class Store(Subscribing):
         return requests.snapshotted(command, self._submit(command))
 
     def read_snapshot(self, source: str, stream: str, version: int | None = None) -> Snapshot:
-        """The snapshot at a version, or the newest; raises SnapshotNotFound."""
+        """Return the snapshot at `version`, or the newest snapshot. Raises SnapshotNotFound."""
         return self._ask(requests.snapshot_at(source, stream, version))
 
     def list_snapshots(
         self, source: str | None = None, stream: str | None = None
     ) -> list[Snapshot]:
-        """The snapshots, sorted by stream, source and version."""
+        """Return the snapshots, sorted by stream, source and version."""
         return self._ask(requests.snapshots(source, stream))
 
     def delete_snapshot(self, source: str, stream: str, version: int | None = None) -> None:
-        """Delete one snapshot, or all of a source and stream. Raises SnapshotNotFound."""
+        """Delete one version, or all snapshots of a source and stream. Raises SnapshotNotFound."""
         self._submit(requests.snapshot_deletion(source, stream, version))
 
     def load(
         self, stream: str, *, source: str | None = None, to_version: int | None = None
     ) -> Loaded:
-        """The newest snapshot of `source` and the events after it; without source, all events.
+        """Load the newest snapshot of `source` and the events after it.
 
-        A missing stream is empty and has the version NO_STREAM, so a new aggregate is not an error.
-        A snapshot is ignored if the events directly after it are hidden, because retention must not
-        cause a gap.
+        Without `source`, all events are loaded. A missing stream loads as empty, with the version
+        NO_STREAM, so a new aggregate is not an error. A snapshot is ignored if the events directly
+        after it are hidden, because retention must not cause a gap.
         """
         newest = requests.snapshot_to_load(stream, source, to_version)
         snapshot = None if newest is None else self._ask(newest)
@@ -511,7 +516,7 @@ class Store(Subscribing):
             now = None if newest is None or snapshot is None else self._ask(newest)
             if now == snapshot:
                 return Loaded(snapshot, events)
-            snapshot = now  # deleted or cut in between: these events are not behind that snapshot
+            snapshot = now  # the stream was deleted or truncated meanwhile, so read it again
 
     # -- deciding
 
@@ -528,21 +533,22 @@ class Store(Subscribing):
     ) -> "Handled[S]":
         """Load a state, decide on it, and append the decided events if the state is still current.
 
-        `target` is a stream, guarded by its version. Or it is a selector of types, tags and
-        streams, guarded by a condition (DCB); then the events belong to no stream. `decide(state)`
-        returns None, an event, or an iterable of events. Use `Append` objects for another stream.
+        `target` is either a stream, guarded by its version, or a selector of types, tags and
+        streams, guarded by a condition (DCB). With a selector, the new events belong to no stream.
+        `decide(state)` returns None, an event, or an iterable of events. To write to another
+        stream, return `Append` objects.
 
-        After a concurrent write, the state is loaded and `decide` is called again, until the
+        After a concurrent write, the state is reloaded and `decide` is called again, until the
         deadline or up to `retries` times. Then WrongExpectedVersion or ConditionFailed is raised.
 
-        `snapshot_every`: store a snapshot of a stream after this many events since the last one.
-        `command_id`: a repeated call with this id stores nothing, and returns the first result with
-        the current state. `timeout` applies to the whole call.
+        `snapshot_every` stores a snapshot once the stream has this many events since its last
+        snapshot. If a call is repeated with the same `command_id`, it stores nothing and returns
+        the first result with the current state. `timeout` applies to the whole call.
 
         An exception in `decide` propagates, and nothing is stored (StopIteration becomes a
         RuntimeError). The same is true if `evolve` fails for a stored event. If `evolve` fails for
-        an event that was just decided, the decision is stored, and a note on the exception says so.
-        Raises what `append` raises, and InvalidEvent for an event that cannot be decoded as its
+        a newly decided event, the decision is stored, and a note on the exception says so. Raises
+        the same errors as `append`, and InvalidEvent for an event that cannot be decoded as its
         registered class.
         """
         from pyesdb.api.decisions import Deadline, order_of
@@ -559,16 +565,16 @@ class Store(Subscribing):
         after: int | Cursor | Literal["end"] = 0,
         system: bool = False,
     ) -> Follower:
-        """One iterator over the stored events after a position, then new events as they arrive.
+        """Iterate over the stored events after a position, then over new events as they arrive.
 
-        `after`: a position, the `cursor` of an earlier follower, or "end" for new events only.
-        Raises HistoryChanged for a cursor of another history of the store, or past its end.
+        `after` is a position, the `cursor` of an earlier follower, or "end" for new events only.
+        Raises HistoryChanged if the cursor belongs to another history or is past the store's end.
         """
         selector, system = requests.selected(select), check_bool(system, "system")
         store = self._store()
         start = requests.position_after(after, store.store_id, store.incarnation)
         head = store.ask(q.Head())
-        if is_past(after, head):  # this node may only be late
+        if is_past(after, head):  # this node may just be lagging
             store.catch_up(store.timeout_s)
             head = store.ask(q.Head())
             check_not_past(after, head, store.store_id)
@@ -576,20 +582,20 @@ class Store(Subscribing):
         return Follower(store, state, self._database.check, self._owner)
 
     def stats(self) -> StoreStats:
-        """The statistics of this store, in constant time."""
+        """Return this store's statistics, in constant time."""
         return self._ask(q.Statistics())
 
     def verify(self, *, on_progress: Callable[[int, int], None] | None = None) -> VerifyResult:
         """Check the file's pages, history, counters and indexes, while the store is in use.
 
-        It only reads. Damage is reported in the result, never raised. Progress is (done, total)
-        steps.
+        The check changes nothing. Damage is reported in the result, never raised. `on_progress` is
+        called with (steps done, steps total).
         """
         check_progress(on_progress)
         return self._store().run(a.Verify(), on_progress)
 
     def info(self) -> StoreInfo:
-        """This store's status, settings, incarnation."""
+        """Return this store's status, settings and incarnation."""
         self._store()
         try:
             return self._binding.checked(self._database.administer(a.DescribeStore(self.id)))
