@@ -118,7 +118,7 @@ def check_grant(
                 "characters, ? for one"
             )
     if unknown := wanted.difference(RIGHTS):
-        raise RequestError(f"there is no right {min(map(str, unknown))!r:.80}: use {_words()}")
+        raise RequestError(f"unknown right {min(map(str, unknown))!r:.80}: use {_words()}")
     if not wanted or not patterns or len(patterns) > _PATTERNS_MAX:
         raise RequestError(f"a token needs 1-{_PATTERNS_MAX} store patterns and at least one right")
     if "admin" in wanted and "*" not in patterns:

@@ -251,7 +251,9 @@ def own_texts(raw: bytes, new: NewId) -> Row:
             "JSON"
         )
     if (cells.text("data") or "").startswith(("b'", 'b"')):
-        raise pyesdb.InvalidEvent("data is bytes in Python's printed form: decode the column first")
+        raise pyesdb.InvalidEvent(
+            "data is a Python bytes literal (b'...'): decode the column first"
+        )
     cells.needed("stream")
     return _own_row(_from_database(cells, "text"), new)
 

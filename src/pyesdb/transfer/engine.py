@@ -110,7 +110,7 @@ class Writer:
         if recorded > self.recorded:
             raise pyesdb.TrackingConflict(
                 f"another import of {self.source!r} is running and has stored up to {recorded}: "
-                "wait until it ends, then repeat this import; each event is stored once",
+                "repeat this import when the other one has ended; no event is stored twice",
                 source=self.source,
                 position=self.recorded,
                 recorded=recorded,

@@ -54,7 +54,7 @@ def import_events(
                     name = source_id or supply.names[0]
                     raise conflict(name, store.tracked(name) or 0, _CHANGED) from None
         again()
-    raise AssertionError("a thorough import is never unproven")
+    raise AssertionError("unreachable: an import with thorough=True cannot raise Unproven")
 
 
 _CHANGED = "its first events are different now, or there are fewer"

@@ -222,7 +222,7 @@ BAD_CSV = {
         "stream,type,data\ns,T,{'a': None}\n",
         "line 2: data is text .* json.dumps",
     ),
-    "bytes of Python": ("stream,type,data\ns,T,b'a'\n", "line 2: data is bytes"),
+    "bytes of Python": ("stream,type,data\ns,T,b'a'\n", "line 2: data is a Python bytes literal"),
     "an open quote": ('stream,type,data\ns,T,"{\n', "a quoted field has no closing quote"),
     "a row that was cut": ("stream,type,data\ns,T", "its last row is incomplete"),
     "another table": ("name,price\ntea,3\n", "line 1: not a file of events: it begins with 'name"),
