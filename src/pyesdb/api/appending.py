@@ -95,7 +95,7 @@ def append_many(
 def _with_ids(part: c.StreamAppend, place: Place, events: Any, *, same: bool) -> c.StreamAppend:
     """Return `part` with its final event ids. An event that was appended before gets a new id.
 
-    `same` means that the call detects duplicates by other means, so its events keep their ids.
+    If `same` is true, the call detects duplicates in another way, so all events keep their ids.
     """
     records = take(_listed(events), part.events, place, same=same)
     if records is part.events:
@@ -104,7 +104,10 @@ def _with_ids(part: c.StreamAppend, place: Place, events: Any, *, same: bool) ->
 
 
 def failed(store: Store, command: c.AppendEvents, events: list[Any]) -> None:
-    """Record a failed append, so that a retry with the same `events` (per part) reuses the ids."""
+    """Record a failed append, so that a retry with the same events reuses their ids.
+
+    `events` has one item for each part of the append.
+    """
     for part, given in zip(command.appends, events, strict=True):
         give_back(_listed(given), part.events, (store, part.stream))
 

@@ -51,10 +51,13 @@ class ReadPosition(Protocol):
 
 
 class Read(ReadPosition, Protocol):
-    """A read in progress. `open` fixes where it ends."""
+    """A read in progress. `open` determines where the read ends."""
 
     def open(self) -> list[RecordedEvent]:
-        """Fix the read's end and return the first page, which is empty only if the read is over."""
+        """Determine where the read ends, and return the first page.
+
+        The page is empty only if the read is finished.
+        """
         ...
 
     def next_page(self) -> list[RecordedEvent]:
@@ -66,7 +69,7 @@ class AsyncRead(ReadPosition, Protocol):
     """See `Read`. A page may be empty before the read is over, so that other tasks can run."""
 
     def begin(self) -> Awaitable[list[RecordedEvent]]:
-        """Fix the read's end and return the first page."""
+        """Determine where the read ends, and return the first page."""
         ...
 
     def piece(self) -> Awaitable[list[RecordedEvent]]:
@@ -103,7 +106,10 @@ class RunningStore(Protocol):
         ...
 
     def token(self, applied: int = 0) -> Token:
-        """Return a token for the last log entry that this process has seen, at least `applied`."""
+        """Return a consistency token for the last log entry that this process has seen.
+
+        If `applied` is later, the token refers to that entry.
+        """
         ...
 
     def post(self, command: Command, on_answer: OnAnswer) -> None:
@@ -199,8 +205,8 @@ class DatabaseBackend(OpenDatabase, Protocol):
     def find(self, store_id: str, types: Types | None, timeout_s: float | None) -> StoreBackend:
         """Look up a running store by id. Raises StoreNotFound, StoreFailed or StoreStarting.
 
-        Events read through the result have their bodies decoded with `types`. `timeout_s` limits
-        the wait for a store that is being created. None uses the configured timeout.
+        The returned store decodes event bodies with `types`. `timeout_s` limits the wait for a
+        store that is being created. None uses the configured timeout.
         """
         ...
 

@@ -43,7 +43,7 @@ class Binding(Generic[S]):
         return info
 
     def _check_history(self) -> None:
-        """Raise HistoryChanged if the server has lost the history of this handle.
+        """Raise HistoryChanged if the server no longer has the store history that this handle saw.
 
         The incarnation does not reveal this, because an older copy has the same incarnation.
         """

@@ -1,4 +1,4 @@
-"""Shared by both `handle` methods: validates arguments, and turns a decision into an append."""
+"""Validates the arguments of both `handle` methods, and turns a decision into an append."""
 
 import time
 from collections.abc import Callable
@@ -55,8 +55,9 @@ def order_of(
 
 
 def decided(decide: Callable[[S], Any], state: S) -> Any:
-    """Call `decide`. As in a generator, StopIteration becomes a RuntimeError, because it would
-    otherwise end the steps of `handle`.
+    """Call `decide`, and convert a StopIteration into a RuntimeError, as generators do.
+
+    A StopIteration would otherwise end the steps of `handle`.
     """
     try:
         return decide(state)
@@ -131,7 +132,7 @@ def proposal(
 
 
 def _others(order: Order[Any], events: list[Any], stream: str | None, store: Store) -> list[Any]:
-    """Assign new ids to events that were appended before, as when `decide` returns a constant.
+    """Assign new ids to events that were appended before, for example constant events.
 
     The ids are derived from the command id, so that a repeated call has identical content.
     """
@@ -145,9 +146,10 @@ def _others(order: Order[Any], events: list[Any], stream: str | None, store: Sto
 
 
 def _guarded(item: Append, stream: str | None, at: Any) -> Append:
-    """Guard an Append to the target stream with the version that the decision was based on.
+    """Make an Append to the target stream expect the version that the decision was based on.
 
-    That version replaces ANY, and EXISTS if the stream exists. Other expectations are kept.
+    That version replaces ANY. It also replaces EXISTS if the stream exists. Other expectations are
+    kept.
     """
     if stream is None or item.stream != stream:
         return item
@@ -161,13 +163,16 @@ def _position(at: StreamVersion) -> int:
 
 
 def cut(info: StreamInfo, config: StoreConfig) -> bool:
-    """Return True if the stream has reached its `max_count`, which explains its hidden events."""
+    """Return True if the stream has reached its `max_count`, so that retention hides events."""
     most = config.max_count if info.max_count is None else info.max_count
     return most is not None and info.count >= most
 
 
 def stored_span(order: Order[Any], result: Result) -> dict[str, Any] | None:
-    """Return the `read_all` arguments that reread the target's new events, or None without any."""
+    """Return the `read_all` arguments that reread the events just appended to the target.
+
+    Return None if no events were appended to it.
+    """
     target = order.target
     if isinstance(target, Selector):
         parts = result.results if isinstance(result, AppendManyResult) else (result,)

@@ -28,12 +28,18 @@ def passed(end: float | None) -> bool:
 
 
 def is_past(after: object, head: int) -> bool:
-    """Return True if `after` is a cursor past the head. A plain position may be in the future."""
+    """Return True if `after` is a cursor past the head.
+
+    A plain position past the head is allowed.
+    """
     return isinstance(after, Cursor) and after.position > head
 
 
 def check_not_past(after: object, head: int, store_id: str) -> None:
-    """Raise HistoryChanged for a cursor past `head`, which must come from an up-to-date replica."""
+    """Raise HistoryChanged if a cursor is past `head`.
+
+    `head` must come from an up-to-date replica.
+    """
     if is_past(after, head):
         raise HistoryChanged(
             f"Cursor {after} is past the end of store {store_id!r}, which is at position {head}. "
@@ -82,7 +88,7 @@ class Following:
 
     @property
     def behind(self) -> bool:
-        """Whether the next part may have events."""
+        """Whether the store may have events that were not fetched yet."""
         changes = self.store.changes
         return changes.head.position > self.scanned or changes.failures != self._failures
 
@@ -101,7 +107,10 @@ class Following:
         return query, self.store.changes.failures
 
     def put(self, found: q.Examined, failures: int) -> None:
-        """Store a query's result. It may have no events even if more remain (see `behind`)."""
+        """Record a query's result.
+
+        The result may be empty although later parts of the store have events (see `behind`).
+        """
         self.store.changes.head.seen(found.position)
         self.outage.over()
         # nothing is called from here on, so no signal handler can interrupt these assignments
@@ -113,7 +122,7 @@ class Following:
 
     @property
     def position(self) -> int:
-        """The last examined position up to which all selected events have been returned."""
+        """The position to resume after. Every selected event up to it has been returned."""
         if self._next < len(self._events):
             return self._events[self._next].position - 1
         return self.scanned

@@ -1,4 +1,4 @@
-"""Builds commands and queries from a call's arguments. The caller does this without any lock."""
+"""Builds commands and queries from a call's arguments, in the caller and without any lock."""
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime
@@ -41,7 +41,7 @@ def truncate(stream: object, before_version: object) -> c.TruncateStream:
 
 
 def _kept(stream: object) -> str:
-    """Check that users may set this stream's retention: it is a user stream or `EVENTS`."""
+    """Check that users may set this stream's retention. Only user streams and `EVENTS` qualify."""
     return EVENTS if stream == EVENTS else check_target(stream)
 
 

@@ -1,6 +1,7 @@
 """Lets followers and consumers wait indefinitely for a server that is unreachable.
 
-The client logs a lost connection once, not per follower or consumer. A directory has no outages.
+The client logs a lost connection once, not per follower or consumer. A database opened from a
+directory has no outages.
 """
 
 from __future__ import annotations

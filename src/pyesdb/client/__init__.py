@@ -1,1 +1,1 @@
-"""The backend for a server: the public classes use it through `pyesdb.open("pyesdb://host")`."""
+"""The backend that connects the public classes to a server: `pyesdb.open("pyesdb://host")`."""

@@ -17,8 +17,10 @@ PORT = 2115
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _OPTIONS = ("tls", "tls_ca", "consistency", "spread", "path")
 _SECRET_AS_HOST = re.compile(r"pyesdb_[\w-]{30}|[\w+=-]{64}")
-"""Matches a token, even if truncated, or a cluster secret. A DNS label has at most 63
-characters."""
+"""Matches a token (even a truncated one) or a cluster secret in place of a host name.
+
+A DNS label has at most 63 characters.
+"""
 
 
 class Address(NamedTuple):
@@ -35,7 +37,7 @@ class Address(NamedTuple):
     linearizable: bool = False
     """Whether every read sees everything that was stored before it, on any node."""
     spread: bool = True
-    """Whether the calls of each store go to its home node, instead of all to the first host."""
+    """If True, each store's calls go to its home node. If False, all go to the first host."""
     path: str = ""
     """The path prefix under which a proxy or an application mounts the server, like "/events"."""
     token_file: str | None = None
@@ -138,7 +140,10 @@ def _host(place: str) -> tuple[str, int]:
 
 
 def _token(in_address: str) -> tuple[Secret, str | None]:
-    """Return the token from the address, PYESDB_TOKEN or PYESDB_TOKEN_FILE, and its file if any."""
+    """Return the token, and the path of its file if it has one.
+
+    The token comes from the address, PYESDB_TOKEN or PYESDB_TOKEN_FILE.
+    """
     if token := check_token(unquote(in_address.removeprefix(":")), "the address"):
         return token, None
     if os.environ.get("PYESDB_TOKEN"):

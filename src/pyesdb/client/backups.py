@@ -1,4 +1,4 @@
-"""Backup and restore through a server. The paths are the client's, and files are sent in parts.
+"""Backs up and restores through a server. Paths refer to the client; files are sent in parts.
 
 A part whose answer was lost is requested or sent again, so transfers survive a lost connection.
 On a fast connection several parts are in flight at once, because each needs a round trip.
@@ -52,8 +52,10 @@ if TYPE_CHECKING:
 
 
 _AT_ONCE, _QUICK_S = 4, 0.25
-"""`_AT_ONCE` parts are in flight, as long as each part takes less than `_QUICK_S`. On a slow
-connection, several parts would share the bandwidth and might miss their deadlines."""
+"""`_AT_ONCE` parts are kept in flight while each part takes less than `_QUICK_S`.
+
+On a slow connection, several parts would share the bandwidth and might miss their deadlines.
+"""
 _OWN = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
 """The entries of a database's directory."""
 
@@ -84,7 +86,8 @@ def back_up(
     """Ask the server to write a backup, and download it into a new file.
 
     `own` allows a path inside a data directory, for a file that this database itself needs.
-    The first half of the progress covers the writing, and the second half the download.
+    Progress reaches 50 % when the server has written the backup, and 100 % when the download is
+    complete.
     """
     if not own:
         check_store_id(wanted.store_id)

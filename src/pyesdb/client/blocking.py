@@ -36,16 +36,22 @@ OPEN_AFTER = 50
 _OPEN_S, _AGAIN_S = 2.0, 60.0
 """The timeout for opening the connection, and the pause before a retry after a failure."""
 _OPEN_SHARE = 0.25
-"""The fraction of a call's timeout that opening may use. If it fails, the link needs the rest."""
+"""The fraction of a call's timeout that may be spent on opening this connection.
+
+If opening fails, the link needs the remaining time to send the call.
+"""
 _IDLE_S = 15.0
 """A connection that was idle for longer is not reused. The server starts to ping after 20 seconds,
 and closes a connection that does not answer."""
 _LOOK_S = 1.0
 """How often a waiting caller checks whether the link is still connected."""
 _STALLED_S = 2.0
-"""A follower's or consumer's query continues past its deadline until it stalls for this long."""
+"""Past its deadline, a follower's or consumer's query fails only if it stalls for this long."""
 _ALIVE_S = 5.0
-"""How often a pong is sent while a long message arrives, because that message delays the pings."""
+"""How often a pong is sent while a long message arrives.
+
+The server's pings are queued after that message.
+"""
 _BINARY, _PING, _PONG = 0x82, 0x89, 0x8A
 
 
@@ -88,7 +94,10 @@ class BlockingConnection:
         """Whether only the beginning of a frame was sent."""
 
     def call(self, sent: OutgoingCall) -> Value | None:
-        """Make a call, or return None if the link must. Raises LostError or the server's error."""
+        """Make a call on this connection, or return None if the caller must use the link.
+
+        Raises LostError or the server's error.
+        """
         if self._link.busy or not self._mutex.acquire(blocking=False):
             self._alone = 0
             return None
@@ -163,7 +172,10 @@ class BlockingConnection:
     # -- the connection
 
     def _open(self, now: float, timeout_s: float) -> bool:
-        """Connect if enough consecutive calls would have benefited. Return True if connected."""
+        """Connect once enough consecutive calls could have used this connection.
+
+        Return True if connected.
+        """
         self._alone += 1
         if self._alone <= OPEN_AFTER or now < self._not_before or self._closed:
             return False

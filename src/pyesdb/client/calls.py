@@ -146,7 +146,10 @@ async def call_async(
 async def on_worker(
     connection: RemoteConnection, work: Callable[[OnProgress], T], on_progress: OnProgress | None
 ) -> T:
-    """Run `work(told)` on another thread. If this call is cancelled, `told` raises an error."""
+    """Run `work(told)` on another thread.
+
+    `told` is the progress callback; it raises an error once this call is cancelled.
+    """
     check_progress(on_progress)
     cancelled = threading.Event()
 

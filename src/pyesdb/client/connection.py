@@ -33,18 +33,21 @@ OnDone = Callable[[bytes, int, PyesdbError | None], None]
 _encode = msgspec.msgpack.encode
 _WATCH_S = 120.0
 SEEN_MAX = 100_000
-"""The number of stores without handles for which a client remembers its last seen entry."""
+"""The maximum number of stores for which a client remembers the last seen log entry.
+
+The limit matters only for stores without handles, because a handle keeps its own reference.
+"""
 
 
 @dataclass(slots=True)
 class Seen:
-    """A store's last log entry that a server has reported. No read may see an older state."""
+    """The last log entry of a store that a server has reported. No read may see an older state."""
 
     entry: int = 0
 
 
 class Known:
-    """The client's state for one history of a store, shared by all handles of that history."""
+    """The client's state for one history of a store. All handles that saw this history share it."""
 
     def __init__(
         self,
@@ -76,12 +79,15 @@ class Known:
         return tuple(self.changes.groups.numbers())
 
     def saw(self, position: int, event_id: bytes) -> None:
-        """Record the newest event seen. A race is harmless: both events belong to this history."""
+        """Record the newest event seen.
+
+        A race between two threads is harmless, because both events belong to this history.
+        """
         if position > self._newest[0]:
             self._newest = position, event_id
 
     def check_database(self, welcome: m.Welcome) -> None:
-        """End this history if the server now serves a different database."""
+        """Invalidate this history if the server now serves a different database."""
         if self.welcome is not None and self.welcome.database != welcome.database:
             self.end(
                 HistoryChanged(
@@ -103,7 +109,7 @@ class Known:
         return m.Mark(head, position, event_id) if head else None
 
     def end(self, error: PyesdbError) -> None:
-        """End this history with an error, and wake all waiters."""
+        """Invalidate this history with an error, and wake all waiters."""
         if isinstance(error, HistoryChanged):
             self.seen.entry = 0  # new handles must not wait for entries that are lost
         self.ended = self.ended or error
@@ -135,7 +141,10 @@ class RemoteConnection:
         self.blocking: dict[Link, BlockingConnection] = {}
         """The blocking connection of each link. Empty for an asynchronous client."""
         self.check_thread: Callable[[], None] | None = None
-        """Called before a thread waits for an answer, if the links' loop can be blocked."""
+        """Called before a thread waits for an answer.
+
+        Set only if the links' event loop can be blocked.
+        """
 
         def link_to(hosts: Address) -> Link:
             return Link(hosts, running, self._changed, self._connected, self._ended, caller)
@@ -147,7 +156,10 @@ class RemoteConnection:
         _open.add(self)
         self._known: WeakValueDictionary[tuple[str, int], Known] = WeakValueDictionary()
         self._seen: OrderedDict[tuple[str, int], Seen] = OrderedDict()
-        """These entries outlive the handles, because many programs create a handle per call."""
+        """The last seen log entry of each store.
+
+        Entries are kept after the handles are gone, because many programs create a handle per call.
+        """
 
     def call(
         self,
@@ -199,7 +211,7 @@ class RemoteConnection:
             return known
 
     def known_of(self, store_id: str) -> list[Known]:
-        """Return the histories of a store id for which this client has handles."""
+        """Return this client's state for each history of a store id that still has handles."""
         with self._mutex:
             return [known for known in self._known.values() if known.store_id == store_id]
 

@@ -56,8 +56,10 @@ _OPEN_MIN_S = 1.0
 _LONG_S = 24 * 3600.0
 _found = msgspec.msgpack.Decoder(m.Found)
 _READS = Audit, DescribeStore, ListStores, ListTemplates, ListTokens, ListTrash
-"""Requests that read the catalog. Requests about nodes are omitted: they must not need a
-majority."""
+"""Requests that read the catalog.
+
+Requests about nodes are omitted, because they must work without a majority.
+"""
 
 
 class RemoteDatabase:
@@ -66,7 +68,10 @@ class RemoteDatabase:
     def __init__(
         self, connection: RemoteConnection, timeout_s: float | None, *, read_only: bool
     ) -> None:
-        """If `timeout_s` is None, store calls use the store's timeout, other calls the default."""
+        """If `timeout_s` is None, calls on a store use that store's timeout.
+
+        Other calls then use the default timeout.
+        """
         self.connection = connection
         welcome = connection.link.welcome
         if welcome is None:
@@ -261,7 +266,10 @@ class AsyncRemoteDatabase(RemoteDatabase):
     _closed = False
 
     def check(self) -> None:
-        """Raise DatabaseClosed or Forked. If only the loop ended, calls raise WrongEventLoop."""
+        """Raise DatabaseClosed or Forked if the database cannot be used.
+
+        An ended event loop is not reported here; calls then raise WrongEventLoop.
+        """
         link = self.connection.link
         if link.ended is not None and (self._closed or link.forked or not link.loop.is_closed()):
             link.check()

@@ -70,7 +70,7 @@ class Dialer:
         self._file_problem = ""
         """Why the last read of the token file returned no token."""
         self._left_over = Secret("")
-        """A local token that the server has refused. A killed server left its token file behind."""
+        """A local token that the server has refused. A killed server left the file behind."""
         self._refusal: PyesdbError | None = None
         """The last refusal of a handshake."""
         self._proxied: WeakSet[WebSocket] = WeakSet()
@@ -128,7 +128,10 @@ class Dialer:
     async def _handshake(
         self, endpoint: _Endpoint, host: str, port: int, connect_s: float
     ) -> WebSocket | PyesdbError:
-        """Make one attempt. Errors are returned, so that the library's error is not chained."""
+        """Try the handshake once.
+
+        Errors are returned instead of raised, so that they are not chained to the library's error.
+        """
         from websockets.asyncio.client import connect
         from websockets.exceptions import InvalidMessage, InvalidProxy, InvalidStatus
 

@@ -26,8 +26,10 @@ if TYPE_CHECKING:
 STORES_MAX = 100_000
 """The maximum number of cached homes. At this limit, stores without handles are evicted."""
 ASK_AGAIN_S = 60.0
-"""How often the home of a store without handles is refreshed, because the nodes may have
-changed."""
+"""How often the home of a store without handles is looked up again.
+
+The nodes may have changed in the meantime.
+"""
 
 
 @dataclass(slots=True)
@@ -39,7 +41,10 @@ class _Home:
 
 
 class Homes:
-    """A client's links. `link_to(address)` creates a link; `used()` lists stores with handles."""
+    """A client's links, one for each host.
+
+    `link_to(address)` creates a link, and `used()` returns the ids of the stores that have handles.
+    """
 
     def __init__(
         self,
@@ -61,14 +66,17 @@ class Homes:
         return self.links[0] if found is None else found.link
 
     def knows(self, store_id: str, incarnation: int | None = None) -> bool:
-        """Return True if the store's home is cached (for `incarnation`), or there is one link."""
+        """True if the store's home is cached (for `incarnation`), or if there is only one link."""
         found = self._by_store.get(store_id)
         if found is None:
             return len(self.links) == 1
         return incarnation is None or incarnation <= found.incarnation
 
     def is_due(self, store_id: str) -> bool:
-        """Return True if the store's home should be refreshed, at most once per interval."""
+        """Return True if the store's home should be looked up again.
+
+        This happens at most once per `ASK_AGAIN_S`.
+        """
         found = self._by_store.get(store_id)
         if found is None or (now := time.monotonic()) < found.due:
             return False
@@ -81,9 +89,9 @@ class Homes:
             self._by_store.pop(store_id, None)
 
     def settle(self, store_id: str, incarnation: int, host: int | None) -> Link:
-        """Cache the home that a node has chosen (a host's index), unless the store has a home.
+        """Cache the home that a node has chosen, unless the store already has a home.
 
-        Return the store's link.
+        `host` is an index into the address's hosts. Return the store's link.
         """
         link = self.links[0]
         if host is not None and 0 <= host < len(self.links):

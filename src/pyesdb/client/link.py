@@ -78,7 +78,7 @@ class OutgoingCall(NamedTuple):
     applied: int = 0
     """The store's last log entry that this client has seen."""
     about: str = ""
-    """The store whose home must answer this request."""
+    """The id of the store whose home node must answer this request."""
     follows: bool = False
     """Whether this is a query that a follower or consumer retries after a failure. Its deadline is
     extended while long messages arrive; otherwise no attempt would succeed on a slow network."""
@@ -126,7 +126,7 @@ class PendingCall:
         self.late = False
         """Whether a `Cancel` was sent, because the deadline passed or the caller cancelled."""
         self.doubtful = False
-        """Whether the call was sent on an earlier connection, so it may have been executed."""
+        """Whether the call was sent on an earlier connection. If so, it may have been executed."""
 
     @property
     def changes(self) -> bool:
@@ -138,8 +138,8 @@ class Link:
     """Sends calls and matches their answers. `reconnector` supplies the network connections.
 
     `on_changed` receives each `Changed`, and `on_connected` runs after each connect. `on_ended`
-    runs when the link is closed, or when the server refuses it permanently. With `caller`, a node
-    uses the link on behalf of a client, and the link does not reconnect.
+    runs when the link is closed, or when the server refuses it permanently. If `caller` is given, a
+    node uses the link to forward that client's calls, and the link does not reconnect.
     """
 
     def __init__(

@@ -113,7 +113,7 @@ def _running_loop() -> asyncio.AbstractEventLoop | None:
 
 
 class _GreenLoop(asyncio.SelectorEventLoop):
-    """A loop that never switches to another greenlet while it counts as running."""
+    """An event loop that never switches to another greenlet while asyncio sees it as running."""
 
     def __init__(self) -> None:
         self._outside = _OutsideSelector(self.stop)
@@ -144,7 +144,10 @@ class _GreenLoop(asyncio.SelectorEventLoop):
 
 
 class _OutsideSelector(selectors.BaseSelector):
-    """Stops its loop instead of blocking. `wait` then blocks for the timeout that the loop set."""
+    """A selector that stops its loop instead of blocking.
+
+    `wait` then blocks outside the loop, for the timeout that the loop requested.
+    """
 
     def __init__(self, stop_loop: Callable[[], None]) -> None:
         self._real = selectors.DefaultSelector()

@@ -1,7 +1,8 @@
 """Moves a link from a partitioned node to a node that can reach more of the cluster.
 
-The link stays until such a node exists, so reads continue while the cluster has no majority. A link
-whose first host is the home of some stores returns to that host once it has recovered.
+The link stays on its node until a better node exists, so reads continue while the cluster has no
+majority. If the link's first host is the home of a store, the link returns to that host once the
+host has recovered.
 """
 
 from __future__ import annotations
@@ -20,8 +21,10 @@ PAUSE_S, PAUSE_MAX_S = 1.5, 30.0
 """The pause before other nodes are probed; it doubles each time. The first pause is long enough for
 all nodes to notice that a node has stopped."""
 HOME_S = 10.0
-"""How often the home is probed. It must pass two probes in a row, which gives it time to catch
-up."""
+"""How often the home node is probed.
+
+The link returns after two successful probes in a row, which gives the node time to catch up.
+"""
 
 
 class Moving:
@@ -111,7 +114,10 @@ class Moving:
 
     @contextmanager
     def postponed(self) -> Generator[None]:
-        """Stay on the current node during a transfer, because it holds the file. Thread-safe."""
+        """Postpone moves during a transfer, because the current node holds the file.
+
+        Thread-safe.
+        """
         self._transfers.append(None)
         try:
             yield

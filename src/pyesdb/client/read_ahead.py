@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pyesdb.model.queries import ReadState
 
 AFTER_PAGES = 3
-"""Shorter reads fetch each page on demand, because many callers stop after the first events."""
+"""Prefetching begins after this many pages, because many callers stop after the first events."""
 
 
 class _Asked:
@@ -65,7 +65,7 @@ class ReadAhead:
         self._next: _Asked | None = None
 
     def call(self, sent: OutgoingCall, done: OnDone) -> Callable[[], None]:
-        """Request a page, like `RemoteConnection.call`, but use a prefetched page that matches."""
+        """Request a page, like `RemoteConnection.call`. Use the prefetched page if it matches."""
         self._connection.link.check()
         early, self._next = self._next, None
         give = partial(self._give, done)

@@ -52,7 +52,7 @@ class Calls(Protocol):
 class Reconnector:
     """Opens one network connection after another, and attaches each to `calls`.
 
-    With `caller`, it never reconnects, because another node can answer the forwarded calls.
+    If `caller` is given, it never reconnects, because another node can answer the forwarded calls.
     """
 
     def __init__(self, address: Address, calls: Calls, caller: m.ForwardedClient | None) -> None:
@@ -73,11 +73,14 @@ class Reconnector:
         """Whether the application has cancelled `task`, and no new task is running yet."""
         self._started: asyncio.Future[None] = calls.loop.create_future()
         self._share_s = float("inf")
-        """Each host's share of the timeout of the first connection."""
+        """How much of the first connection's timeout each host may use."""
         self._next_host = 0
         self._is_further = False
-        """Whether this is an additional link of its client. A refusal ends only the first link,
-        because an additional link may reach a node that has not received a new token yet."""
+        """Whether this is one of the client's additional links, and not its first link.
+
+        A refusal ends only the first link, because an additional link may reach a node that has not
+        received a new token yet.
+        """
         self._skips_pause = False
         self._reported = -_OFTEN_S
         """When a lost connection was last logged."""
@@ -97,7 +100,7 @@ class Reconnector:
             self._started.result()
 
     def start_further(self) -> None:
-        """Connect an additional link in the background. Calls wait as after a lost connection."""
+        """Connect an additional link in the background. Calls are queued until it is connected."""
         self._is_further = True
         self._started.set_result(None)
         self._begin()
@@ -111,7 +114,8 @@ class Reconnector:
     def switch_to(self, place: Place, cause: PyesdbError | None = None) -> bool:
         """Drop the connection and try `place` next. Return False if there is no connection.
 
-        With a cause, the switch counts as a lost connection: it is logged, and a pause follows.
+        If a cause is given, the switch counts as a lost connection: it is logged, and a pause
+        follows.
         """
         if self.socket is None:
             return False

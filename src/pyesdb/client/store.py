@@ -35,8 +35,11 @@ JOB_S = 30 * 24 * 3600.0
 _position = itemgetter(3)
 _WITH_EVENTS = q.Page, q.Examined, q.PollResult
 _FROM_ANY_COPY = q.ContinueRead, q.Progress, q.Head, q.Examine, q.EventsAt, q.Poll
-"""Queries that need not be linearizable. A read's first page fixes its end, and followers and
-consumers receive every event in order, however far their node lags."""
+"""Queries that need not be linearizable.
+
+The first page of a read fixes where the read ends. Followers and consumers receive every event in
+order, however far their node lags.
+"""
 _FOLLOWING = frozenset((q.Examine, q.EventsAt, q.Poll))
 """Queries that followers and consumers retry until answered; see `OutgoingCall.follows`."""
 
@@ -59,7 +62,10 @@ class RemoteStore:
         return self.known.ended or self.connection.link.ended
 
     def token(self, applied: int = 0) -> Token:
-        """Return a token for the last log entry that this client has seen, at least `applied`."""
+        """Return a consistency token for the last log entry that this client has seen.
+
+        If `applied` is later, the token refers to that entry.
+        """
         return Token(self.incarnation, max(applied, self.known.seen.entry))
 
     def is_away(self, error: BaseException) -> bool:
@@ -170,7 +176,7 @@ class RemoteStore:
             self.known.saw(answer.scanned, answer.scanned_id)
 
     def _result(self, job: Job[T], value: Value) -> T:
-        """Decode a job's result. Correct `erased`, which nodes of older releases wrongly set."""
+        """Decode a job's result, and correct `erased`, which older nodes set wrongly."""
         found, welcome = self._answer(job, value), self.connection.link.welcome
         if isinstance(found, ScavengeResult) and found.erased and welcome and welcome.shared:
             return replace(found, erased=False, kept_by_cluster=True)
@@ -247,7 +253,10 @@ class PagedRead(_Position[SyncRemoteStore]):
     """A synchronous read."""
 
     def open(self) -> list[RecordedEvent]:
-        """Fix the read's end and return the first page, which is empty only if the read is over."""
+        """Determine where the read ends, and return the first page.
+
+        The page is empty only if the read is finished.
+        """
         found = self._take(self._store.ask(self._next()))
         return found if found or self.over else self.next_page()
 
@@ -263,7 +272,7 @@ class AsyncPagedRead(_Position["AsyncRemoteStore"]):
     """An asynchronous read."""
 
     async def begin(self) -> list[RecordedEvent]:
-        """Fix the read's end and return the first page."""
+        """Determine where the read ends, and return the first page."""
         return self._take(await self._store.ask(self._next()))
 
     async def piece(self) -> list[RecordedEvent]:

@@ -18,17 +18,26 @@ from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, binary
 
 BytesLike = bytes | bytearray | memoryview
 TICK_S = 0.5
-"""Silence is counted in ticks, because a program that blocks its event loop receives nothing."""
+"""The length of a tick.
+
+Silence is counted in ticks instead of clock time, because a program receives nothing while it
+blocks its event loop.
+"""
 KEEPALIVE_TICKS, DEAD_TICKS = 10, 30
-"""The ping interval, and the silence after which a server is abandoned. The pings also show the
-server that the client is alive while the client receives a long message."""
+"""The ticks between pings, and the silent ticks after which the client abandons a server.
+
+While the client receives a long message, the pings also show the server that the client is alive.
+"""
 PING_TICKS, SILENT_TICKS = 2, 8
-"""The same two limits while calls are waiting that another node could answer."""
+"""The ping interval and silence limit, in ticks, if another node could answer waiting calls."""
 STALLED_S = 2.0
 """A message counts as stalled if no part of it has arrived for this long."""
 TICK_BYTES = 16 << 10
-"""The bytes that a slow network carries per tick. Calls sent before a ping delay the ping, and
-older servers send nothing while they receive a long message."""
+"""How many bytes a slow network is assumed to carry per tick.
+
+A ping is delayed by the calls sent before it, and older servers send nothing while they receive a
+long message.
+"""
 
 
 class WebSocket(ClientConnection):
@@ -41,7 +50,7 @@ class WebSocket(ClientConnection):
         super().__init__(*arguments, **options)
         self.on_message: Callable[[BytesLike], bool] | None = None
         self._begun: list[BytesLike] = []
-        """The frames received so far of a message that a proxy has fragmented."""
+        """The frames received so far, if a proxy has fragmented the current message."""
         self._incoming = Frames(masked=False)
         self._heard = False
         """Whether something was received since the last tick."""

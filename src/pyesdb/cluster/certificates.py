@@ -14,7 +14,10 @@ from pyesdb.telemetry.log import logger
 from pyesdb.wire.certificates import Checked, check_for_nodes, expiry_warning, has_expired
 
 RETRY_S = 10.0
-"""How often to recheck refused files. A certificate may have been refused as not yet valid."""
+"""How often to recheck rejected TLS files.
+
+A certificate that was not yet valid may become valid.
+"""
 
 
 class Tls(NamedTuple):
@@ -53,7 +56,7 @@ def certificate_warnings(states: Mapping[str, CertificateState]) -> Iterator[str
 
 
 class CheckedCopy:
-    """A validated copy of a node's certificate, key and authority, which its nats-server reads.
+    """A validated copy of a node's certificate, key and CA file, for its nats-server to read.
 
     The server rereads these files at every restart and configuration reload. If it read the
     operator's files directly, it could load a certificate that the node has refused.

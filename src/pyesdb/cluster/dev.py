@@ -1,7 +1,7 @@
 """A cluster whose nodes all run on this machine, each as a `pyesdb serve` with its own directory.
 
 cluster.json  the nodes and their ports
-secret        what they share
+secret        the cluster secret
 a/, a.log     the directory of node a, and its log
 """
 
@@ -42,7 +42,7 @@ class Plan(msgspec.Struct):
     """The content of cluster.json."""
 
     ports: dict[str, tuple[int, int]]
-    """The two ports of each node: for clients, and for the logs."""
+    """The two ports of each node: the client port and the log server's port."""
 
 
 class _Error(msgspec.Struct):
@@ -144,7 +144,7 @@ class LocalCluster:
                 )
 
     def kill(self, node: LocalNode) -> None:
-        """Kill a node and its log server at once, like a power cut of their machine."""
+        """Kill a node and its log server at the same time, as a power failure would."""
         servers = node.log_servers()
         node.process.kill()  # first, or the node would restart its log server
         for pid in servers:

@@ -186,7 +186,10 @@ def _watch_clock(checks: Checks, heartbeats: Heartbeats, moving: MovingLogs) -> 
 
 
 def _check_settings(config: Config | None) -> None:
-    """Refuse settings that a cluster cannot honor: encryption, and any durability except fsync."""
+    """Refuse the settings that a cluster does not support.
+
+    These are encryption, and any durability except fsync.
+    """
     settings = load(config, os.environ)
     if settings.encryption is not None:
         raise InvalidConfig(

@@ -80,7 +80,7 @@ def cluster_of(
 ) -> Cluster:
     """Validate the arguments and return a `Cluster`; raises RequestError.
 
-    `replicas`: None means three, or one in a cluster of one node.
+    If `replicas` is None, it defaults to 3, or to 1 in a single-node cluster.
     """
     _check_name("cluster", name)
     _check_name("node", node)
@@ -171,9 +171,9 @@ def in_url(host: str) -> str:
 def listen_host(host: str) -> str:
     """Return the address to listen on: `host` itself, if it is an address of this machine.
 
-    Otherwise the node listens on all addresses. This applies behind NAT, and to a host name, which
-    may resolve to loopback here but to a network address elsewhere. IPv6 is included if the other
-    nodes need it.
+    Otherwise the node listens on all addresses. That is the case behind NAT. It is also the case
+    for a host name, which may resolve to loopback here but to a network address elsewhere. IPv6 is
+    included if the other nodes need it.
     """
     if host == "localhost":
         return host

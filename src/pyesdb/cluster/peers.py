@@ -29,7 +29,7 @@ T = TypeVar("T")
 _TIMEOUT_S = 15.0
 _POLL_S = 0.05
 _LEFT_ALONE = 3
-"""After a failed request, a node is skipped for this multiple of the request's duration."""
+"""After a failed request, a node is skipped for this many times as long as the request took."""
 SILENT = f"it does not answer: {Remedy.START_NODE}"
 
 
@@ -57,7 +57,9 @@ class Peers:
         self._closed = False
 
     def ask(self, member: Member, request: Request[T], timeout_s: float = _TIMEOUT_S) -> T:
-        """Send a short request to another node. Raises Unavailable, or the error that it answers.
+        """Send a short request to another node.
+
+        Raises Unavailable, or the error that the node returns.
 
         A node that is down is skipped for a while, so that it does not cause a timeout for every
         store.
@@ -100,8 +102,9 @@ class Peers:
     def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
         """True if every other node in `hosts` keeps a replica with all entries of `copy`.
 
-        Each node must confirm that its placement assigns it the store. A node that was started with
-        a different node list may be about to delete its replica.
+        Each node must confirm that, by its own placement, it should keep the store. Otherwise the
+        replica does not count: a node that was started with a different node list may be about to
+        delete its replica.
         """
         wanted = ListCopies(copy.store_id, durable=True, marks=True)
         for member in self._cluster.others:
@@ -180,7 +183,8 @@ class Peers:
         """Return the addresses of the other nodes, in the order in which to try them for a store.
 
         All nodes use the same order, so that clients of different nodes reach the same replica.
-        Nodes that should not keep the store come last, because they may still have a replica.
+        Nodes that should not keep the store are listed last; they are included because they may
+        still have a replica.
         """
         hosts = () if incarnation is None else self._placement.hosts(incarnation)
         last = len(hosts)

@@ -4,9 +4,9 @@ Every node computes the same placement from the node names (rendezvous hashing) 
 catalog. Adding or removing a node moves only the replicas that this node gains or loses. Every node
 keeps a replica of the catalog.
 
-Invariant: a store's next replica goes to a zone with the fewest replicas of that store, among the
-zones that have a free node. A node without a zone counts as its own zone, so in a cluster without
-zones the hash alone decides.
+Invariant: each further replica of a store goes to the zone with the fewest replicas of that store.
+Only zones with a free node are considered. A node without a zone counts as its own zone, so in a
+cluster without zones the hash alone decides.
 """
 
 from collections import Counter
@@ -96,7 +96,7 @@ class Placement:
         return tuple(sorted(nodes, key=turns.__getitem__))
 
     def _zone_of(self, node: str) -> str:
-        """Return a node's zone as messages name it. A node without a zone is its own zone."""
+        """Return a node's zone as it appears in messages. A node without a zone is its own zone."""
         zone = self.rules.zones.get(node)
         return f"zone {zone}" if zone else f"node {node}"
 

@@ -71,7 +71,7 @@ def replacing(store_id: str, node: str) -> str:
 
 
 def without_advice(error: str) -> str:
-    """Remove the advice from a replica's error, because it applies only to unreplicated stores.
+    """Remove the advice from a replica's error message, because it is wrong for a cluster.
 
     Restoring a backup over a cluster's store would discard the newer events on all nodes.
     """

@@ -34,7 +34,7 @@ class App:
                 "A server needs a local directory, not an address. Open the database by its path."
             )
         self.database = database
-        """Keeps the database open, because an unreferenced database is closed."""
+        """This reference keeps the database open: a garbage-collected database is closed."""
         self.service = Service(backend, options)
         self._health = Health(self.service.shared)
 

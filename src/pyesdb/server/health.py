@@ -1,6 +1,7 @@
 """Reports whether a server can answer its clients, for load balancers and supervisors.
 
-The check needs no token, so its answer names no store and it runs at most once per second.
+Anyone can request the check without a token. Therefore the answer names no store, and the check
+runs at most once per second.
 """
 
 from __future__ import annotations
@@ -60,7 +61,10 @@ class Health:
         return check
 
     def _examine(self) -> str:
-        """Check the directory and the catalog. Runs on the query pool, to wait as a query would."""
+        """Check the directory and the catalog.
+
+        This runs on the query pool, so that it sees the same delays as a query.
+        """
         node = self._shared.database.node
         try:
             if not node.layout.file(SYSTEM).exists():

@@ -1,8 +1,8 @@
 """The server's listening socket, which limits the number of unauthenticated connections.
 
 A connection is unauthenticated until its token is accepted. If too many are unauthenticated, the
-oldest is closed. A flood therefore displaces its own connections, because a client with a token
-authenticates within milliseconds. No connection needs a timer.
+oldest is closed. A client with a token authenticates within milliseconds, so a connection flood
+displaces only its own connections. No connection needs a timer.
 """
 
 from __future__ import annotations

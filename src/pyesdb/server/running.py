@@ -112,7 +112,7 @@ class _Uvicorn(uvicorn.Server):
         asyncio.get_running_loop().call_later(WARN_EVERY_S, self._warn, certificate)
 
     def _reload(self) -> None:
-        """Reload the certificate on SIGHUP. Supervisors also send it to servers without TLS."""
+        """Reload the certificate on SIGHUP. Supervisors also send SIGHUP to servers without TLS."""
         if self._certificate is not None:
             self._certificate.reload()
 
@@ -138,6 +138,7 @@ def configured(application: App, listener: Listener) -> uvicorn.Config:
 def _receive_on_the_heap() -> None:
     """Keep glibc from mapping and unmapping the 256 KB buffer that asyncio allocates per message.
 
-    glibc does that until a large block has been freed once. The cost is 10 % of a small call.
+    glibc stops doing so once a large block has been freed. The mapping accounts for 10 % of the
+    cost of a small call.
     """
     bytearray(1 << 20)

@@ -1,4 +1,4 @@
-"""The certificate of a running server, which SIGHUP replaces."""
+"""Holds the TLS certificate of a running server, and reloads it on SIGHUP."""
 
 import ssl
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from pyesdb.wire.certificates import Checked, expiry_warning
 
 
 class _Switch(ssl.SSLContext):
-    """A context that delegates each new connection to the current context.
+    """A TLS context that delegates each new connection to the most recently loaded context.
 
     A listening socket cannot change its context, and a context keeps one certificate per key type.
     After a change of key type, a reused context would therefore still offer the old certificate.

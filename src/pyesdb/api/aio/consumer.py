@@ -22,7 +22,11 @@ if TYPE_CHECKING:
 
 
 def task_gone(owner: Owner) -> bool:
-    """Return True if the task is done. Like a `wait_for` task, it has then passed its event on."""
+    """Return True if the task is done.
+
+    A finished task is assumed to have passed its event to another task, as the task created by
+    `wait_for` does.
+    """
     return not isinstance(owner, asyncio.Task) or owner.done()
 
 
@@ -129,7 +133,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         return event
 
     async def get(self, timeout: Duration | None = None) -> DeliveredEvent | None:
-        """See `Consumer.get`. If cancelled, no event is lost: the next call returns it."""
+        """See `Consumer.get`. If the call is cancelled, the next call returns the event."""
         return await self._next(wait_s(timeout))
 
     def handling(self, event: DeliveredEvent) -> AsyncHandling:

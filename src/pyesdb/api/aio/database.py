@@ -36,7 +36,7 @@ class AsyncDatabase:
     def store(
         self, store_id: str | None = None, *, types: "EventTypes | None" = None
     ) -> AsyncStore:
-        """See `Database.store`; not awaited."""
+        """See `Database.store`. Call it without `await`."""
         name = self._backend.default if store_id is None else check_store_id(store_id)
         self._backend.check()
         return AsyncStore(self._backend, name, resolved(types), self)
@@ -138,7 +138,8 @@ class AsyncDatabase:
     ) -> AsyncStore:
         """See `Database.restore_backup`; `on_progress` is called on another thread.
 
-        Cancelling aborts the restore, unless it is too late to keep the store from appearing.
+        Cancelling aborts the restore, unless the restore is too far along; the store is then still
+        created.
         """
         return self.store(await self._backend.administer(a.RestoreBackup(path, as_), on_progress))
 
@@ -155,7 +156,7 @@ class AsyncDatabase:
         return self.store(target)
 
     def audit(self, *, after: int = 0, store_id: str | None = None) -> AsyncIterator[RecordedEvent]:
-        """See `Database.audit`; not awaited."""
+        """See `Database.audit`. Call it without `await`."""
         check_int(after, "after")
         return self._audit(after, None if store_id is None else check_store_id(store_id))
 

@@ -95,7 +95,10 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         return not read.over or self._coming is not None
 
     async def _fetch(self, read: "AsyncRead") -> list[RecordedEvent]:
-        """Fetch the next page, which may be empty. After a cancellation, the next call gets it."""
+        """Fetch the next page, which may be empty.
+
+        If this call is cancelled, the next call returns that page.
+        """
         coming = self._coming
         if coming is None:
             coming = self._coming = asyncio.ensure_future(read.piece())

@@ -22,7 +22,11 @@ Started = tuple["AsyncStoreBackend", Following]
 
 
 class AsyncFollower(AsyncIterator[RecordedEvent]):
-    """See `Follower`. It starts, and resolves "end", when it is entered or first read."""
+    """See `Follower`.
+
+    It starts when it is entered or first read. `after="end"` refers to the end of the store at that
+    moment.
+    """
 
     def __init__(
         self,
@@ -75,7 +79,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         return event
 
     async def get(self, timeout: Duration | None = None) -> RecordedEvent | None:
-        """See `Follower.get`. If cancelled, no event is lost: the next call returns it."""
+        """See `Follower.get`. If the call is cancelled, the next call returns the event."""
         limit = wait_s(timeout)
         return await self._get(None if limit is None else self._loop.check().time() + limit)
 
@@ -121,7 +125,10 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         return None
 
     async def _fill(self, store: "AsyncStoreBackend", follow: Following, end: float | None) -> None:
-        """Fetch the next part. If the caller is cancelled, the next call awaits the same fetch."""
+        """Fetch the next range of events.
+
+        If the caller is cancelled, the next call awaits the same fetch.
+        """
         filling = self._filling
         if filling is None:
             filling = self._filling = asyncio.ensure_future(_fetch(store, follow, end))
@@ -178,6 +185,9 @@ async def _fetch(store: "AsyncStoreBackend", follow: Following, end: float | Non
 
 
 def _retrieve(filling: asyncio.Future[Part]) -> None:
-    """Mark a fetch's error as retrieved, in case no caller is waiting. The next call raises it."""
+    """Mark a fetch's error as retrieved, so that asyncio does not log it if no caller is waiting.
+
+    The next call raises the error.
+    """
     if not filling.cancelled():
         filling.exception()

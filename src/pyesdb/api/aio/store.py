@@ -172,7 +172,10 @@ class AsyncSubscribing(AsyncStoreCalls):
         return await self._ask(q.SubscriptionNamed(name))
 
     def consume(self, name: str, *, window: int | None = None) -> AsyncConsumer:
-        """See `Store.consume`; not awaited. The consumer starts when entered or first read."""
+        """See `Store.consume`.
+
+        Call it without `await`; the consumer starts when it is entered or first read.
+        """
         name, share = requests.check_subscription(name), check_share(window)
         self._database.check_writable()
 
@@ -291,7 +294,10 @@ class AsyncStore(AsyncSubscribing):
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
     ) -> AsyncEvents:
-        """See `Store.read`; not awaited. The read starts when it is entered or iterated."""
+        """See `Store.read`.
+
+        Call it without `await`; the read starts when it is entered or iterated.
+        """
         return AsyncEvents(
             lambda: self._read(
                 (consistency, at_least, timeout),
@@ -321,7 +327,10 @@ class AsyncStore(AsyncSubscribing):
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
     ) -> AsyncEvents:
-        """See `Store.read_all`; not awaited. The read starts when it is entered or iterated."""
+        """See `Store.read_all`.
+
+        Call it without `await`; the read starts when it is entered or iterated.
+        """
         return AsyncEvents(
             lambda: self._read(
                 (consistency, at_least, timeout),
@@ -357,7 +366,7 @@ class AsyncStore(AsyncSubscribing):
         limit: int | None = None,
         system: bool = False,
     ) -> AsyncIterator[str]:
-        """See `Store.streams`; not awaited."""
+        """See `Store.streams`. Call it without `await`."""
         return self._streams(prefix, after, limit, system=system)
 
     async def _streams(
@@ -499,7 +508,10 @@ class AsyncStore(AsyncSubscribing):
         after: int | Cursor | Literal["end"] = 0,
         system: bool = False,
     ) -> AsyncFollower:
-        """See `Store.follow`; not awaited. The follower starts when it is entered or first read."""
+        """See `Store.follow`.
+
+        Call it without `await`; the follower starts when it is entered or first read.
+        """
 
         async def start() -> "tuple[AsyncStoreBackend, Following]":
             selector, all_streams = requests.selected(select), check_bool(system, "system")

@@ -1,4 +1,4 @@
-"""Sends a consumer's acks and nacks promptly, even while its handler runs and it makes no calls.
+"""Sends a consumer's acks and nacks promptly, even while the consumer is busy in a handler.
 
 The process-wide timer queues the command without blocking. The answer arrives on another thread.
 
@@ -29,8 +29,10 @@ RETRY_S, RETRY_MAX_S = 1.0, 10.0
 _POLL_S = 0.01
 
 FAR_S = 5.0
-"""The timer is never set further ahead than this. The work may be obsolete by then, which lets the
-timer's thread exit earlier."""
+"""The timer is never set further ahead than this.
+
+If the work has become unnecessary by then, the timer's thread can exit early.
+"""
 
 
 class BackgroundSender:
@@ -104,11 +106,11 @@ class BackgroundSender:
         self.arm()
 
     def leave(self) -> None:
-        """Send the remaining acks and nacks in the background, then record a clean departure.
+        """Send the remaining acks and nacks in the background, then record that the consumer left.
 
-        This neither blocks nor takes the lock of `InFlight`, because a task may be garbage
-        collected while its thread holds that lock. Batches in flight are resent. Retries continue
-        until the leases have expired.
+        This neither blocks nor takes the lock of `InFlight`, because the garbage collector may call
+        it, by finalizing a task, while the same thread holds that lock. Batches in flight are
+        resent. Retries continue until the leases have expired.
         """
         if self.stopped:
             return

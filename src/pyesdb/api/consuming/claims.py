@@ -50,7 +50,7 @@ awaits it. Both send the result back to the generator."""
 Steps = Generator[Step, Any, Any]
 
 _EXPIRED_S = 150.0
-"""A command that is still unrecorded this long after its creation will never be stored."""
+"""If a command has no recorded outcome this long after its creation, it will never be stored."""
 
 
 class PageSize:
@@ -75,7 +75,7 @@ class PageSize:
             self._received = len(events), size, time.monotonic()
 
     def none_free(self, taken: int) -> None:
-        """Double the size if a claim took a full page of events and all of them were blocked."""
+        """Double the claim size if a claim selected a full page and every event was blocked."""
         if taken >= self.events:
             self.events = min(CLAIM_EVENTS_MAX, self.events * 2)
 
@@ -111,7 +111,7 @@ class Claimed(NamedTuple):
     taken: int = 0
     """How many of the selected events the claim accepted, including blocked events."""
     alone: bool = False
-    """Whether the next due event must be delivered alone, but this consumer holds others."""
+    """Whether the next due event must be delivered alone, but the consumer holds other events."""
     settled: bool = False
     """Whether the claim carried acks or nacks."""
 
@@ -152,9 +152,10 @@ class Claims:
         events: list[RecordedEvent],
         timeout_s: float,
     ) -> Generator[Step, Any, Any]:
-        """Submit the command that `make` builds from the next acks and nacks, unless it is None.
+        """Build a command from the next acks and nacks with `make`, and submit it.
 
-        The command is kept and resent until its outcome is known.
+        If `make` returns None, nothing is sent. The command is kept and resent until its outcome is
+        known.
         """
         made: list[SentCommand] = []
 

@@ -44,7 +44,7 @@ from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.telemetry.log import logger
 
 WARN_EVERY_S = 60.0
-"""A consumer warns of slow handlers at most once in this time."""
+"""The minimum interval between a consumer's warnings about slow handlers."""
 
 _PAUSE_S, _PAUSE_MAX_S = 0.01, 1.0
 
@@ -53,18 +53,23 @@ _GRACE_S = 1.0
 writers. This lets a call with a zero timeout return an event that is already stored."""
 
 _INTERRUPTED_S = 1.0
-"""How long a consumer that was interrupted or cancelled waits for its events to be returned."""
+"""How long an interrupted or cancelled consumer waits to return its events to the subscription."""
 
 _POLLS = 8
-"""A call polls at least this many times, as long as each poll makes progress. The limit is a count,
-because time also passes while the process is suspended or the machine is busy."""
+"""A call polls at least this many times, as long as each poll makes progress.
+
+A time limit would not work, because time also passes while the process is suspended or the machine
+is busy.
+"""
 
 _CURSOR_LAG = 1000
-"""The cursor is stored immediately once this many positions were examined without a match."""
+"""After this many positions without a matching event, the cursor is stored immediately."""
 
 _QUIET_S = 0.5
-"""For a shorter range, the cursor is stored once the range has not grown for this long. This avoids
-one write for each event."""
+"""With fewer than `_CURSOR_LAG` unmatched positions, the cursor is stored after this idle time.
+
+The delay avoids one write for each event.
+"""
 
 
 class ConsumerSteps(Claims):
@@ -92,13 +97,15 @@ class ConsumerSteps(Claims):
         self.handled_at = -inf
         """When an event was last handled successfully (monotonic)."""
         self._error: PyesdbError | None = None
-        """The error that ended the subscription. The database and the store keep their own
-        errors."""
+        """The error that ended the subscription.
+
+        Errors that ended the database or the store are kept there instead.
+        """
         self._waiting: list[Waiter] = []
         self._asking: list[Owner] = []
-        """The owners that wait for more events."""
+        """The owners (threads or tasks) that are waiting for more events."""
         self._wanted = False
-        """Whether a thread or task is waiting for events that this consumer's other owners hold."""
+        """Whether a thread or task is waiting for events that another thread or task holds."""
         self._warn_at = 0.0
         self._idle = False
         """Whether the last poll found nothing for any consumer."""
@@ -108,8 +115,7 @@ class ConsumerSteps(Claims):
         self._outage = Outage(store, f"a consumer of subscription {name!r}")
         self._hold_until = 0.0
         self._hold_streams: set[str] = set()
-        """Until `_hold_until`, these streams trigger no claim, because their events were
-        blocked."""
+        """Streams whose events were blocked. They trigger no new claim until `_hold_until`."""
         self.group = store.changes.groups.of(self.number)
         self.group.join(self)
 
@@ -169,7 +175,10 @@ class ConsumerSteps(Claims):
             signal.add(waiter)
 
     def _check_full(self) -> None:
-        """Raise WindowFull if the waiting callers hold the whole window, so no event can arrive."""
+        """Raise WindowFull if the waiting callers themselves hold every event in the window.
+
+        No further event could then arrive.
+        """
         in_flight = self.in_flight
         if self._room() <= 0:
             in_flight.check_leases()  # events with an expired lease do not count
@@ -272,11 +281,11 @@ class ConsumerSteps(Claims):
         return all(event.stream in self._hold_streams for event in found.events)
 
     def _far(self, found: q.PollResult) -> bool:
-        """Return True if the cursor must now be stored past a range without a match."""
+        """Return True if the cursor must be stored now, although no event has matched."""
         return found.scanned - found.cursor >= _CURSOR_LAG or self._unrecorded_s(found) <= 0
 
     def _unrecorded_s(self, found: q.PollResult) -> float:
-        """Return the seconds until the cursor must be stored past a range without a match."""
+        """Return the seconds until the cursor must be stored, although no event has matched."""
         if found.events or found.scanned <= found.cursor:
             return inf
         now = time.monotonic()

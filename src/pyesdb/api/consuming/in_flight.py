@@ -24,11 +24,14 @@ from pyesdb.model.subscriptions import DeliveredEvent, Kept, Lease
 from pyesdb.telemetry.clock import now_us
 
 Owner = object
-"""A thread or a task."""
+"""The thread or task that holds an event."""
 
 _LATE_MAX = 20_000
 _REASONS_MAX = 500_000
-"""The maximum total length of the reasons in a batch, which must fit into one shared log entry."""
+"""The maximum total length of the nack reasons in one batch.
+
+The batch must fit into a log entry together with other commands.
+"""
 
 
 class Settlements(NamedTuple):
@@ -73,8 +76,11 @@ class InFlight:
         self._before: dict[int, Held] = {}
         """The previous delivery of each event that was redelivered to this consumer."""
         self._done: set[int] = set()
-        """Redelivered events whose previous delivery was acked while another owner handles them.
-        The ack is sent when that owner finishes, so that later events of the stream wait."""
+        """Events that were acked late, while another owner is handling their redelivery.
+
+        The ack is sent only when that owner finishes, so that later events of the stream keep
+        waiting.
+        """
         self.slow_s = 0.0
         """The longest duration of a handler that outlasted its lease."""
         self._streams: dict[str, list[Owner]] = {}
@@ -89,7 +95,7 @@ class InFlight:
         self.since = inf
         """When the oldest unsent ack or nack was queued (monotonic seconds)."""
         self.stale_at = inf
-        """When `ready` events are returned instead of delivered (monotonic seconds)."""
+        """When undelivered `ready` events go back to the subscription (monotonic seconds)."""
         self._stale_us = 0
         """`stale_at` on the lease clock, which keeps running while the machine sleeps."""
         self._until = 0.0
@@ -212,9 +218,10 @@ class InFlight:
             self.slow_s = max(self.slow_s, late + self.lease_s)
 
     def ack_until(self, event: object) -> None:
-        """Acknowledge all events up to this one that its owner, or an owner that ended, holds.
+        """Acknowledge this event and the events that were delivered before it.
 
-        This includes events with an expired lease, because their acks may still be accepted. If the
+        Only events held by the same owner, or by an owner that has ended, are acknowledged. This
+        includes events with an expired lease, because their acks may still be accepted. If the
         given event is no longer held, only that event is acknowledged.
         """
         last = self.own(event)
@@ -237,7 +244,11 @@ class InFlight:
             self._note_unsent()
 
     def nack(self, event: object, action: str, reason: str, delay_us: int) -> None:
-        """Reject an event. If it blocks its stream, also release the stream's `ready` events."""
+        """Reject an event.
+
+        If the event now blocks its stream, also return the stream's `ready` events to the
+        subscription.
+        """
         found = self.own(event)
         with self._mutex:
             if self._is_delivered_again(found):
@@ -281,7 +292,10 @@ class InFlight:
         return event
 
     def _settle(self, event: DeliveredEvent) -> bool:
-        """Release an event. False if it was settled before, or delivered before a reset."""
+        """Release an event.
+
+        Return False if it was already settled, or was delivered before the subscription was reset.
+        """
         if event._lease.epoch != self.lease.epoch:  # pyright: ignore[reportPrivateUsage]
             return False
         return self._release(event.position)
@@ -370,7 +384,10 @@ class InFlight:
             self._note_unsent()
 
     def stored(self, batch: Settlements, counted: int) -> None:
-        """Mark a batch as stored. If some of its leases had expired, also release `ready`."""
+        """Mark a batch as stored.
+
+        If some of its leases had expired, also return the `ready` events to the subscription.
+        """
         with self._mutex:
             self._sent.pop(batch.number, None)
             if counted != len(batch):

@@ -87,7 +87,10 @@ def _work(consumer: "Consumer", handler: Handler) -> None:
 
 
 def _work_together(consumer: "Consumer", handler: Handler, count: int) -> None:
-    """Run `count` workers until one ends. The calling thread only waits, so signals reach it."""
+    """Run `count` workers until one of them ends.
+
+    The calling thread only waits, so that it can handle signals.
+    """
     errors: list[BaseException] = []
 
     def work() -> None:
@@ -114,7 +117,7 @@ def _work_together(consumer: "Consumer", handler: Handler, count: int) -> None:
 
 
 def thread_gone(owner: Owner) -> bool:
-    """The result is always False, because a thread that ended may not have handled its events.
+    """Always returns False, because a thread that ended may not have handled its events.
 
     Later events of the same streams therefore wait until the thread's events are redelivered.
     """
@@ -134,8 +137,11 @@ def retry_after_s(attempt: int) -> float:
 
 
 _PATIENT = 10
-"""From this attempt on (after nearly a minute), failures caused by an outage do not count. By
-default, an event is parked when the following attempt fails."""
+"""From this attempt on, failures caused by an outage do not count as attempts.
+
+An event reaches this attempt after nearly a minute. By default, it is parked if the next attempt
+fails.
+"""
 _ALONE_S = 20.0
 """A failure counts as an outage only if no event was handled successfully for this long. Otherwise
 the event itself may be the cause."""
@@ -196,7 +202,8 @@ class Consumer(Iterator[DeliveredEvent]):
     without counting an attempt.
 
     Raises StoreRemoved, SubscriptionRemoved, HistoryChanged or DatabaseClosed if it cannot
-    continue. Raises WindowFull if the thread that asks for another event holds the whole window.
+    continue. Raises WindowFull if a thread asks for another event while it already holds as many
+    events as the window allows.
     """
 
     def __init__(self, store: "StoreBackend", steps: ConsumerSteps, owner: object) -> None:
@@ -264,8 +271,8 @@ class Consumer(Iterator[DeliveredEvent]):
         If the block ends normally, the event is acknowledged. An exception is logged and
         suppressed, and the event is redelivered (nack "retry", with the exception as the reason)
         until its attempts are used up. The delay starts at 0.1 s and doubles each time, up to 30 s.
-        While a database or a service is down and no other event can be handled, attempts after the
-        tenth do not count.
+        Attempts after the tenth do not count if they fail because a database or a service is down
+        and no other event is being handled successfully.
 
         KeyboardInterrupt and SystemExit propagate, and leave the event unsettled. Raises
         RequestError for an event that this consumer did not deliver.

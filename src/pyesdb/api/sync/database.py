@@ -31,11 +31,12 @@ class Database:
         return f"<Database {self._backend}>"
 
     def store(self, store_id: str | None = None, *, types: "EventTypes | None" = None) -> Store:
-        """Return a handle to a store, or to the default store. The first operation looks it up.
+        """Return a handle to a store, or to the default store.
 
-        `types` holds the event classes; classes registered after this call are ignored. With
-        `types`, you can append objects of these classes, and events that you read have a `body`.
-        Raises a RequestError that lists all problems in `types`.
+        The store is not looked up until the handle's first operation. `types` holds the event
+        classes; classes registered after this call are ignored. With `types`, you can append
+        objects of these classes, and events that you read have a `body`. Raises a RequestError that
+        lists all problems in `types`.
         """
         name = self._backend.default if store_id is None else check_store_id(store_id)
         self._backend.check()
@@ -52,8 +53,9 @@ class Database:
         """Create a store. When this returns, the store is running and survives a crash.
 
         `template` supplies the values that `settings` omits, and later changes to the template also
-        apply. With `exist_ok`, an existing store is returned unchanged. Raises StoreAlreadyExists,
-        InvalidStoreId, InvalidConfig, LimitExceeded (`max_stores` of open(config=)).
+        apply to the store. With `exist_ok`, an existing store is returned unchanged. Raises
+        StoreAlreadyExists, InvalidStoreId, InvalidConfig, LimitExceeded (`max_stores` of
+        open(config=)).
         """
         check_bool(exist_ok, "exist_ok")
         self._backend.administer(a.CreateStore(store_id, settings, exist_ok, template))
@@ -63,8 +65,9 @@ class Database:
         """Remove a store. Its data stays in the trash for the period set by `trash_keep`.
 
         `purge` erases the store immediately and permanently, along with everything in the trash
-        under this id. A cluster's nodes erase it later, and not completely: see "Personal data".
-        Raises StoreNotFound (unless `missing_ok`), and RequestError for the default store.
+        under this id. In a cluster, the nodes erase the store later, and traces can remain: see
+        "Personal data". Raises StoreNotFound (unless `missing_ok`), and RequestError for the
+        default store.
         """
         check_bool(missing_ok, "missing_ok")
         check_bool(purge, "purge")
@@ -104,9 +107,9 @@ class Database:
     def update_store(self, store_id: str, **settings: Unpack[StoreChanges]) -> StoreConfig:
         """Change a store's settings, durably and in every process. Return all its settings.
 
-        None resets a setting to the template's, the server's or the default value. `template`
-        assigns another template, or no template if it is None; the store keeps its own settings.
-        Raises StoreNotFound, InvalidConfig.
+        None resets a setting, so that its value comes from the template, the server or the default.
+        `template` assigns another template, or no template if it is None; the store keeps its own
+        settings. Raises StoreNotFound, InvalidConfig.
         """
         return self._backend.administer(a.UpdateStore(store_id, settings))
 
@@ -125,8 +128,8 @@ class Database:
         """Save settings under a name, for create_store(template=name).
 
         A change applies to the stores that use the template, but their own settings take
-        precedence. Stores that are open in this process apply it immediately, other stores before
-        their next command. Raises InvalidConfig.
+        precedence. Stores that are open in this process apply the change immediately. Other stores
+        apply it before their next command. Raises InvalidConfig.
         """
         self._backend.administer(a.SaveTemplate(name, settings))
 
@@ -135,7 +138,7 @@ class Database:
         return self._backend.administer(a.ListTemplates())
 
     def remove_template(self, name: str) -> None:
-        """Remove a template. The stores that use it keep its last values.
+        """Remove a template. The stores that use it keep the values that it last supplied.
 
         Raises InvalidConfig if there is no such template.
         """
@@ -172,9 +175,9 @@ class Database:
 
         The store appears once all its content is verified. Nothing is overwritten, but an unused
         default store with the same id is moved to the trash. The restored store has a new
-        incarnation, so the original's tokens and cursors raise HistoryChanged. `on_progress` is
-        called with (bytes done, bytes total); if it raises, the restore is aborted and leaves
-        nothing behind.
+        incarnation, so using a token or cursor of the original store raises HistoryChanged.
+        `on_progress` is called with (bytes done, bytes total); if it raises, the restore is aborted
+        and leaves nothing behind.
 
         Raises RequestError, Corrupt, NewerFormat (the file), StoreAlreadyExists, LimitExceeded.
         """

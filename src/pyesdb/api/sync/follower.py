@@ -47,7 +47,7 @@ class Follower(Iterator[RecordedEvent]):
 
     @property
     def position(self) -> int:
-        """The position to resume after: the last one examined, whether or not it was selected."""
+        """The position to resume after: the last position examined, whether or not it matched."""
         return self._follow.position
 
     @property
@@ -110,7 +110,10 @@ class Follower(Iterator[RecordedEvent]):
         return None
 
     def _fetch(self, end: float | None) -> bool:
-        """Fetch the next part. Return False if the server is unreachable and time remains."""
+        """Fetch the next range of events.
+
+        Return False if the server is unreachable and the deadline has not passed.
+        """
         query, failures = self._follow.next_part()
         try:
             found = self._store.ask(query, self._follow.patience(end))

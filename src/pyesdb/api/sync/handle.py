@@ -84,7 +84,7 @@ def _loaded(store: Any, order: "Order[Any]", step: "Load") -> Any:
 
 
 def _holds(store: Any, order: "Order[Any]", step: "Holds") -> bool:
-    """Return False if the stream was deleted since the load, which also drops its snapshots."""
+    """Return False if the stream was deleted since the load. Deletion also drops its snapshots."""
     from pyesdb.api.decisions import cut
 
     if step.base >= 0:

@@ -154,7 +154,7 @@ class Subscribing(StoreCalls):
         return self.subscription_info(name)
 
     def remove_subscription(self, name: str, *, missing_ok: bool = False) -> None:
-        """Remove a subscription, with its record of events in flight and parked events.
+        """Remove a subscription, and its records of in-flight events and parked events.
 
         The subscription's consumers raise SubscriptionRemoved.
         """
@@ -181,8 +181,8 @@ class Subscribing(StoreCalls):
     def consume(self, name: str, *, window: int | None = None) -> "Consumer":
         """Create a consumer. A subscription's consumers share its events, even across processes.
 
-        `window` is the maximum number of events that this consumer may hold. The subscription's
-        window caps it.
+        `window` is the maximum number of events that this consumer may hold. It cannot exceed the
+        subscription's window.
         """
         from pyesdb.api.consuming.consumer import ConsumerSteps
         from pyesdb.api.sync.consumer import Consumer, thread_gone
@@ -251,10 +251,11 @@ class Store(Subscribing):
         If the store was opened with `types`, you can also append objects of registered classes. If
         `stream` is None, the events belong to no stream.
 
-        `expected` is the version that the stream must have, or a StreamState. `condition` refuses
-        the append if a matching event exists (DCB). `command_id` makes it safe to repeat the call
-        for 15 minutes. `tracking` is a (source, position) pair. The position must increase with
-        each append, and its record never expires.
+        `expected` is the version that the stream must have, or a StreamState. With `condition`, the
+        append is refused if a matching event exists (a dynamic consistency boundary, DCB).
+        `command_id` makes it safe to repeat the call for 15 minutes. `tracking` is a (source,
+        position) pair. The position must increase with each append from that source, and the store
+        keeps the last position permanently.
 
         Raises WrongExpectedVersion, ConditionFailed, TrackingConflict, LimitExceeded, InvalidEvent,
         DeadlineExceeded (nothing was stored), OutcomeUnknown.
@@ -301,8 +302,8 @@ class Store(Subscribing):
 
         None means that no outcome is recorded. Either the append has not arrived (it can arrive up
         to 120 s after the call), or its record is older than the `dedup_window` setting. A result's
-        stream name is "" if the stream has since been deleted and scavenged, which erases its name,
-        or if an empty append named a stream that did not exist.
+        stream name is "" in two cases: the stream was since deleted and scavenged, which erases its
+        name, or the append was empty and its stream did not exist.
         """
         found = self._ask(q.CommandOutcome(check_uuid(command_id, "command_id").bytes))
         return appending.recorded(found, self._binding.last.token(found.applied))
@@ -413,7 +414,10 @@ class Store(Subscribing):
         expected: ExpectedVersion = StreamState.ANY,
         timeout: Duration | None = None,
     ) -> StreamInfo:
-        """Hide all events of a stream. An append revives the stream, and its versions continue."""
+        """Hide all events of a stream.
+
+        A later append revives the stream, and continues its version numbers.
+        """
         self._submit(requests.delete(stream, expected, tombstone=False), timeout)
         return self.stream_info(stream)
 
@@ -461,7 +465,7 @@ class Store(Subscribing):
         """Remove hidden events and free their space, while the store stays in use.
 
         `on_progress` is called with (events done, events total). `rewrite` controls whether the
-        file is rewritten at the end, which erases all traces of the removed events and blocks
+        file is rewritten at the end. A rewrite erases all traces of the removed events, and blocks
         writers for about a second per 100 MB. By default, the file is rewritten if at most 64 MiB
         remain. A larger file keeps the traces until a call with `rewrite=True`, and the result has
         `erased=False`. In a cluster, `erased` is always False.
@@ -505,8 +509,8 @@ class Store(Subscribing):
         """Load the newest snapshot of `source` and the events after it.
 
         Without `source`, all events are loaded. A missing stream loads as empty, with the version
-        NO_STREAM, so a new aggregate is not an error. A snapshot is ignored if the events directly
-        after it are hidden, because retention must not cause a gap.
+        NO_STREAM, so a new aggregate is not an error. A snapshot is ignored if retention has hidden
+        the events directly after it, because the loaded history would have a gap.
         """
         newest = requests.snapshot_to_load(stream, source, to_version)
         snapshot = None if newest is None else self._ask(newest)
@@ -533,10 +537,10 @@ class Store(Subscribing):
     ) -> "Handled[S]":
         """Load a state, decide on it, and append the decided events if the state is still current.
 
-        `target` is either a stream, guarded by its version, or a selector of types, tags and
-        streams, guarded by a condition (DCB). With a selector, the new events belong to no stream.
-        `decide(state)` returns None, an event, or an iterable of events. To write to another
-        stream, return `Append` objects.
+        `target` is a stream, or a selector of types, tags and streams. Concurrent writes are
+        detected by the stream's version, or by an append condition on the selector (DCB). With a
+        selector, the new events belong to no stream. `decide(state)` returns None, an event, or an
+        iterable of events. To write to another stream, return `Append` objects.
 
         After a concurrent write, the state is reloaded and `decide` is called again, until the
         deadline or up to `retries` times. Then WrongExpectedVersion or ConditionFailed is raised.

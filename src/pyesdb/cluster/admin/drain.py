@@ -38,9 +38,9 @@ def stores_left(
 ) -> dict[str, int]:
     """Count the stores that still have a store replica or a log replica on each drained node.
 
-    The catalog's replica never leaves the node and is not counted, but the catalog's log is. A log
-    that does not answer is counted. If the drained node does not answer, it is assumed to hold
-    every store that the other nodes have not copied yet.
+    The catalog's store replica never leaves the node, so it is not counted; its log replica is
+    counted. A log that does not answer is also counted. If the drained node does not answer, it is
+    assumed to hold every store that the other nodes have not copied yet.
     """
     ready = {one.incarnation for one in node.catalog.records().values() if one.ready} | {0}
     having = {

@@ -1,10 +1,10 @@
 """Creates new logs for existing stores after a majority of the nodes has lost the logs.
 
 Only an operator starts recovery, because the newest entries may be lost with the logs. Each store
-resumes from its most up-to-date replica. If the histories of the replicas differ, the history that
-most nodes share wins. The new log begins after the last entry of the chosen replica, and the other
-nodes fetch what they lack. If the log servers have no majority, they all restart without data
-(`log_generation`).
+resumes from its most up-to-date replica. If the histories of the replicas differ, recovery chooses
+the history that most nodes share. The new log begins after the last entry of the chosen replica,
+and the other nodes fetch what they lack. If the log servers have no majority, they all restart
+without data (`log_generation`).
 
 All nodes must be running, because a node that is down may hold the logs or a newer replica.
 Recovery can safely be interrupted at any point. A second run leaves existing logs unchanged.
@@ -55,8 +55,11 @@ PATIENCE_S = 20.0
 """How long logs must lack a majority before they count as lost. An election takes up to 8 s, and a
 partitioned leader may still consider itself the leader for 19 s."""
 _MOVING_S = 60.0
-"""Replaces PATIENCE_S while the log servers have a majority. In that case they restore a server's
-lost logs themselves, on the same server or on others, which takes half a minute."""
+"""Replaces PATIENCE_S while the log servers have a majority.
+
+The servers then rebuild lost log replicas automatically, on the same server or on others, which
+takes half a minute.
+"""
 FORMING_S = 120.0
 _ANSWER_S = 10.0
 _COPIES_S = 60.0
@@ -199,7 +202,7 @@ class Recovery:
         return LogRecovery(logs, tuple(sorted(empty)), all_anew)
 
     def _copies(self) -> dict[str, list[CopyState]]:
-        """Return the replicas of each node that has stores, after syncing them to disk."""
+        """Return each node's store replicas, after the node has synced them to disk."""
         wanted = ListCopies(durable=True, marks=True, removed=True)
         having = others_with_stores(self._connection, self._cluster, _ANSWER_S)
         answers = ask_each(
@@ -216,7 +219,10 @@ class Recovery:
 
 
 def _catalog_last(log: NewLog) -> tuple[bool, str]:
-    """Sort the catalog last: new nodes wait for its log, and then need the other logs."""
+    """Sort the catalog last.
+
+    New nodes wait for the catalog's log, and then expect all other logs to exist.
+    """
     return log.store_id == SYSTEM, log.store_id
 
 
@@ -228,7 +234,7 @@ def chosen(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> 
     whole = {node: copy for node, copy in readable.items() if not copy.problem} or readable
 
     def rank(node: str) -> tuple[int, int]:
-        """Rank a replica by the number of replicas that are a prefix of it, then by its length."""
+        """Rank a replica by how many replicas have a prefix of its history, then by its length."""
         return sum(_leads_to(copy, whole[node]) for copy in whole.values()), whole[node].entry
 
     best = max(sorted(whole), key=rank)

@@ -90,7 +90,7 @@ class Overview:
         self._seen: dict[str, _Seen] = {}
         self._stopped = threading.Event()
         self.own_certificate: Callable[[], CertificateState | None] = lambda: None
-        """The certificate that the server of this node uses."""
+        """Returns the state of the certificate that this node's server uses."""
 
     def running(self) -> AbstractContextManager[None]:
         """Poll the other nodes, for the duration of a block."""
@@ -120,7 +120,7 @@ class Overview:
     def figures(
         self, own: list[StoreFigures], visible: Callable[[str], bool]
     ) -> list[StoreFigures]:
-        """Merge this node's figures (`own`) with the other nodes' figures for visible stores."""
+        """Merge the statistics of visible stores from this node (`own`) and the other nodes."""
         found = {each.store_id: each for each in own}
         if min(self._replication.placement.counts()) < len(self._cluster.members):
             wanted = ListFigures()
@@ -235,7 +235,9 @@ class Overview:
         logs: Mapping[int, LogSize],
         missing: str,
     ) -> tuple[ReplicatedStore, ...]:
-        """Compare each store's replicas on the answering nodes that hold it or should hold it.
+        """Compare the replicas of each store.
+
+        The comparison covers the nodes that answer and that hold, or should hold, the store.
 
         `missing` is the problem to report for a store without a log.
         """

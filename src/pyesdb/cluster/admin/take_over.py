@@ -1,7 +1,7 @@
-"""Starts a new cluster from the stores of an existing directory, which becomes a node's directory.
+"""Starts a new cluster from an existing database directory, which then belongs to one node.
 
-All data is preserved, including the catalog: its positions are the stores' incarnations, and it
-holds the access tokens and the audit. Each log begins after its store's last entry.
+All data is preserved. That includes the catalog, because it holds the access tokens and the audit,
+and the stores' incarnations are positions in it. Each log begins after its store's last entry.
 
 1. The directory is held open exclusively, and unchanged, until all nodes have connected.
 2. The stores are listed in `PLAN`, and pyesdb.json marks the directory as a node's directory.
@@ -52,9 +52,12 @@ if TYPE_CHECKING:
     from pyesdb.node.catalog.catalog import Record
 
 PLAN = ".pyesdb.take-over.json"
-"""This file exists while logs are missing. Its list is emptied once all store logs exist."""
+"""The file that lists the logs still to be created.
+
+Its list is emptied once all store logs exist, and the file exists until no log is missing.
+"""
 _ANSWER_S = 60.0
-"""How long the other nodes may take to answer once their servers are connected."""
+"""How long the other nodes may take to answer once their log servers are connected."""
 _SHOWN = 5
 
 
@@ -172,7 +175,7 @@ class TakeOver:
 
 
 def _forget_server(folder: Path) -> None:
-    """Delete an earlier attempt's log server, which expects peers that may never return."""
+    """Delete the log server of an earlier attempt, because its peers may never return."""
     if folder.exists():
         end_left_server(folder)
         shutil.rmtree(folder)
@@ -269,7 +272,10 @@ def _has_stores(base: Path) -> InvalidConfig:
 
 
 def _can_be_read(path: Path) -> bool:
-    """True if `make_logs` can read the last entry. After `finish`, it is too late for a repair."""
+    """True if `make_logs` will be able to read the store's last entry.
+
+    This is checked early, because the store cannot be repaired after `finish`.
+    """
     try:
         commit.last_entry(path, None)
     except PyesdbError as error:

@@ -51,7 +51,10 @@ def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrad
 
 
 def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, ServerState]:
-    """Ask every node for its current state. A cached answer may describe a different release."""
+    """Ask every node for its current state.
+
+    Cached answers are not used, because a node may now run a different release.
+    """
     answers = ask_each(cluster.others, lambda one: peers.ask(one, DescribeServer(), _ASK_S), _ASK_S)
     if silent := [name for name, found in answers.items() if isinstance(found, PyesdbError)]:
         raise Unavailable(

@@ -1,7 +1,8 @@
 """Finds the catalog's log for a new node, or creates that log in a new cluster.
 
 The log is created only after every node has confirmed that it has no stores. If a node has stores,
-then either the log was lost, or that node is about to create the logs of its stores (`take_over`).
+then either the catalog's log was lost, or that node is about to create the logs for its stores
+(`take_over`).
 """
 
 from __future__ import annotations
@@ -44,8 +45,7 @@ class Presence(msgspec.Struct):
     node: str
     has_stores: bool
     takes_over: bool
-    """True if a new cluster should start with this node's stores, even if the node has lost
-    them."""
+    """True if a new cluster should start with this node's stores, even if they have been lost."""
 
 
 def answer_others(connection: NatsConnection, cluster: Cluster, base: Path) -> None:
@@ -106,7 +106,10 @@ def left_logs(replication: Replication) -> list[LogSize]:
 
 
 def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
-    """Delete leftover logs. New stores would reuse their names, but begin at a different entry."""
+    """Delete leftover logs.
+
+    Otherwise a new store would reuse a log's name, and find that the log begins at the wrong entry.
+    """
     for log in logs:
         logger.warning("deleting the log of %s: an abandoned take-over left it", log.store_id)
         replication.delete(log.incarnation)

@@ -1,7 +1,8 @@
 """Compares the replicas of a store with the store's log and with each other.
 
 The replicas of a busy store are rarely at the same entry. Each replica is therefore compared with
-the log's state from a moment earlier, and with each other replica's chain at a common entry.
+the log's state from a moment earlier, and with each other replica by the hash chain at an entry
+that both have.
 """
 
 from __future__ import annotations
@@ -105,7 +106,10 @@ def _remedy_for(
     *,
     is_complete: bool,
 ) -> str:
-    """Choose the remedy for a replica. `is_complete`: `found` covers all nodes of the store."""
+    """Choose the remedy for a replica.
+
+    `is_complete` is true if `found` covers all nodes of the store.
+    """
     cause = copies[one.node].cause
     has_whole = any(not other.problem for other in found)
     may_have_whole = any(other.entry and not other.cause for other in copies.values())

@@ -1,7 +1,8 @@
 """Tracks the nodes whose nats-server has reached its size limit for logs.
 
 A full server accepts no entries and does not stand for election. A log on full servers therefore
-looks as if its nodes were down. To distinguish the cases, a node announces that its server is full.
+looks as if its nodes were down. So that other nodes can tell these cases apart, a node announces
+when its server is full.
 """
 
 from __future__ import annotations

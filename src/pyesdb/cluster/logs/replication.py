@@ -37,7 +37,10 @@ _MESSAGE_BYTES_MAX = 6 << 20
 _THREADS = 32
 """How many stores can apply entries at the same time."""
 _LEADER_S = 1.0
-"""How long to wait for an answer before asking again: a new leader does not answer at first."""
+"""How long to wait for an answer before retrying.
+
+A newly elected leader does not answer at first.
+"""
 _SERVERS_S = 2.0
 """How long JetStream must keep refusing a new log before the log is created with fewer replicas.
 JetStream needs a moment to discover a server that has just started."""
@@ -46,11 +49,17 @@ _CHECK_S = 2.0
 _CHECKED_PER_S = 25
 """The maximum rate of log checks, unless a leader or the connection has changed."""
 STALE_S = 10.0
-"""How long a log may lack a majority before its store replica is stale. An election takes less."""
+"""How long a log may lack a majority before its store replica counts as stale.
+
+An election takes less time.
+"""
 _ANSWERED_NS = 3 * 10**9
-"""The maximum age of a healthy replica's last answer. A replica answers its leader each second."""
+"""A healthy replica has answered its leader within this time. Replicas answer once a second."""
 _LAG_MAX = 100
-"""A replica that lacks more entries is reported as late. In a busy log, a small lag is normal."""
+"""A replica that lags by more entries than this is reported as late.
+
+In a busy log, a small lag is normal.
+"""
 _ELECTED = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*"
 
 
@@ -69,7 +78,10 @@ class LogSize(NamedTuple):
     nodes: frozenset[str] = frozenset()
     """The nodes whose servers hold a replica of the log."""
     lacking: int = 0
-    """The number of missing replicas, because the setting was raised or nodes were down."""
+    """The number of missing replicas.
+
+    Replicas are missing after the setting was raised, or if nodes were down.
+    """
     is_crowded: bool = False
     """Whether one zone contains more replicas than necessary."""
     is_moving: bool = False
@@ -77,7 +89,7 @@ class LogSize(NamedTuple):
     full: frozenset[str] = frozenset()
     """The nodes among `nodes` whose servers have reached their size limit."""
     late: frozenset[str] = frozenset()
-    """The nodes whose replica does not answer or lags too far to replace another replica."""
+    """The nodes whose log replica does not answer, or lags too far to replace another replica."""
 
 
 class _Outage(NamedTuple):
@@ -88,7 +100,7 @@ class _Outage(NamedTuple):
     noticed: float
     """When the node first saw no majority (monotonic seconds)."""
     is_long: bool = False
-    """Whether the majority was still missing at a check after STALE_S."""
+    """Whether a check has found that the outage has lasted longer than STALE_S."""
 
 
 class CopySource(Protocol):
@@ -132,11 +144,11 @@ class Replication:
         self._logs: dict[str, StreamLog] = {}
         """The logs in use, by the name of the stream."""
         self._check_at = 0.0
-        """When the logs are compared next (monotonic seconds)."""
+        """When the logs are next checked for missed entries (monotonic seconds)."""
         self._checked = now_us()
-        """When the last comparison began."""
+        """When the last check for missed entries began."""
         self._outages: dict[str, _Outage] = {}
-        """The logs without a majority at the last comparison, by stream name."""
+        """The logs that had no majority at the last check, by stream name."""
         self._refused_since: dict[int, float] = {}
         """When JetStream first refused a new log for lack of servers, by number of replicas."""
 
@@ -272,7 +284,7 @@ class Replication:
         return await self._make_anywhere(wanted)
 
     async def _make_anywhere(self, wanted: dict[str, Any]) -> dict[str, Any]:
-        """Create a log with as many of its replicas as possible, and at least a majority of them.
+        """Create a log with as many replicas as possible, and at least a majority of those wanted.
 
         JetStream assigns a replica to a server that is down only if its leader has seen that server
         since it started. `moving_logs` adds the other replicas later.
@@ -357,7 +369,8 @@ class Replication:
     def streams(self, *, whole: bool = False) -> list[dict[str, Any]]:
         """Return JetStream's stream info for the logs of all stores; raises Unavailable.
 
-        A log that does not answer is omitted. With `whole`, it causes Unavailable instead.
+        A log that does not answer is omitted. If `whole` is true, such a log raises Unavailable
+        instead.
         """
         found = self._connection.call(self._list(whole=whole), 4 * API_S)
         return [one for one in found if one["config"]["name"].startswith(f"{self._prefix}-")]
@@ -384,7 +397,10 @@ class Replication:
             del self._logs[log.stream]
 
     async def _arrived(self, message: Msg) -> None:
-        """Pass an entry to its log. An uncaught exception would stop the NATS client library."""
+        """Pass an entry to its log.
+
+        This must not raise, because an uncaught exception would stop the NATS client library.
+        """
         try:
             log = self._logs.get(f"{self._prefix}-{message.subject.rpartition('.')[2]}")
             if log is not None:
@@ -395,7 +411,7 @@ class Replication:
     async def _elected(self, message: Msg) -> None:
         """Handle a leader election.
 
-        The old leader may have committed entries without republishing.
+        The old leader may have committed entries without republishing them.
         """
         log = self._logs.get(message.subject.rpartition(".")[2])
         if log is not None:
@@ -443,7 +459,7 @@ class Replication:
                 self._check_at = 0.0
 
     def _is_full(self, stream: Mapping[str, Any]) -> bool:
-        """True if at least half of a log's servers are full, so the rest is not a majority."""
+        """True if at least half of a log's servers are full, so the others have no majority."""
         nodes = nodes_of(stream) or {self.placement.own}
         return 2 * len(self.full_servers.nodes() & nodes) >= len(nodes)
 

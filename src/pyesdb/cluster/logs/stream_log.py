@@ -43,7 +43,7 @@ leader steps down, and the next leader may have space."""
 _PAIR = 2
 _OLD_ANSWERS_S = 30.0
 _WAITING_MAX = 2048
-"""The maximum number of entries buffered for a store that applies slower than other nodes write."""
+"""The maximum number of entries buffered for a store that applies them slower than they arrive."""
 _MISFITS = State.BEHIND, State.SHORT, State.DIVERGED
 
 
@@ -86,7 +86,10 @@ class StreamLog:
         self._early: dict[int, c.Stored] = {}
         """Entries that arrived out of order and wait for an earlier entry."""
         self._times: dict[int, int] = {}
-        """The times of recent entries, by number. A different time identifies a different entry."""
+        """The timestamps of recent entries, by number.
+
+        An entry with the same number but a different timestamp is a different entry.
+        """
         self._compared = False
         """Whether the stream was verified to match the entries that this node has applied."""
         self._tell = False
@@ -149,8 +152,8 @@ class StreamLog:
         """Compare the stream with the applied entries, then read the entries that follow.
 
         A partitioned server, or a server without a stream leader, may report an outdated last
-        entry. The stream therefore counts as too short only after its leader has reported that for
-        30 s.
+        entry. The stream therefore counts as too short only after its leader has reported an
+        earlier last entry for 30 s.
         """
         pause, end = _AGAIN_S, time.monotonic() + _OLD_ANSWERS_S
         while True:
@@ -204,7 +207,8 @@ class StreamLog:
     async def _has(self, applied: int, clock: int) -> bool:
         """True if the stream's entry number `applied` may be the entry that this node applied.
 
-        If the stream lost entries and then grew again, that number belongs to a later entry.
+        If the stream lost entries and then grew again, the same number now belongs to a newer
+        entry.
         """
         while True:
             try:
@@ -230,7 +234,10 @@ class StreamLog:
         self._advance()
 
     def _is_other(self, message: c.Stored) -> bool:
-        """True if this node applied a different entry with this number, so the log lost entries."""
+        """True if this node applied a different entry with this number.
+
+        That means that the log has lost entries.
+        """
         if message.number <= self._applied:
             return message.time > self._clock
         return self._times.get(message.number, message.time) != message.time
@@ -351,7 +358,8 @@ class StreamLog:
     def works(self) -> None:
         """Record that the stream has a leader, so that the store resumes sending batches.
 
-        During a long outage all batches expire, so no send attempt would detect the new leader.
+        During a long outage all batches expire, so no batch is left whose resend would detect the
+        new leader.
         """
         refuses = self._standing.state in (State.NO_LEADER, State.FULL)
         if refuses and self._compared and all(task.done() for task in self._sending.values()):
@@ -361,7 +369,7 @@ class StreamLog:
     def out_of_space(self) -> None:
         """Record that too many of the stream's servers are full.
 
-        They elect no leader to report it.
+        Full servers elect no leader, so no leader can report this state.
         """
         self._full_refusals = _FULL_REFUSALS
         self._stand_refused()
@@ -481,7 +489,8 @@ def _entry(message: c.Stored) -> Entry:
 def _lost(stream: str, applied: int, last: int) -> StoreFailed:
     """Return the error for a log that has lost entries.
 
-    `Corrupt` would make the node replace its replica, which may be the only complete replica.
+    The error is not `Corrupt`, because that would make the node replace its replica, which may be
+    the only complete replica.
     """
     return StoreFailed(
         f"the log {stream} ends with entry {last}, and this node has applied entry {applied}: the "

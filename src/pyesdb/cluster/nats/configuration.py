@@ -32,8 +32,11 @@ class Kept(msgspec.Struct):
     """The content of server.json, which lets a node find its nats-server again after a restart."""
 
     server_name: str
-    """Changes when the streams are lost. Otherwise other servers would assume that this server
-    still has all entries."""
+    """The server's name.
+
+    It changes when the streams are lost, because other servers would otherwise assume that this
+    server still has all entries.
+    """
     port: int
     monitor_port: int
     password: str
@@ -54,7 +57,10 @@ class Kept(msgspec.Struct):
 
     @property
     def monitor(self) -> Monitor:
-        """The monitoring endpoint. Its secret path is derived, so server.json need not store it."""
+        """The monitoring endpoint.
+
+        Its secret path is computed, so server.json need not store it.
+        """
         digest = sha256(f"monitoring {self.system_password}".encode()).hexdigest()
         return Monitor(self.monitor_port, Secret(f"/{digest}"))
 
@@ -72,7 +78,8 @@ def node_of(server_name: str) -> str:
 def only_on(hosts: Iterable[str], nodes: Iterable[str]) -> dict[str, list[str]]:
     """Return the stream `placement` that restricts a stream to `hosts`, a subset of `nodes`.
 
-    A server must match all tags of a stream, so the tags exclude the other nodes instead.
+    A server must match all tags of a stream, so the tags cannot list alternatives. They exclude the
+    other nodes instead.
     """
     return {"tags": [f"!{_tag_of(node)}" for node in sorted(set(nodes).difference(hosts))]}
 

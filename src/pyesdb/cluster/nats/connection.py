@@ -30,9 +30,12 @@ API_S = 5.0
 NO_MESSAGE = 10037
 NO_STREAM = 10059
 NO_SERVERS = 10005
-"""Too few servers are available for the replicas of a stream."""
+"""The error code for too few available servers for the replicas of a stream."""
 LOG_FULL = 10023
-"""The leader's server has reached its size limit. Streams and the account have no limits."""
+"""The error code for a leader whose server has reached its size limit.
+
+Streams and the account have no limits of their own.
+"""
 
 
 class StreamError(Unavailable):
@@ -189,7 +192,10 @@ class NatsConnection:
         return answer
 
     async def ask_all(self, subject: str, count: int, timeout_s: float) -> list[bytes]:
-        """Ask all subscribers of a subject, and collect answers until `count` or a timeout."""
+        """Send a request to all subscribers of a subject.
+
+        Collect answers until `count` have arrived or the timeout expires.
+        """
         inbox = self._client.new_inbox()
         answers = await self._client.subscribe(inbox)
         found: list[bytes] = []

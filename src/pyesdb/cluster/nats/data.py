@@ -29,7 +29,10 @@ from pyesdb.sqlite.locks import LockFile, command_of
 from pyesdb.telemetry.log import logger
 
 MAX_FILE_MIN = 16 << 30
-"""The minimum size limit for all logs together. A smaller disk fills up before the limit."""
+"""The minimum size limit for all logs together.
+
+On a smaller disk, the disk fills up before this limit is reached.
+"""
 _GENERATION = re.compile(r"streams-([0-9]{1,4})")
 
 
@@ -129,7 +132,7 @@ class ServerData:
         return self._folder / ("streams" if generation == 1 else f"streams-{generation}")
 
     def make_room(self, kept: Kept) -> None:
-        """Delete the streams of earlier generations, and raise the limit to fit the free space."""
+        """Delete the streams of earlier generations, and raise the size limit if space allows."""
         for former in map(self._streams, range(1, self.generation)):
             # delete only these folders: an operator's copies may be beside them
             if former.exists():

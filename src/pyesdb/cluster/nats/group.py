@@ -16,7 +16,10 @@ from pyesdb.telemetry.log import logger
 _REFUSED = re.compile(
     r"(\S+) - rid:\d+ - (?:Route Error 'Authorization Violation'|.*Cluster Name Conflict)"
 )
-"""Matches the address of a server that refused this server. Incoming routes use other ports."""
+"""Matches the address of a server that refused this server's connection.
+
+Incoming routes use other ports.
+"""
 
 
 class ServerGroup:
@@ -67,8 +70,8 @@ class ServerGroup:
         """Remove the servers of nodes that were replaced or lost their data.
 
         Former servers still count when the majority is calculated. If every member has a connected
-        server, each offline server must be a former server. An emptied member need not be
-        connected.
+        server, each offline server must be a former server. A drained member without logs
+        (`emptied`) need not be connected.
         """
         replicas: list[dict[str, Any]] = group.get("replicas") or []
         online = sorted([node_of(str(one["name"])) for one in replicas if not one.get("offline")])

@@ -13,7 +13,7 @@ _TRIES = 100
 
 
 def free_ports(*wanted: int, among: range = OF_NODES) -> list[int]:
-    """Return the wanted ports, replacing each port that is in use or 0 with a free port."""
+    """Return the wanted ports. A port that is 0 or in use is replaced with a free port."""
     with ExitStack() as stack:
         ports: list[int] = []
         for port in wanted:

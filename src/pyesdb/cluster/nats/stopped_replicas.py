@@ -3,8 +3,9 @@
 After a write error (a quota, an I/O error, too many open files) nats-server stops that replica
 until it is restarted. The server keeps running, and only /healthz shows the error.
 
-Invariant: a restart never costs the servers their majority. The other servers must therefore form a
-majority without this server. One cause can affect all nodes, so they take turns by the clock.
+Invariant: a restart never causes the loss of a majority. The other servers must therefore form a
+majority without this server. One error can affect all nodes at once, so each node restarts only in
+its own time slot.
 """
 
 from __future__ import annotations
@@ -28,11 +29,17 @@ CHECK_S = 2.0
 PAUSE_S, PAUSE_MAX_S = 10.0, 900.0
 """The first and the maximum delay between restarts. The delay doubles while the error recurs."""
 LASTING_S = 30.0
-"""How long a replica may be missing or not running. Both states are normal during its creation."""
+"""How long a replica may be missing or not running before that counts as an error.
+
+Both states are normal while the replica is being created.
+"""
 CONNECTED_S = 5.0
-"""How long another server must have been connected before it counts. It may have just restarted."""
+"""How long another server must have been connected before it counts toward the majority.
+
+The server may have just restarted.
+"""
 TURN_S = 3
-"""The length of each node's turn. A restart may begin only in the first second of the turn."""
+"""The length of each node's time slot. A restart may begin only in the slot's first second."""
 _WRITE_ERROR = re.compile(r"write error")
 _NOT_RUNNING = re.compile(
     r"not running|node missing|assignment error|stream not found|could not be recovered"

@@ -45,10 +45,15 @@ WATCH_S = 0.5
 """How often to check whether the server is running, and whether a former server must be removed.
 The group accepts only one membership change at a time."""
 STATE_S = 2.0
-"""How often to check whether a full disk has disabled the server, or the server has lost all its
-peers. The server starts an election no earlier than 3 s after losing its peers."""
+"""How often to check whether a full disk has disabled the server, or it has lost all its peers.
+
+The server starts an election no earlier than 3 s after losing its peers.
+"""
 _CERTAIN = 2
-"""How many consecutive checks must find the server disabled. It is briefly disabled at startup."""
+"""How many consecutive checks must find the server disabled.
+
+One check is not enough, because the server is briefly disabled at startup.
+"""
 ROOM_BYTES = 64 << 20
 """The free disk space required to restart a server that a full disk has disabled."""
 ATTEMPTS = 5
@@ -85,7 +90,7 @@ class LogServer:
         self._disabled = 0
         """The number of consecutive checks in which the server reported that it is disabled."""
         self._had_others = False
-        """True if the server was connected to another server at the last check since it started."""
+        """True if the running server process was connected to another server at the last check."""
 
     def start(self, check: Callable[[], None] = lambda: None) -> None:
         """Start the server, or adopt a server that an earlier process of this node left running.
@@ -138,7 +143,7 @@ class LogServer:
                 self._reload()
 
     def begin_again(self, generation: int) -> bool:
-        """Delete this node's logs if they are older than `generation`. Return True if they were.
+        """Delete this node's logs if they are older than `generation`. Return True if deleted.
 
         New logs can be created once the other nodes have also deleted their logs.
         """
@@ -266,7 +271,7 @@ class LogServer:
         raise Fault(f"nats-server did not start: {reason}")
 
     def _watch(self) -> None:
-        """Restart the server if it exits or stops working, and remove former servers."""
+        """Restart the server if it exits or stops working; remove former servers from the group."""
         tidied = asked = -inf
         replicas = StoppedReplicas(self.cluster)
         while not self._stopping.wait(WATCH_S):

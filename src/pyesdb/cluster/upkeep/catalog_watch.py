@@ -37,7 +37,10 @@ EVERY_S = 2.0
 ASK_S = 2.0
 """Timeout for a request to another node or to the log."""
 START_S = 15.0
-"""How long a starting node tries to catch up before it serves clients. An election takes less."""
+"""How long a starting node tries to catch up before it serves clients.
+
+An election takes less time.
+"""
 
 
 class CatalogWatch:
@@ -131,7 +134,7 @@ class CatalogWatch:
         return system.stopped
 
     def _has_removed_tokens(self) -> bool:
-        """True if the local catalog cannot catch up and contains a token that a newer one lacks."""
+        """True if the local catalog cannot catch up, and has a token that a newer catalog lacks."""
         earlier, self._entries = self._entries, self._entries_of_others()
         applied = self._node.system.peek(answers.applied)
         ahead = [one for one in self._others if earlier.get(one.name, 0) > applied]

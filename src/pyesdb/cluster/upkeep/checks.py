@@ -2,7 +2,8 @@
 
 A mismatched node would serve only stale replicas or disrupt the other nodes, so it refuses to
 start. Mismatches that appear later are logged, and a node with a wrong clock hands its work over to
-the other nodes. If at most half of the other nodes differ from this node, they count as mismatched.
+the other nodes. If at most half of the other nodes differ from this node, those nodes count as
+mismatched, and this node does not.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ CONNECTED_S = 15.0
 EVERY_S = 60.0
 """How often to repeat the checks after startup."""
 CLOCK_EVERY_S = 10.0
-"""How often to compare the clocks only."""
+"""How often to run the clock check alone."""
 _REACHED_S = 1.0
 _POLL_S = 0.1
 
@@ -39,7 +40,8 @@ class Checks:
     """Checks this node against the other nodes, through its nats-server.
 
     `follow` deletes this node's logs and returns True if another node has a newer log generation.
-    This rules out a false alarm: the other servers also refuse a server of an older generation.
+    It is needed because the other servers also refuse a server of an older generation, which would
+    look like a mismatch.
     """
 
     def __init__(self, server: LogServer, follow: Callable[[], bool] = lambda: False) -> None:

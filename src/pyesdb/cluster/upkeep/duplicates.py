@@ -1,8 +1,8 @@
 """Detects two running nodes with the same name, such as a node and a clone of its machine.
 
-A clone's log server has the original's name and Raft state, so it would vote and acknowledge
-entries as the original. It must never connect. A node therefore asks the other nodes whether its
-name is in use before it starts its log server.
+A clone's log server must never connect: it has the original's name and Raft state, so it would vote
+and acknowledge entries as the original. A node therefore asks the other nodes whether its name is
+in use before it starts its log server.
 """
 
 from __future__ import annotations

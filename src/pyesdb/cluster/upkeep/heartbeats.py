@@ -23,8 +23,11 @@ if TYPE_CHECKING:
 _SUBJECT = "pyesdb.heartbeat"
 BEAT_S = 1.0
 MISSED_MAX = 3
-"""A node is unreachable after more missed heartbeats than this. A timeout would not work: a paused
-node receives nothing, so it would consider all nodes unreachable when it resumes."""
+"""A node counts as unreachable once it has missed more heartbeats than this.
+
+A timeout would not work: a paused node receives nothing, so it would consider all nodes unreachable
+when it resumes.
+"""
 
 
 class Heartbeats:

@@ -38,7 +38,10 @@ class LogGeneration:
         self._stopped = threading.Event()
 
     def follow(self) -> bool:
-        """Delete this node's logs if another node has a newer generation. Returns True if so."""
+        """Delete this node's logs if another node has a newer generation.
+
+        Return True if deleted.
+        """
         known = directory.known(self._base)
         joined = known is not None and known.format == directory.CLUSTERED
         request = DescribeLogs(known.database if known and joined else "")

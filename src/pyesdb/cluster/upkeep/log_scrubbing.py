@@ -27,8 +27,11 @@ REPAIR_AGAIN_S = 600.0
 """The delay between repair attempts. It is long because each attempt makes all nodes examine all
 their replicas, and a node may be down for days."""
 READS = 4
-"""How many times each part of a log is read, per replica. A random replica answers each read, so
-one pass by one node misses a given replica in about 1 % of cases."""
+"""How many times each part of a log is read, per replica.
+
+A random replica answers each read, so there is about a 1 % chance that a node's pass never reads
+that part from a given replica.
+"""
 PAUSE_S = 0.05
 """The pause before each read. A read returns at most 1 MiB."""
 
@@ -77,7 +80,7 @@ class LogScrubbing:
                 )
 
     def _last_gap(self, log: LogSize) -> int:
-        """Return the last entry that a replica skips although it has a later entry, or 0."""
+        """Return the number of the last entry that is missing in the middle of a replica, or 0."""
         gap, first = 0, max(1, log.first)
         replicas = max(1, len(log.nodes))  # a single-node cluster's log lists no nodes
         while first <= log.last:

@@ -93,9 +93,9 @@ class MovingLogs:
             logger.debug("leadership cannot be handed over now: %s", error)
 
     def _streams(self) -> tuple[list[dict[str, Any]], bool]:
-        """Return the logs that answer, and whether all did.
+        """Return the logs that answer, and whether all logs answered.
 
-        A silent log must not block the rest.
+        A log that does not answer must not keep the other logs from moving.
         """
         try:
             return self._replication.streams(whole=True), True

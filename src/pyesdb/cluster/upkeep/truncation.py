@@ -38,17 +38,21 @@ FULL_BYTES = 256 << 20
 """Up to this size, a log retains the entries that a stopped node needs. Beyond this size, the
 stopped node must copy the store from another node when it returns."""
 STUCK_BYTES = 4 << 30
-"""Up to this size, a log retains the entries that a running node needs. The node may be busy
-copying a large store. But its replica may also have stopped, and then the log must not fill every
-disk."""
+"""Up to this size, a log retains the entries that a running node needs.
+
+The node may be busy copying a large store. The limit exists because the node's replica may instead
+have stopped, and the log must not fill every disk.
+"""
 CATALOG_BYTES = 64 << 20
 """The catalog's log is truncated above this size. Each lookup of a missing store adds an entry."""
 KEPT = 1_000
 """How many applied entries a log keeps, so that a slightly lagging node need not copy the store."""
 PAUSE_US = 600_000_000
-"""The delay before a failed truncation is retried, for logs smaller than FULL_BYTES. Each attempt
-makes all nodes examine all their replicas. The cause can last: a node may be down for days, and a
-removed store may stay in the trash for weeks."""
+"""The delay before a failed truncation is retried, for logs smaller than FULL_BYTES.
+
+Each attempt makes all nodes examine all their replicas. The cause of the failure can persist: a
+node may be down for days, and a removed store may stay in the trash for weeks.
+"""
 AGE_US = 24 * 3600 * 1_000_000
 """A log whose first entry is older than this is truncated, regardless of its size."""
 
@@ -123,7 +127,10 @@ class Truncation:
         logger.info("the log of store %s begins with entry %d now", log.store_id, first)
 
     def _is_mine(self, log: LogSize) -> bool:
-        """True if it is this node's turn for the log. Turns rotate, so any node may be down."""
+        """True if it is this node's turn to truncate the log.
+
+        Turns rotate, so truncation continues if a node is down.
+        """
         members = [member.name for member in self._cluster.members]
         if log.incarnation == 0 and len(members) == 1:
             return False  # a damaged catalog could not be copied from another node

@@ -1,4 +1,4 @@
-"""Records refused requests in the audit, merged so that refusals cannot fill the disk.
+"""Records refused requests in the audit, and merges them so that they cannot fill the disk.
 
 The first refusal of a client is recorded at once. Later refusals are merged into one event, written
 after a pause that grows from a second to an hour. All unauthenticated clients count as one client.

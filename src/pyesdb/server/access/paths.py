@@ -47,7 +47,7 @@ class Paths:
         return re.compile(f"(?:the file )?({'|'.join(map(re.escape, longest_first))}){_REST}")
 
     def text(self, text: str, identity: Identity | None) -> str:
-        """Return a message without paths. `identity` is None for an unauthenticated client."""
+        """Remove the paths from a message. `identity` is None for an unauthenticated client."""
 
         def named(found: re.Match[str]) -> str:
             place = found[0].removeprefix("the file ")
@@ -63,7 +63,7 @@ class Paths:
         return _PROCESS.sub(" ", self._pattern().sub(named, text))
 
     def error(self, error: BaseException, identity: Identity | None) -> BaseException:
-        """Return an error without paths."""
+        """Return the error with the server's paths removed."""
         if _may_know(identity) or not isinstance(error, PyesdbError):
             return error
         text = self.text(str(error), identity)
@@ -86,7 +86,7 @@ class Paths:
         logger.warning("a call of a client failed: %s", text)
 
     def answer(self, answer: Any, identity: Identity) -> Any:
-        """Return the answer to a request or a job without paths."""
+        """Remove the server's paths from the answer to a request or a job."""
         if _may_know(identity):
             return answer
         match answer:
@@ -117,7 +117,7 @@ class Paths:
                 return answer
 
     def _event(self, event: RecordedEvent, identity: Identity) -> RecordedEvent:
-        """Remove paths from an audit event's reason, which may quote a failed store creation."""
+        """Remove paths from an audit event's reason, which may quote a store creation error."""
         if b'"reason"' not in event.data:
             return event
         data: dict[str, Any] = event.json()

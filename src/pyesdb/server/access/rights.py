@@ -34,18 +34,18 @@ class Identity(NamedTuple):
     """True if the client is connected to another node, which forwards its calls."""
 
     def may(self, right: Right, store_id: str) -> bool:
-        """True if the client has a right on a store. The whole database needs "admin"."""
+        """True if the client has a right on a store. Access to the whole database needs "admin"."""
         if store_id == SYSTEM or right == "admin":
             return "admin" in self.rights
         return right in self.rights and ("*" in self.stores or matches(store_id, self.stores))
 
     def sees(self, store_id: str) -> bool:
-        """True if lists may show this store to the client."""
+        """True if this store may appear in the lists that the client requests."""
         return self.may("read", store_id)
 
     @property
     def sees_all(self) -> bool:
-        """True if the client may read all stores, and therefore the server-wide metrics."""
+        """True if the client may read all stores. It may then also read the server-wide metrics."""
         return "read" in self.rights and "*" in self.stores
 
     def check(self, needs: Iterable[Need]) -> None:
@@ -64,7 +64,7 @@ class Identity(NamedTuple):
 
 
 _OF_WRITERS = (q.CommandOutcome, q.TrackedPosition)
-"""The queries that a writer needs to resume after a crash."""
+"""The queries that a writer must run to resume after a crash."""
 
 
 def needs(what: object, store_id: str) -> list[Need]:

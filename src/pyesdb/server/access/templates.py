@@ -21,7 +21,10 @@ def hidden_templates(node: Node, identity: Identity) -> set[str | None]:
 
 
 def check_template(node: Node, identity: Identity, name: str) -> None:
-    """Raise the same error for a missing and a hidden template, and name no other template."""
+    """Raise an error if a template is missing or hidden from the client.
+
+    The error is the same in both cases, and names no other template.
+    """
     if "admin" in identity.rights:
         return
     found = node.catalog.template(name)

@@ -32,7 +32,7 @@ class Access(TypedDict, total=False):
     peer: str
     """The token with which the other nodes of a cluster authenticate."""
     cluster: str
-    """The secret of the cluster, with which operators add the first token."""
+    """The secret of the cluster. Operators authenticate with it to add the first token."""
     cluster_in_clear: bool
     """True if other machines may send the cluster secret without TLS."""
     open_to_all: bool

@@ -1,4 +1,4 @@
-"""One call of a client, from its start to its answer, and the state that a client's calls share.
+"""Tracks each call from its start to its answer, and the state that a client's calls share.
 
 Methods run on the event loop, unless they say that any thread may call them.
 
@@ -63,13 +63,16 @@ class Invocation(NamedTuple):
     value: Command | q.Query[Any] | a.Request[Any] | a.Job[Any] | m.Find | m.Watch
     store: str = ""
     incarnation: int | None = None
-    """The result of a `Find`. Without it, each call looks up its store on a thread, so commands may
-    overtake each other, and a replica that has stopped answers queries with its old events."""
+    """The store's incarnation, as returned by a `Find`.
+
+    Without it, each call looks up its store on a thread. Commands may then overtake each other, and
+    a stopped replica answers queries with stale events.
+    """
     left_ms: int = 30_000
     applied: int = 0
     trace: str = ""
     id: bytes = b""
-    """The request id. It is generated for mutating requests, so that nodes can deduplicate them."""
+    """The request id, by which nodes detect duplicates. It is generated for mutating requests."""
     again: bool = False
 
     def as_call(self, n: int) -> m.Call:
@@ -94,12 +97,15 @@ class Reply(Protocol):
 
     @property
     def is_slow(self) -> bool:
-        """True if the client has too many unread answers. Call `Caller.resume` once it has read."""
+        """True if the client has too many unread answers.
+
+        Call `Caller.resume` after the client has read them.
+        """
         ...
 
     @property
     def is_idle(self) -> bool:
-        """True if the client has read everything, and the server owns the event loop."""
+        """True if the client has read all its answers, and the server owns the event loop."""
         ...
 
     def encode(self, call: ClientCall, value: Any) -> Any:
@@ -115,10 +121,13 @@ class Reply(Protocol):
         """Receive a progress report of a long-running call."""
 
     def changed(self, report: Report) -> None:
-        """Note a store's change. Call `report` when ready to send, which rearms the watch."""
+        """Record that a store has changed.
+
+        Call `report` when the notice can be sent. That call also rearms the watch.
+        """
 
     def flush(self) -> None:
-        """Send what was received since the last flush, such as all answers of one commit."""
+        """Send everything buffered since the last flush, such as all answers of one commit."""
 
 
 class Pending(Protocol):
@@ -153,7 +162,10 @@ class ClientState:
         """Work that waits until the client has read its answers."""
 
     def post(self, function: Callable[..., None], *arguments: Any) -> None:
-        """From any thread: call a function on the loop. Consecutive posts wake the loop once."""
+        """From any thread: schedule a function on the event loop.
+
+        Consecutive posts wake the loop only once.
+        """
         with self._mutex:
             self._posted.append((function, arguments))
             if len(self._posted) > 1:
@@ -187,7 +199,10 @@ class ClientState:
             work()
 
     def guard(self, needs: list[Need]) -> None:
-        """From any thread: raise and audit AccessDenied unless the client has all these rights."""
+        """From any thread: check that the client has all these rights.
+
+        Otherwise, record the refusal in the audit and raise AccessDenied.
+        """
         try:
             self.identity.check(needs)
         except e.AccessDenied:
@@ -227,7 +242,7 @@ class ClientCall:
     def __init__(
         self, client: ClientState, what: m.Call | Invocation, reply: Reply, n: int
     ) -> None:
-        """`n` numbers an `Invocation`, so that watches take effect in order of arrival."""
+        """`n` is the sequence number of an `Invocation`. It keeps watches in order of arrival."""
         self._value: Any = None
         if isinstance(what, m.Call):
             size = len(what.body)
@@ -306,7 +321,10 @@ class ClientCall:
         self.client.loop.call_soon_threadsafe(self.attempt, step, *arguments)
 
     def on_thread(self, step: Callable[..., None], *arguments: Any) -> None:
-        """Run a step on a thread, once it is the client's turn and the client is not slow."""
+        """Run a step on a thread, once the token's share has a free thread.
+
+        The step also waits while the client has too many unread answers.
+        """
         share, computes = self.client.share, self.sent.kind == "query" or self.is_large
         put = share.queries.put if computes else share.waiting.put
 
@@ -355,7 +373,11 @@ class ClientCall:
             self.reply.error(self, error)
 
     def finish(self, encoded: Any, applied: int, refusal: str = "") -> None:
-        """In a posted function: deliver the result. `refusal` is the code of a refused command."""
+        """Deliver the result.
+
+        Call this only from a function that `ClientState.post` has scheduled. If the store refused
+        the command, `refusal` is the error code.
+        """
         if self._end(refusal, len(encoded) if isinstance(encoded, bytes) else 0):
             self.reply.result(self, encoded, applied)
 

@@ -46,7 +46,7 @@ class Observer:
 
 
 class CommonHandlers(NamedTuple):
-    """The state of queries, requests and forwarding that outlives a client."""
+    """The state of queries, requests and forwarding that is kept after a client disconnects."""
 
     quick: QuickQueries
     requests: RequestRunner
@@ -68,7 +68,10 @@ class Caller:
         self.client = client = ClientState(shared, identity)
         self.observer = observer
         self.over: asyncio.Future[None] = client.loop.create_future()
-        """Fails with the reason when the server ends the connection. Then call `close`."""
+        """When the server ends the connection, this future fails with the reason.
+
+        The protocol must then call `close`.
+        """
         self._address, self._connected, self._count = address, to_datetime(now_us()), 0
         self._commands = ClientCommands(client)
         self._queries = ClientQueries(handlers.quick)
@@ -134,7 +137,7 @@ class Caller:
 
     @property
     def is_overloaded(self) -> bool:
-        """True if the client ignores its limits, so that its protocol must stop receiving."""
+        """True if the client ignores its limits. The protocol must then stop reading from it."""
         client = self.client
         return (
             len(client.calls) > 2 * limits.CLIENT_CALLS_MAX
@@ -154,7 +157,7 @@ class Caller:
             self._router.forwarder.resume()
 
     def speak_for(self, other: m.ForwardedClient) -> None:
-        """Adopt the identity of a client of another node, whose calls that node forwards."""
+        """Adopt the identity of the client whose calls another node forwards on this connection."""
         client = self.client
         if not client.identity.speaks_for_others:
             raise AccessDenied(
@@ -208,7 +211,10 @@ class Caller:
             self.over.exception()  # or asyncio warns if the protocol never reads it
 
     def close(self) -> None:
-        """Disconnect the client. Queued commands are still stored, until their deadline."""
+        """Disconnect the client.
+
+        Its queued commands are still stored, unless their deadline passes first.
+        """
         if self.client.closed:
             return
         self.end(Unavailable("The connection is closed. Reconnect."))

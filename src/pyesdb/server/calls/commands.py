@@ -75,7 +75,10 @@ class ClientCommands:
             self._client.share.waiting.put(partial(self._make_room, store))
 
     def _make_room(self, store: EmbeddedStore) -> None:
-        """On a thread: close other stores if necessary, so that the event loop never has to."""
+        """On a thread: close other stores if necessary, so that this store can open its files.
+
+        This keeps that work off the event loop.
+        """
         try:
             store.runtime.make_room()
         finally:  # after an error, the leader retries, and fails the commands with its own error
@@ -105,7 +108,7 @@ class ClientCommands:
         self._client.post(_answer_all, commands)
 
     def forward_halted(self) -> None:
-        """Forward commands whose replica has stopped: only another node can apply their entry."""
+        """Forward the commands of a stopped replica: only another node can apply their entries."""
         for call in list(self._client.calls):
             queued = call.pending
             if call.forward and isinstance(queued, _Queued) and queued.store.runtime.halted:

@@ -10,7 +10,7 @@ therefore check the client's rights, apply its limits, audit it, and end its wor
 All forwarding runs on the event loop. Invariants:
 - A call that was forwarded is not forwarded again.
 - Each call is answered once.
-- A client that does not read its answers gets a limited number of them.
+- Only a limited number of answers is buffered for a client that does not read them.
 """
 
 from __future__ import annotations
@@ -56,14 +56,20 @@ if TYPE_CHECKING:
 CONNECT_S = 2.0
 """How long connecting to a node may take before the next node is tried."""
 PAUSE_S, PAUSE_MAX_S = 0.1, 1.0
-"""The first and the longest pause between rounds over unreachable nodes. The pause doubles."""
+"""The initial and maximum delay before retrying when no node is reachable. The delay doubles."""
 PATIENCE_S = 120.0
-"""The time limit for all rounds: a command's lifetime. A job's deadline may be days away."""
+"""How long a forwarded call is retried at most; equal to the lifetime of a command.
+
+The call's deadline is not a sufficient limit, because a job's deadline may be days away.
+"""
 SILENT_S = 1.0
-"""How long an unreachable node is tried last."""
+"""How long an unreachable node stays at the end of the list of nodes to try."""
 
 CATCH_UP_S = 10.0
-"""How long a backup or a copy waits for its replica to catch up. This covers an election."""
+"""How long a backup or a copy waits for its replica to catch up.
+
+This is long enough for a leader election.
+"""
 
 QUERIES_MAX = 16
 """The limit on one client's forwarded queries in flight. Each answer may be several megabytes."""
@@ -100,7 +106,8 @@ def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last
     """Wait until this replica has all acknowledged events, before a backup or a copy.
 
     Raises StoreStarting if that fails, so that another node is tried. If the store has no majority,
-    or no other node is left (`is_last`), a backup matters most, so it uses this node's replica.
+    or no other node is left to try (`is_last`), a backup uses this node's replica anyway, because a
+    stale backup is better than none.
     """
     match request:
         case files.WriteBackup(store_id=store_id) | a.CopyStore(source=store_id):
@@ -208,7 +215,10 @@ class Router:
         *,
         tried: bool,
     ) -> None:
-        """Handle the answer of the other nodes. `tried` is True if this node has failed, too."""
+        """Handle the answer to a forwarded call.
+
+        `tried` is True if this node already failed to answer the call.
+        """
         forwarded, call.pending = call.pending, None
         if not isinstance(forwarded, Forwarded):
             return
@@ -244,7 +254,7 @@ def _decoded(call: ClientCall, answer: bytes) -> Any:
 
 
 class _Identified(msgspec.Struct):
-    """The id of a command, decoded without the rest."""
+    """The id of a command, which is decoded without the command's other fields."""
 
     id: bytes
 
@@ -259,9 +269,9 @@ class Forwarding:
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
         self._silent: dict[Address, float] = {}
-        """The loop time until which a node is tried last, by address."""
+        """For each unreachable node, the loop time until which it is tried after all others."""
         self._elsewhere: dict[int, tuple[float, StoreElsewhere]] = {}
-        """Stores without a replica here, by incarnation, and when each entry expires."""
+        """The stores that have no replica on this node, by incarnation, with expiry times."""
 
     def nodes(self, incarnation: int | None) -> list[Address]:
         """Return the nodes to try, in order."""
@@ -269,7 +279,7 @@ class Forwarding:
         return sorted(self._nodes(incarnation), key=lambda one: self._silent.get(one, 0.0) > now)
 
     def elsewhere(self, incarnation: int | None) -> StoreElsewhere | None:
-        """Return the error for a store that recently had no replica here."""
+        """Return the cached error if this node recently had no replica of the store."""
         until, error = self._elsewhere.get(incarnation or 0, (0.0, None))
         return error if until > asyncio.get_running_loop().time() else None
 
@@ -304,7 +314,7 @@ class Forwarder:
         self.closed = False
 
     def nodes_for(self, call: m.Call, incarnation: int | None) -> list[Address]:
-        """Return the node with the file of a transfer, or otherwise the nodes to ask, in order."""
+        """Return the nodes to try, in order. For a transfer, return only the node with its file."""
         transfer = self._transfer_of(call)
         if transfer in self._transfers:
             return [self._transfers[transfer]]
@@ -340,7 +350,11 @@ class Forwarder:
             self._queries.popleft().ask_next()
 
     def query_ended(self) -> None:
-        """Free a query's slot. Resume in the loop's next turn, when its answer counts as unread."""
+        """Record that a forwarded query has ended, and forward waiting queries.
+
+        They are forwarded in the loop's next turn, because only then does this query's answer count
+        as unread.
+        """
         self._asked -= 1
         asyncio.get_running_loop().call_soon(self.resume)
 
@@ -390,9 +404,10 @@ def _is_usable(made: asyncio.Task[RemoteConnection]) -> bool:
 
 
 class Forwarded:
-    """A call to other nodes, which `start` sends.
+    """One call that is forwarded to other nodes. `start` sends it.
 
-    If `patient`, the call waits for an unreachable replica, because this node has no replica.
+    `patient` means that this node has no replica, so the call keeps retrying while the other
+    replicas are unreachable.
     """
 
     def __init__(
@@ -409,9 +424,9 @@ class Forwarded:
         self._forwarder = forwarder
         self._nodes = nodes
         self._left = list(nodes)
-        """The nodes that were not tried in this round."""
+        """The nodes still to try in this round. A round tries each node once."""
         self._answers = 0
-        """The number of nodes in this round that failed with an error that waiting will not fix."""
+        """The number of nodes in this round whose error a retry will not fix."""
         self._doubtful = False
         """True if a node may have stored the command, but its answer was lost."""
         self._pause_s = PAUSE_S
@@ -479,7 +494,7 @@ class Forwarded:
             self._end_with(b"", 0, self._error or _none_answers(self._sent.store))
 
     def _asks_again(self) -> bool:
-        """True if another round may bring an answer."""
+        """True if trying all nodes again may produce an answer."""
         now = self._loop.time()
         self._last_round = self._last_round or now + PATIENCE_S
         return now < self._last_round and (self._doubtful or (self._patient and not self._answers))
@@ -529,7 +544,10 @@ def _says_elsewhere(error: PyesdbError) -> bool:
 
 
 def _none_answers(store_id: str) -> LeaderUnavailable:
-    """Return the error for a store with no reachable replica. Followers keep waiting after it."""
+    """Return the error for a store with no reachable replica.
+
+    This error does not end followers; they keep waiting.
+    """
     return LeaderUnavailable(
         f"no node that has a copy of store {store_id!r} can be reached. Nothing was stored. Try "
         "again later.",

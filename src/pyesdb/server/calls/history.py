@@ -1,7 +1,7 @@
 """Checks that a store still has the events that a client saw before it connected.
 
-An older copy of the directory has the same database id and incarnations, so only its content
-reveals the rollback. After a reconnect, clients send a `Mark` with their calls. The mark is checked
+An older copy of the directory has the same database id and incarnations, so only its events show
+that it is older. After a reconnect, clients send a `Mark` with their calls. The mark is checked
 once for each store and connection, and the calls on that store wait for the result.
 
 Invariants:
@@ -31,7 +31,10 @@ _Key = tuple[str, int | None]
 
 
 class HistoryCheck:
-    """Checks the marks of one client. `begin(call)` resumes a call that waited for a check."""
+    """Checks the history marks that one client sends.
+
+    `begin(call)` resumes a call that waited for a check.
+    """
 
     def __init__(self, begin: Callable[[ClientCall], None]) -> None:
         self._begin = begin
@@ -52,7 +55,7 @@ class HistoryCheck:
         return True
 
     def _check(self, call: ClientCall, key: _Key, mark: m.Mark) -> None:
-        """On a thread: check a mark, then release the calls on its store."""
+        """On a thread: check a mark, then resume or fail the calls that waited for the check."""
         identity, loop, changed = call.client.identity, call.client.loop, None
         try:
             if identity.may("read", key[0]) or identity.may("write", key[0]):

@@ -37,11 +37,14 @@ if TYPE_CHECKING:
 VALUE_BYTES = 8 << 10
 """The largest event data, snapshot or other value that a quick query reads."""
 SLOW_S, PAUSE_FACTOR = 0.001, 20
-"""After a query slower than SLOW_S, threads answer all queries for PAUSE_FACTOR times as long."""
+"""If a quick query takes longer than SLOW_S, quick queries are suspended.
+
+Threads then answer all queries for PAUSE_FACTOR times the duration of the slow query.
+"""
 TURN_S = 0.002
 """The time budget for quick queries in one turn of the loop. Threads answer further queries."""
 QUICK_CALLS = 8
-"""Threads answer all queries of a client that has more calls in flight than this."""
+"""If a client has more calls in flight than this, all its queries run on threads."""
 
 _find = msgspec.msgpack.Decoder(m.Find)
 _OF_ONE_ROW = q.LastVersion, q.Head, q.Progress, q.TrackedPosition, q.SnapshotToLoad
@@ -106,7 +109,7 @@ def _ask(call: ClientCall, store: EmbeddedStore, query: q.Query[Any]) -> None:
 
 
 def find(call: ClientCall) -> None:
-    """On a thread: look up a store, and choose its home among the client's hosts."""
+    """On a thread: look up a store, and choose its home node from the client's list of hosts."""
     client, sent, left = call.client, call.sent, call.sent.left_ms / 1000
     client.guard([("write" if client.identity.may("write", sent.store) else "read", sent.store)])
     client.shared.reach(sent.applied, left)
@@ -122,7 +125,10 @@ def find(call: ClientCall) -> None:
 
 
 def is_quick(query: q.Query[Any]) -> bool:
-    """True if a query reads few rows. A read of the past may skip any number of rows."""
+    """True if a query reads few rows.
+
+    A read of an earlier state is not quick, because it may skip any number of rows.
+    """
     if isinstance(query, q.ReadStream):  # only its first page
         return query.until is None and query.until_time is None
     return isinstance(query, _OF_ONE_ROW)

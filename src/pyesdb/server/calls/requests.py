@@ -1,9 +1,9 @@
-"""Runs jobs and administrative requests. A mutating request takes effect once.
+"""Runs jobs and administrative requests. A mutating request takes effect only once.
 
 A client that lost its connection resends a request under the same id, and gets the answer to the
 first attempt, even if that is still running. If it resends to another node, either attempt may win.
-Only the winner changes the catalog, unless KEPT_MAX events separate the two attempts. A refused or
-no-op request leaves no event, so the other node evaluates the request again.
+Only one attempt changes the catalog, unless the catalog gains KEPT_MAX events between the two. A
+refused or no-op request leaves no event, so the other node evaluates the request again.
 """
 
 from __future__ import annotations
@@ -71,7 +71,10 @@ class RequestRunner:
             call.on_thread(self._run, request, running)
 
     def _run(self, call: ClientCall, request: a.Request[Any], running: RunningRequest) -> None:
-        """On a thread: run a request, even after a disconnect, as the client may reconnect."""
+        """Run a request on a worker thread.
+
+        Continue if the client disconnects, because it may reconnect.
+        """
         sent, shared, identity = call.sent, call.client.shared, call.client.identity
 
         def on_step(done: int, total: int) -> None:
@@ -150,11 +153,14 @@ def _check_wanted(call: ClientCall, *, cancelled: bool) -> None:
 
 
 class _RecordedElsewhere(Exception):
-    """Not a PyesdbError, because the request has not failed and nothing may be rolled back."""
+    """Signals that another attempt of the request has written to the catalog.
+
+    It is not a PyesdbError, because the request has not failed and nothing must be rolled back.
+    """
 
 
 class RecordedRequests:
-    """Finds the requests of all nodes in the newest events of the catalog."""
+    """Searches the newest events of the catalog for requests that any node has run."""
 
     def __init__(self, database: EmbeddedDatabase) -> None:
         self._database = database
@@ -167,7 +173,7 @@ class RecordedRequests:
     ) -> Any:
         """Run a request, unless another node or an earlier process has run it or is running it.
 
-        `again` is True if the client has sent it before.
+        `again` is True if the client has sent the request before.
         """
         node, known = self._database.node, RequestEvent()
         if again:
@@ -178,7 +184,10 @@ class RecordedRequests:
                 return _answer(self._database, request, known)
 
         def check() -> None:
-            """Abort if another attempt has written an event. `known` is from a failed attempt."""
+            """Abort the request if another attempt has already written an event to the catalog.
+
+            `known` comes from an attempt that failed.
+            """
             if self._last_event(id_).position > known.position:
                 raise _RecordedElsewhere
 
@@ -245,7 +254,7 @@ class RunningRequest:
         return self._answer is not None and isinstance(self._answer[1], StoreStarting)
 
     def cancel(self) -> None:
-        """End the work at its next step."""
+        """Stop the request at its next step."""
         self.cancelled = True
 
     def report_progress(self, done: int, total: int) -> None:
@@ -271,7 +280,7 @@ class Requests:
         """Oldest first. To find the oldest entry, a plain dict would scan its deleted entries."""
 
     def get(self, client: str, id_: bytes) -> tuple[RunningRequest, bool]:
-        """Return the request with an id, and whether it is new, so that the caller must run it.
+        """Return the request with this id, and whether it is new. The caller runs a new request.
 
         A postponed request counts as new, because a forwarding node repeats it under the same id.
         """

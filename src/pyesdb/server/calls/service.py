@@ -27,7 +27,7 @@ DRAIN_S = 10.0
 """How long calls in flight may take after the server begins to stop."""
 _DRAIN_CHECK_S = 0.02
 _RETRY_S, _CHECK_S = 1.0, 5.0
-"""The pause after a failed read of the tokens, and the interval between checks of the clients."""
+"""The delay after a failed read of the tokens, and the interval between connection checks."""
 
 
 class Service:
@@ -45,7 +45,10 @@ class Service:
         self._watching: asyncio.Task[None] | None = None
 
     async def identify(self, scope: Scope) -> Identity:
-        """Return the sender of an ASGI request. Raises and audits Unauthenticated, AccessDenied."""
+        """Return the identity of the sender of an ASGI request.
+
+        Raises Unauthenticated or AccessDenied, and records the refusal in the audit.
+        """
         host = str((scope.get("client") or ("",))[0])
         try:
             if self._authenticate is None:
@@ -61,7 +64,10 @@ class Service:
         return identity._replace(host=identity.host or host)
 
     def connect(self, identity: Identity, address: str, observer: Observer | None = None) -> Caller:
-        """Add a client to the share of its token. Raises Unavailable if it cannot be served."""
+        """Connect a client, and count it against its token's share.
+
+        Raises Unavailable if the client cannot be served.
+        """
         if not self.ready:
             raise Unavailable("the server is stopping")
         observer = observer or Observer()
@@ -100,7 +106,7 @@ class Service:
             changes.head.discard(waiter)
 
     def report_unreachable(self, count: int) -> None:
-        """From any thread: notify clients of the number of nodes that this one cannot reach."""
+        """From any thread: notify clients of the number of nodes that this node cannot reach."""
         before, self.shared.meter.unheard = self.shared.meter.unheard or 0, count
         if count != before:
             for caller in list(self.callers):

@@ -55,13 +55,16 @@ class ServiceOptions(NamedTuple):
     overview: Overview | None = None
     recovery: Recovery | None = None
     nodes: Callable[[int | None], Sequence[Address]] | None = None
-    """The other nodes of the cluster, in the order in which to ask them about an incarnation."""
+    """Returns the other nodes of the cluster, in the order to try for a store's incarnation."""
     places: Callable[[int], Sequence[tuple[str, int]]] | None = None
-    """The host and port of each node with a replica of an incarnation, its home first."""
+    """Returns the host and port of each node with a replica of a store's incarnation.
+
+    The store's home node comes first.
+    """
 
 
 class Shared:
-    """The state of a server that calls use."""
+    """The server state that all calls share."""
 
     def __init__(self, database: EmbeddedDatabase, options: ServiceOptions) -> None:
         self.database = database
@@ -80,7 +83,7 @@ class Shared:
         self.stopping = False
         """True once new calls are refused."""
         self.closed = False
-        """True once long-running work must be aborted, too."""
+        """True once long-running work must be aborted."""
 
     def known(self, store_id: str, incarnation: int | None) -> EmbeddedStore | None:
         """Return a cached store that is still running, or None if it must be looked up."""
@@ -94,7 +97,8 @@ class Shared:
     ) -> EmbeddedStore:
         """Return the running store with an id. May block while the store is being created.
 
-        If `copying`, it also waits for a copy from another node; otherwise it raises StoreStarting.
+        If the store is still being copied from another node, wait if `copying` is True, and
+        otherwise raise StoreStarting.
         """
         found = self._stores.get(store_id)
         if found is None or found.ended is not None:
@@ -108,7 +112,8 @@ class Shared:
     def find_newest(self, store_id: str, timeout_s: float, *, copying: bool) -> EmbeddedStore:
         """Like `find`, but check the catalog first. Used when a client creates a new handle.
 
-        Another node may have removed the store, and recovered or replaced it, while it ran here.
+        Another node may have removed the store, and then recovered or replaced it, while this
+        node's replica kept running.
         """
         node = self.database.node
         if node.replication is not None and store_id in self._stores and store_id != SYSTEM:
@@ -124,7 +129,7 @@ class Shared:
             system.catch_up(timeout_s)
 
     def _forget(self) -> None:
-        """Drop removed stores from the cache. The cost is constant for each new store."""
+        """Drop removed stores from the cache. The amortized cost per new store is constant."""
         for store_id, store in list(self._stores.items()):
             if store.ended is not None:
                 self._stores.pop(store_id, None)

@@ -1,11 +1,11 @@
 """Limits the server resources that one token uses, so that its clients do not delay others.
 
-All clients of a token have one share: half of the connections, a few threads for each kind of
-work, and the token's calls per second. Calls beyond the share wait or are refused.
+All clients of a token draw on one share of the server: half of the connections, a few threads for
+each kind of work, and the token's rate limit. Calls beyond the share wait or are refused.
 
-Python runs one thread at a time, and a small call changes threads several times. The work of a
-token with a much higher load than others is therefore split into steps. Each step yields to small
-calls of other tokens, but only for a limited time, so that the work always makes progress.
+Python runs one thread at a time, and a small call changes threads several times. If one token
+causes much more load than the others, its work is therefore split into steps. Each step yields to
+small calls of other tokens, but only for a limited time, so that the work always makes progress.
 """
 
 from __future__ import annotations
@@ -26,32 +26,51 @@ if TYPE_CHECKING:
 THREADS = 8
 """The size of the thread pool, for all tokens."""
 QUERIES_OF_ONE, QUERIES_ALONE = 1, 4
-"""The limit on a token's concurrent queries while other tokens are active, and while it is alone.
-Queries are CPU-bound, so more threads would hardly be faster and would delay other tokens."""
+"""How many queries of one token may run at once: while other tokens are active, and otherwise.
+
+Queries are CPU-bound, so more threads would hardly be faster and would delay other tokens.
+"""
 ALONE_S = 1.0
-"""A token is alone once no other token has made a call for this long."""
+"""A token counts as the only active token once no other token has made a call for this long."""
 WAITING_OF_ONE = THREADS // 2
-"""The limit on a token's threads for calls that may block on a new store or on another process."""
+"""How many threads one token may use for calls that can block.
+
+Such calls wait for a new store or for another process.
+"""
 LONG_OF_ONE = 4
 """The limit on a token's concurrent jobs and long requests."""
 
 SMALL_BYTES = 16 << 10
 """The largest call or answer that counts as small."""
 CALL_S, BYTE_S, ANSWER_BYTE_S = 5e-4, 1.3e-7, 1e-8
-"""The approximate cost of a call: fixed, per byte of the call, and per byte of its answer."""
+"""The estimated cost of a call in seconds.
+
+It has a fixed part, a part per byte of the call, and a part per byte of the answer.
+"""
 WINDOW_S = 0.5
-"""Costs are summed over the current and the previous window."""
+"""The length of a time window. A token's cost is the sum over this window and the previous one."""
 MUCH_S, MUCH_MORE = 0.05, 2
-"""A token yields if its cost exceeds MUCH_S plus MUCH_MORE times the cost of the other token."""
+"""A token's work waits for another token if cost > MUCH_S + MUCH_MORE * the other's cost."""
 STEP_EVENTS, STEP_S = 100, 0.002
-"""The events per commit in one step (unless a single call has more), and the step's duration."""
+"""The number of events that one step commits, and the assumed minimum duration of a step.
+
+A step commits more events if a single call has more.
+"""
 PATIENCE = 8
-"""A token yields for at most this multiple of its last step's duration, so the wait scales with
-the machine's load."""
+"""A token's work waits for other tokens at most this many times as long as its last step took.
+
+The wait therefore scales with the machine's load.
+"""
 RECENT_S = 0.5
-"""How long a token yields to one small call. A blocked call must not delay others for longer."""
+"""The longest that one token's work waits for another token's small call.
+
+The limit keeps a blocked call from delaying other tokens.
+"""
 PAUSE_S = 0.0003
-"""The interval at which a yielding token polls. A notification would slow every small call."""
+"""How often waiting work checks whether it may continue.
+
+It polls because a notification would slow every small call.
+"""
 
 Work = Callable[[], None]
 
@@ -97,7 +116,10 @@ class _Line:
                 following = self._next()
 
     def _next(self) -> Work | None:
-        """Start the oldest waiting work. Returns that work if no thread can be started."""
+        """Start the oldest queued work on a thread.
+
+        If no thread can be started, return that work so that the caller runs it.
+        """
         with self._mutex:
             goes_on = self._waiting and self._running <= self._most()
             following = self._waiting.popleft() if goes_on else None
@@ -119,8 +141,10 @@ class Recent:
         self._before: Share | None = None
         self._last_at = self._before_at = -ALONE_S
         self.leader = threading.Lock()
-        """Held by the leader of a write queue while it yields. Leaders have few threads, so a
-        second leader does not wait."""
+        """Held by the leader of a write queue while it waits for other tokens.
+
+        Leaders share few threads, so only one leader waits at a time.
+        """
 
     def called(self, share: Share, now: float) -> None:
         """Record a call of a token."""
@@ -239,8 +263,8 @@ class Share:
     def count_call(self) -> float:
         """Return the seconds that a call must wait to stay within the token's rate limit.
 
-        A client with sequential calls only slows down. Raises RateLimited if the wait would exceed
-        a second, which happens only with many concurrent calls.
+        A client that makes one call at a time is delayed, but never refused. Raises RateLimited if
+        the wait would exceed a second, which happens only with many concurrent calls.
         """
         now = time.monotonic()
         self._recent.called(self, now)

@@ -1,7 +1,8 @@
 """Reserves disk space for backup downloads and uploads, so that they never fill the disk.
 
 A backup claims its space before it begins, because concurrent backups would each see the same free
-space. During writing only the reserve is checked, because other clients' events may need the rest.
+space. Other clients' events may still use that space, so each write checks that the reserve (the
+space that must stay free) is intact.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from pyesdb.model.errors import DiskFull, LimitExceeded
 from pyesdb.sqlite.errors import typed_errors
 
 RESERVE_BYTES, RESERVE_PART = 1 << 30, 20
-"""The default reserve: 1 GiB, or a twentieth of a smaller disk."""
+"""The default amount of disk space that stays free: 1 GiB or 5 % of the disk, whichever is less."""
 
 
 class SpaceClaim:
@@ -38,7 +39,7 @@ class Space:
     def __init__(self, folder: Path, most_of_one: int | None, kept: int | None) -> None:
         self._folder = folder
         self.most_of_one = most_of_one
-        """Bytes of backups that one token may have in transfer (`max_transfer_bytes`)."""
+        """The maximum total size of one token's concurrent transfers (`max_transfer_bytes`)."""
         self.kept = kept
         """Bytes that stay free on the disk (`keep_free_bytes`)."""
         self._mutex = threading.Lock()

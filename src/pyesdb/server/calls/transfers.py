@@ -1,7 +1,8 @@
 """Manages backup downloads and uploads, which are kept in temporary files on the server.
 
-A client never names a path here. Each transfer has a draft directory (`node.recovery.drafts`). It
-is deleted at the end, after an error, when its client is gone, and after a crash.
+A client never specifies a path on the server. Each transfer has a draft directory
+(`node.recovery.drafts`). The directory is deleted when the transfer completes or fails, when its
+client is gone, and after a crash.
 """
 
 from __future__ import annotations
@@ -45,7 +46,11 @@ CHECK_S = 10.0
 PARTS_AHEAD = 16
 """How many parts a client may send without waiting for an answer."""
 COPIES = 2
-"""Files on disk per transfer: the backup and its store, or a copy and its compacted form."""
+"""How many files a transfer needs on disk.
+
+An upload needs the backup and the restored store; a download needs a copy of the store and its
+compacted form.
+"""
 
 
 class TransferClient(Protocol):
@@ -61,7 +66,7 @@ class TransferClient(Protocol):
 
 
 class Transfer:
-    """One file in transfer."""
+    """One file that is being uploaded or downloaded."""
 
     def __init__(self, node: Node, client: TransferClient) -> None:
         self.mutex = threading.Lock()
@@ -71,7 +76,7 @@ class Transfer:
         self.over = False
         """True if the file is deleted, or will be once it is no longer in use."""
         self.restoring = False
-        """True while a store is restored from the file. The restore outlives the client."""
+        """True while a store is restored from the file. A disconnect does not stop the restore."""
         limited = "admin" not in client.identity.rights
         self.claim = SpaceClaim(client.identity.name, is_limited=limited)
         self._stack = ExitStack()
@@ -80,7 +85,7 @@ class Transfer:
         self.written: BackupInfo | None = None
         """The backup in the file, once it is complete."""
         self.size = 0
-        """How many bytes the client has sent, without a gap."""
+        """The number of contiguous bytes received from the start of the file."""
         self._later: dict[int, int] = {}
         """The end offsets of parts that arrived out of order, by start offset."""
 
@@ -99,7 +104,9 @@ class Transfer:
             return files.part(offset, file.read(files.PART_BYTES))
 
     def write(self, part: files.Part, total: int, space: Space) -> int:
-        """Write a part and return the bytes received without a gap. Repeated parts are ignored.
+        """Write a part, and return the number of contiguous bytes received.
+
+        Repeated parts are ignored.
 
         `total` is the size of the file that the client has announced.
         """
@@ -323,7 +330,7 @@ def _size(node: Node, store_id: str) -> int:
 
 
 def _copy_of(error: PyesdbError) -> PyesdbError:
-    """Copy an error without its traceback, which refers to a part of the file."""
+    """Copy an error without its traceback, which would keep a part of the file in memory."""
     return error_for(error.code, str(error), error.__dict__)
 
 

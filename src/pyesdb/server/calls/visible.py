@@ -69,7 +69,7 @@ def administer(
 
 
 def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
-    """Return the only store of the client's token, or otherwise the server's default store."""
+    """Return the token's store if it has only one, and otherwise the server's default store."""
     stores = identity.stores
     if len(stores) == 1 and not set(stores[0]).intersection("*?"):
         return stores[0]
@@ -112,7 +112,7 @@ def _without_others(event: RecordedEvent, identity: Identity) -> RecordedEvent:
 
 
 def without_others(error: BaseException, identity: Identity) -> BaseException:
-    """Return an error without the ids and the number of stores that the client may not see."""
+    """Remove from an error the ids and the count of the stores that the client may not see."""
     if "admin" in identity.rights or not isinstance(error, PyesdbError):
         return error
     if isinstance(error, LimitExceeded) and error.setting == "max_stores":

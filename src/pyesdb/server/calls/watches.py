@@ -42,7 +42,10 @@ class ClientWatches:
         self._subscriptions = self._restarts = 0
 
     def start(self, call: ClientCall, store: EmbeddedStore | RemoteStore | None = None) -> None:
-        """Begin, replace or end the watch on a store, which may be the replica of another node."""
+        """Begin, replace or end the watch on a store.
+
+        The watched replica may be on another node.
+        """
         sent = call.sent
         self._client.guard([("read", sent.store)])
         try:
@@ -95,7 +98,7 @@ class ClientWatches:
             watcher.stop()
 
     def watch_again(self, sent: m.Call, reply: Reply) -> None:
-        """Repeat a watch under a negative number, unless the client has sent a newer watch."""
+        """Restart a watch under a negative call number, unless the client sent a newer watch."""
         is_replaced = (sent.store, sent.incarnation) in self._watchers
         if self._restart is not None and not is_replaced and not self._client.closed:
             self._restarts += 1
@@ -151,7 +154,7 @@ class _Waiter:
 class Watcher:
     """Watches one store for one client.
 
-    `send(watcher)` is called by any thread when there is something to `report`.
+    Any thread may call `send(watcher)` to signal that `report` has a change to return.
     """
 
     def __init__(
@@ -166,7 +169,7 @@ class Watcher:
         self._send = send
         changes = store.changes
         self._groups = [changes.groups.of(number) for number in subscriptions]
-        """Keeps the groups alive, because a store drops unreferenced groups."""
+        """References that keep the consumer groups alive: a store drops unreferenced groups."""
         self._waiters = [
             _Waiter(self, changes.head),
             _Waiter(self, changes.external),
@@ -224,7 +227,7 @@ class Watcher:
         """Do nothing, because a watcher holds no events."""
 
     def report(self, shown: Callable[[BaseException], BaseException]) -> m.Changed:
-        """On the event loop: register again, then return the store's position.
+        """On the event loop: register for the next change, then return the store's position.
 
         `shown(error)` filters an error for the client.
         """

@@ -12,7 +12,10 @@ from typing import Any, Literal
 
 Form = Literal["text", "json"]
 _LOGGERS = {"pyesdb": logging.INFO, "uvicorn": logging.ERROR, "websockets": logging.WARNING}
-"""uvicorn warns of each invalid HTTP request, which would let any client flood the output."""
+"""The level of each logger.
+
+uvicorn logs a warning for each invalid HTTP request, which would let any client flood the output.
+"""
 _OWN = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
 
 

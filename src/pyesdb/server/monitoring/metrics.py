@@ -27,7 +27,10 @@ if TYPE_CHECKING:
     from pyesdb.server.access.rights import Identity
 
 STORES_MAX = 1000
-"""The maximum number of stores with their own series. Used stores come first, then order by id."""
+"""The maximum number of stores with their own series.
+
+Stores that clients have used are chosen first, then other stores in the order of their ids.
+"""
 SUBSCRIPTIONS_MAX = 2000
 """The maximum number of subscriptions with their own series."""
 _BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
@@ -62,7 +65,7 @@ class ListedClient(Protocol):
 
 
 class Meter:
-    """Counts the calls of all clients. `stores` has the ids of the stores that clients found."""
+    """Counts the calls of all clients. `stores` holds the ids of the stores that they looked up."""
 
     def __init__(
         self,

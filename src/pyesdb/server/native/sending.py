@@ -21,18 +21,24 @@ if TYPE_CHECKING:
     from pyesdb.server.calls.caller import Caller
 
 PART_BYTES = 256 << 10
-"""Answers share a frame up to this size. asyncio moves its whole send buffer each time the client
-reads a part of it, so larger frames would delay all clients."""
+"""The maximum size of a frame that combines several answers.
+
+asyncio moves its whole send buffer each time the client reads a part of it, so larger frames would
+delay all clients.
+"""
 
 DIRECT = "pyesdb.direct"
-"""The key of a `Direct` in the state of an ASGI scope, if the ASGI server offers one."""
+"""The key under which an ASGI server may offer a `Direct` in the state of the scope."""
 
 
 class Direct(Protocol):
     """A connection that receives and sends messages on the event loop, without a task."""
 
     def take_with(self, take: Callable[[bytes], bool]) -> None:
-        """Offer each message to `take` first. If `take` returns False, pass it on through ASGI."""
+        """Register `take` to receive each message first.
+
+        If `take` returns False, the message is delivered through ASGI.
+        """
 
     def send_now(self, data: bytes) -> bool:
         """Send a message, unless earlier data is still buffered. Returns True if it was sent."""
@@ -127,7 +133,7 @@ class Sender:
             self._filled.set()
 
     def check_room(self) -> None:
-        """Pause receiving while the client does not read or exceeds its limits; else resume."""
+        """Pause receiving if the client is not reading or exceeds its limits. Otherwise resume."""
         if self._caller.is_overloaded or self._owed >= limits.CLIENT_UNREAD_BYTES_MAX:
             self.room.clear()
         else:
@@ -174,7 +180,7 @@ class Sender:
         self._client.share.owed += size
 
     def close(self) -> None:
-        """Return the unread bytes to the token's share."""
+        """Stop counting this connection's unread bytes against the token's share."""
         self._count_owed(-self._owed)
 
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pyesdb.server.calls.service import Service
 
 TURN_S = 0.002
-"""How long the server starts calls from one message before it yields to other clients."""
+"""How long the server may spend starting one message's calls before it serves other clients."""
 AT_ONCE = 64
 """A message with more calls than this is handled by a task, which can yield to other clients."""
 _CLOSED = 1000

@@ -26,7 +26,10 @@ FRAGMENTS_MAX = 4096
 _LINGER_S = 10.0
 """How long a client may take to read the last message."""
 _ALIVE_S = 1.0
-"""The interval of pings to a client whose own pings are queued after a long message."""
+"""How often the server pings a client that is sending a long message.
+
+The client's own pings are queued after that message.
+"""
 
 
 class ServerWebSocket(WebSocketsSansIOProtocol):
@@ -98,7 +101,9 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         super().send_keepalive_ping()
 
     def keepalive_timeout(self) -> None:
-        """Handle a late pong. Any received byte counts, as a long message may delay the pong.
+        """Handle a pong timeout.
+
+        Any received byte counts as a pong, because a long message may delay the real pong.
 
         While reading is paused, `Session.check_progress` decides whether to close the connection.
         """
@@ -117,7 +122,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
             super().handle_cont(event)
 
     async def run_asgi(self) -> None:
-        """Serve the connection, then abort it. Otherwise a stalled client could keep it open."""
+        """Serve the connection, then abort it, so that a stalled client cannot keep it open."""
         cast("dict[str, Any]", self.scope)["state"][DIRECT] = self
         try:
             await super().run_asgi()
