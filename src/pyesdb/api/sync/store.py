@@ -181,8 +181,8 @@ class Subscribing(StoreCalls):
     def consume(self, name: str, *, window: int | None = None) -> "Consumer":
         """Create a consumer. A subscription's consumers share its events, even across processes.
 
-        `window` is the maximum number of events that this consumer may hold. It cannot exceed the
-        subscription's window.
+        `window` is the maximum number of events that this consumer may hold. If the
+        subscription's window is smaller, that window applies.
         """
         from pyesdb.api.consuming.consumer import ConsumerSteps
         from pyesdb.api.sync.consumer import Consumer, thread_gone
@@ -509,8 +509,8 @@ class Store(Subscribing):
         """Load the newest snapshot of `source` and the events after it.
 
         Without `source`, all events are loaded. A missing stream loads as empty, with the version
-        NO_STREAM, so a new aggregate is not an error. A snapshot is ignored if retention has hidden
-        the events directly after it, because the loaded history would have a gap.
+        NO_STREAM, so a new aggregate is not an error. A snapshot is ignored if the events directly
+        after it are hidden, for example by retention, because the loaded history would have a gap.
         """
         newest = requests.snapshot_to_load(stream, source, to_version)
         snapshot = None if newest is None else self._ask(newest)

@@ -155,7 +155,7 @@ def _check_wanted(call: ClientCall, *, cancelled: bool) -> None:
 class _RecordedElsewhere(Exception):
     """Signals that another attempt of the request has written to the catalog.
 
-    It is not a PyesdbError, because the request has not failed and nothing must be rolled back.
+    It is not a PyesdbError, because the request has not failed and must not be rolled back.
     """
 
 
