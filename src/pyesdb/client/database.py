@@ -63,7 +63,7 @@ Requests about nodes are omitted, because they must work without a majority.
 
 
 class RemoteDatabase:
-    """The base class of both database backends; see `api.backend.OpenDatabase`."""
+    """The base class of the sync and async remote backends; see `api.backend.OpenDatabase`."""
 
     def __init__(
         self, connection: RemoteConnection, timeout_s: float | None, *, read_only: bool

@@ -38,7 +38,7 @@ If the work has become unnecessary by then, the timer's thread can exit early.
 class BackgroundSender:
     """Sends one consumer's acks and nacks from a timer.
 
-    `on_answer(error)` is called after a batch was stored or refused.
+    `on_answer(error)` is called after every attempt to send a batch, successful or not.
     """
 
     def __init__(

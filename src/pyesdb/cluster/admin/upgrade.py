@@ -28,7 +28,7 @@ _TIMEOUT_S = 15.0
 
 
 def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrade:
-    """Raise the cluster's machine version to the newest version that its nodes support.
+    """Raise the cluster's machine version to the highest one that any node supports.
 
     Raises Unavailable if a node does not answer, and ConflictError if a node lacks that version.
     """

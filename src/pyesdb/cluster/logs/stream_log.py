@@ -1,8 +1,8 @@
 """Implements `log.contract.Log` for one store, on a JetStream stream.
 
 Each batch is one message, and the message's sequence number is the entry number. The servers
-republish each message when it is committed. Republishing can drop a message, so gaps are filled by
-reading from the stream.
+republish each committed message to the nodes. Republishing can drop a message, so gaps are filled
+by reading from the stream.
 
 Everything except `deliver` runs on the connection's thread. Invariants:
 - Entries are delivered in order and without a gap.

@@ -1,6 +1,7 @@
 """Puts the commands of a client into the write queues of their stores, in the order of arrival.
 
-The queue's leader answers the commands, so they need no threads and many clients share a commit.
+The thread that commits a queue also answers its commands. So a queued command blocks no thread, and
+many clients share a commit.
 """
 
 from __future__ import annotations

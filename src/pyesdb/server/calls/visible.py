@@ -69,7 +69,7 @@ def administer(
 
 
 def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
-    """Return the token's store if it has only one, and otherwise the server's default store."""
+    """Return the token's only store, else the server's default if it is usable, else `DEFAULT`."""
     stores = identity.stores
     if len(stores) == 1 and not set(stores[0]).intersection("*?"):
         return stores[0]
