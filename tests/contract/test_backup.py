@@ -96,6 +96,7 @@ def test_what_is_written_meanwhile_is_not_in_it(
         nonlocal extra
         store.append("s", new_events(1, "Later"))
         extra += done < total
+        assert extra < 1000, "the backup begins again after each commit"
 
     info = db.backup_store("default", target, on_progress=write)
     assert extra > 10
