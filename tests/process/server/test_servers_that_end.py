@@ -97,7 +97,8 @@ def is_ready(url: str) -> bool:
     try:
         with urlopen(url.replace("pyesdb", "http") + "/health/ready", timeout=SOON_S):
             return True
-    except HTTPError:
+    except HTTPError as error:
+        error.close()
         return False
 
 
