@@ -16,7 +16,7 @@ lock() {
 # The widest first: the narrower ones are constrained to the same versions.
 lock check pyproject.toml --extra rich requirements/build.in requirements/test.in requirements/check.in
 lock test -c requirements/check.txt pyproject.toml --extra rich requirements/build.in requirements/test.in
-lock run -c requirements/check.txt pyproject.toml --extra rich requirements/build.in
+lock run -c requirements/check.txt pyproject.toml --extra rich --extra server requirements/build.in
 lock package -c requirements/check.txt pyproject.toml
 lock bench -c requirements/check.txt pyproject.toml --extra rich --extra cluster requirements/build.in requirements/bench.in
 lock encryption --no-deps requirements/encryption.in
@@ -24,4 +24,4 @@ lock demo --no-deps requirements/demo.in
 lock lock requirements/lock.in
 lock lowest --resolution lowest-direct pyproject.toml --extra rich --extra eventsourcing \
     --extra postgres --extra sqlalchemy --extra zstd --extra client --extra server \
-    --extra cluster requirements/lowest.in
+    --extra cluster --extra mcp requirements/lowest.in
