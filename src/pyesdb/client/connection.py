@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
     from pyesdb.client.address import Address
     from pyesdb.client.blocking import BlockingConnection
+    from pyesdb.client.reconnecting import MakeReconnector
     from pyesdb.concurrency.loops import Loop
 
 OnDone = Callable[[bytes, int, PyesdbError | None], None]
@@ -120,7 +121,7 @@ _open: WeakSet[RemoteConnection] = WeakSet()
 
 
 class RemoteConnection:
-    """A client's connection to a server or a cluster. For `caller`, see `Link`."""
+    """A client's connection to a server or a cluster. For the options, see `Link`."""
 
     def __init__(
         self,
@@ -128,6 +129,7 @@ class RemoteConnection:
         loop: Loop,
         running: asyncio.AbstractEventLoop,
         caller: m.ForwardedClient | None = None,
+        reconnector: MakeReconnector | None = None,
     ) -> None:
         self.address = address
         self.loop = loop
@@ -147,7 +149,8 @@ class RemoteConnection:
         """
 
         def link_to(hosts: Address) -> Link:
-            return Link(hosts, running, self._changed, self._connected, self._ended, caller)
+            callbacks = self._changed, self._connected, self._ended
+            return Link(hosts, running, *callbacks, caller, reconnector)
 
         self.homes = Homes(address, link_to, self._store_ids)
         self.link = self.homes.links[0]

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from uuid import UUID
 
 from pyesdb.client.moving import Moving
-from pyesdb.client.reconnecting import Reconnector
+from pyesdb.client.reconnecting import MakeReconnector, Reconnector
 from pyesdb.model.errors import (
     ConnectionLost,
     DatabaseClosed,
@@ -139,7 +139,8 @@ class Link:
 
     `on_changed` receives each `Changed`, and `on_connected` runs after each connect. `on_ended`
     runs when the link is closed, or when the server refuses it permanently. If `caller` is given, a
-    node uses the link to forward that client's calls, and the link does not reconnect.
+    node uses the link to forward that client's calls, and the link does not reconnect. A server
+    passes `reconnector` to connect a link to itself.
     """
 
     def __init__(
@@ -150,9 +151,12 @@ class Link:
         on_connected: Callable[[Link], None],
         on_ended: Callable[[Link, PyesdbError], None],
         caller: m.ForwardedClient | None = None,
+        reconnector: MakeReconnector | None = None,
     ) -> None:
         self.loop = loop
-        self.reconnector = Reconnector(address, self, caller)
+        self.reconnector = (
+            reconnector(address, self) if reconnector else Reconnector(address, self, caller)
+        )
         self.moving = Moving(self.reconnector, self)
         self._on_changed = on_changed
         self._on_connected = on_connected

@@ -49,6 +49,24 @@ class Calls(Protocol):
     def end(self, error: PyesdbError) -> None: ...  # noqa: D102
 
 
+class _Transport(Protocol):
+    def close(self) -> None: ...
+    def abort(self) -> None: ...
+
+
+class Socket(Protocol):
+    """The part of `WebSocket` that a link uses. `WebSocket` documents these members."""
+
+    @property
+    def transport(self) -> _Transport: ...  # noqa: D102
+    @property
+    def is_receiving(self) -> bool: ...  # noqa: D102
+    def send_now(self, frames: list[bytes]) -> None: ...  # noqa: D102
+
+
+MakeReconnector = Callable[["Address", Calls], "Reconnector"]
+
+
 class Reconnector:
     """Opens one network connection after another, and attaches each to `calls`.
 
@@ -60,7 +78,7 @@ class Reconnector:
         self._calls = calls
         self._caller = caller
         self.dialer = Dialer(address)
-        self.socket: WebSocket | None = None
+        self.socket: Socket | None = None
         """The current connection, once the server has welcomed it."""
         self.place = address.hosts[0]
         """The host and port of the current or last connection."""

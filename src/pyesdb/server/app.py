@@ -1,8 +1,10 @@
-"""The ASGI application: routes WebSockets, health checks and metrics on one port."""
+"""The ASGI application: routes WebSockets, HTTP requests, health checks and metrics."""
 
 from __future__ import annotations
 
 import asyncio
+from functools import cached_property
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Unpack
 
 from pyesdb.embedded.database import EmbeddedDatabase
@@ -17,7 +19,12 @@ from pyesdb.server.native import session
 
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
+    from pyesdb.server.site import Site
 
+_NO_LIBRARIES = (
+    b"The HTTP API and the console need Starlette and Jinja2. Install them on the server with: "
+    b'pip install "pyesdb[server]"\nPython clients connect with pyesdb.open("pyesdb://...").\n'
+)
 _NO_UPGRADE = (
     b"PyESDB needs a WebSocket here, but received a plain HTTP request. A proxy must use HTTP/1.1 "
     b"and pass on the headers Upgrade and Connection\n"
@@ -44,13 +51,13 @@ class App:
             case "websocket":
                 await session.connect(self.service, scope, receive, send)
             case "http":
-                await self._http(scope, send)
+                await self._http(scope, receive, send)
             case "lifespan":
                 await _lifespan(receive, send)
             case _:
                 raise RuntimeError(f"Unsupported ASGI scope type: {scope['type']}")
 
-    async def _http(self, scope: Scope, send: Send) -> None:
+    async def _http(self, scope: Scope, receive: Receive, send: Send) -> None:
         path = scope["path"].removeprefix(scope.get("root_path", ""))
         if path == "/health/live":
             await _reply(send, 200, b"ok\n")
@@ -59,12 +66,24 @@ class App:
             await _reply(send, 503 if problem else 200, f"{problem or 'ok'}\n".encode())
         elif path == "/metrics":
             await self._metrics(scope, send)
-        elif path.endswith("/connect"):
+        elif path == "/connect" or (path.endswith("/connect") and _wants_websocket(scope)):
             await _reply(send, 400, _NO_UPGRADE)
+        elif self._site is None:
+            await _reply(send, 404, _NO_LIBRARIES)
         else:
-            await _reply(
-                send, 404, b"there is nothing here: connect with pyesdb.open(pyesdb://...)\n"
-            )
+            await self._site(scope, receive, send)
+
+    @cached_property
+    def _site(self) -> Site | None:
+        """The HTTP API and the console, or None if their libraries are not installed.
+
+        They are imported at the first request, so a server with only Python clients saves the cost.
+        """
+        if not all(map(find_spec, ("starlette", "jinja2"))):
+            return None
+        from pyesdb.server.site import Site
+
+        return Site(self.service)
 
     async def _metrics(self, scope: Scope, send: Send) -> None:
         try:
@@ -81,6 +100,11 @@ class App:
     def close(self) -> None:
         """Stop the threads, and write pending refusals to the audit."""
         self.service.close()
+
+
+def _wants_websocket(scope: Scope) -> bool:
+    """True for a WebSocket request whose Upgrade header was dropped by a proxy."""
+    return any(name == b"sec-websocket-key" for name, _ in scope["headers"])
 
 
 async def _lifespan(receive: Receive, send: Send) -> None:

@@ -203,7 +203,7 @@ def test_any_refusal_of_the_server_is_recognized(
 def test_a_request_without_upgrade_is_told_what_the_proxy_must_do(database: Any) -> None:
     with serving(database) as server:
         request = HTTPConnection("127.0.0.1", server.port)
-        request.request("GET", "/events/connect")
+        request.request("GET", "/events/connect", headers={"Sec-WebSocket-Key": "a2V5"})
         body = request.getresponse().read().decode()
         request.close()
     with answering(response(400, body)) as (port, _):

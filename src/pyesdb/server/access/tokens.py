@@ -61,12 +61,16 @@ class Tokens:
         self._reading = asyncio.Lock()
         self._next: asyncio.Task[None] | None = None
 
-    async def identify(self, scope: Scope) -> Identity:
-        """Return the sender's identity. Raises Unauthenticated, AccessDenied or Unavailable."""
+    async def identify(self, scope: Scope, digest: bytes | None = None) -> Identity:
+        """Return the sender's identity. Raises Unauthenticated, AccessDenied or Unavailable.
+
+        `digest` replaces the token of the Authorization header; b"" stands for no token.
+        """
         headers: dict[bytes, bytes] = dict(scope["headers"])
         check_browser(headers, self._names)
-        kind, _, secret = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
-        digest = digest_of(secret.strip()) if kind.lower() == "bearer" and secret else b""
+        if digest is None:
+            kind, _, secret = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
+            digest = digest_of(secret.strip()) if kind.lower() == "bearer" and secret else b""
         host = str((scope.get("client") or ("",))[0])
         if digest and digest == self._peer:
             return Identity(PEER, host=host, digest=digest, speaks_for_others=True)

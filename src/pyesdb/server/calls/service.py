@@ -44,15 +44,15 @@ class Service:
         self._handlers = CommonHandlers(QuickQueries(), RequestRunner(database), forwarding)
         self._watching: asyncio.Task[None] | None = None
 
-    async def identify(self, scope: Scope) -> Identity:
-        """Return the identity of the sender of an ASGI request.
+    async def identify(self, scope: Scope, digest: bytes | None = None) -> Identity:
+        """Return the identity of the sender of an ASGI request. See `Tokens.identify`.
 
         Raises Unauthenticated or AccessDenied, and records the refusal in the audit.
         """
         host = str((scope.get("client") or ("",))[0])
         try:
             if self._authenticate is None:
-                return await self.tokens.identify(scope)
+                return await self.tokens.identify(scope, digest)
             identity = self._authenticate(scope)
             if identity is None:
                 raise Unauthenticated("the client is not known")

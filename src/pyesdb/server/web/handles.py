@@ -1,0 +1,199 @@
+"""The database handles of HTTP clients. This is the only module of `web` that uses `Service`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
+
+from pyesdb.api.aio.database import AsyncDatabase
+from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreRemoved
+from pyesdb.server.calls.shares import SMALL_BYTES
+from pyesdb.server.native.session import Session
+from pyesdb.server.web import pipe
+from pyesdb.server.web.exchange import Exchange, exchange_of
+
+if TYPE_CHECKING:
+    from pyesdb.api.aio.store import AsyncStore
+    from pyesdb.api.backend import AsyncStoreBackend, OnProgress
+    from pyesdb.model.administration import Request
+    from pyesdb.model.commands import Command
+    from pyesdb.model.outcomes import Outcome
+    from pyesdb.model.queries import Query
+    from pyesdb.server.access.rights import Identity
+    from pyesdb.server.asgi import Scope
+    from pyesdb.server.calls.service import Service
+
+T = TypeVar("T")
+IDLE_S = 60.0
+"""How long a handle stays open without a request."""
+IDLE_MAX = 256
+"""How many handles without a request are kept."""
+STORES_MAX = 256
+"""How many stores a handle caches."""
+LAST_WORDS_S = 5.0
+"""How long a request may take to send its error after its handle has ended."""
+
+
+class Handle:
+    """The database as one token sees it. All requests of that token from one host share it."""
+
+    def __init__(self, session: Session, *, linearizable: bool) -> None:
+        self._backend = pipe.connect(session, linearizable=linearizable)
+        self.db = AsyncDatabase(self._backend)
+        self.identity = session.caller.client.identity
+        self.share = session.caller.client.share
+        self.exchanges: set[Exchange] = set()
+        """The requests that use this handle."""
+        self.ended: asyncio.Future[PyesdbError] = asyncio.get_running_loop().create_future()
+        """Gets the reason when the token is removed or the server stops. All calls then raise it.
+
+        Requests share this future, so wait for it with `asyncio.wait`, which does not cancel it.
+        """
+        self._stores: dict[str, AsyncStore] = {}
+        self._link = self._backend.connection.link
+        assert self._link.reconnector.task is not None
+        self._link.reconnector.task.add_done_callback(self._end)
+
+    def _end(self, _: object) -> None:
+        assert self._link.closed is not None
+        if not self.ended.done():
+            self.ended.set_result(self._link.closed)
+        for exchange in self.exchanges:
+            exchange.cancel(LAST_WORDS_S)
+
+    @property
+    def is_open(self) -> bool:
+        """False once all calls fail."""
+        return self._link.closed is None
+
+    def store(self, store_id: str) -> AsyncStore:
+        """Return the cached handle of a store. Use it inside `run`."""
+        store = self._stores.pop(store_id, None) or self.db.store(store_id)
+        self._stores[store_id] = store
+        if len(self._stores) > STORES_MAX:
+            del self._stores[next(iter(self._stores))]
+        return store
+
+    async def run(self, handler: Callable[[], Awaitable[T]]) -> T:
+        """Run a request's handler. Run it once more if a cached store has been removed."""
+        try:
+            return await handler()
+        except StoreRemoved:
+            self._stores.clear()
+        return await handler()
+
+    async def backend(self, store_id: str) -> AsyncStoreBackend:
+        """Look up the cached store, and return its backend, which knows the incarnation."""
+        return await self.store(store_id)._store()  # pyright: ignore[reportPrivateUsage]
+
+    async def ask(self, store_id: str, query: Query[T], timeout_s: float | None = None) -> T:
+        """Run a query that has no public method."""
+        return await (await self.backend(store_id)).ask(query, timeout_s)
+
+    async def submit(
+        self, store_id: str, command: Command, timeout_s: float | None = None
+    ) -> Outcome:
+        """Submit a command that has no public method. Raises an error if it is refused."""
+        return await (await self.backend(store_id)).submit(command, timeout_s)
+
+    async def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
+        """Send an administrative request that has no public method."""
+        return await self._backend.administer(request, on_progress)
+
+    async def give_way(self) -> None:
+        """Yield to other clients. Call this between steps of about 100 events."""
+        await self.share.give_way_on_loop()
+
+    async def decode(self, body: bytes, decode: Callable[[bytes], T]) -> T:
+        """Return `decode(body)`. A large body is decoded on a thread of the token's share."""
+        if len(body) <= SMALL_BYTES:
+            return decode(body)
+        future: Future[T] = Future()
+
+        def work() -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(decode(body))
+                except Exception as error:  # noqa: BLE001  (the request raises it)
+                    future.set_exception(error)
+
+        self.share.queries.put(partial(self.share.step, work))
+        return await asyncio.wrap_future(future)
+
+    def close(self) -> None:
+        """Disconnect from the server."""
+        self._link.reconnector.give_up(DatabaseClosed())
+
+
+class Handles:
+    """Authenticates HTTP requests, and gives them handles."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self.options = service.shared.options
+        self._open: dict[tuple[Identity, bool], Handle] = {}
+        self._idle: dict[Handle, asyncio.TimerHandle] = {}
+        """The handles without a request, the oldest first, and the timers that close them."""
+
+    async def identify(self, scope: Scope, digest: bytes | None = None) -> Identity:
+        """Return the sender of a request. Raises Unauthenticated, AccessDenied or Unavailable.
+
+        `digest` replaces the token of the Authorization header; b"" stands for no token.
+        """
+        return await self._service.identify(scope, digest)
+
+    async def of(
+        self, scope: Scope, digest: bytes | None = None, *, linearizable: bool = True
+    ) -> Handle:
+        """Authenticate a request, and return its handle. See `identify` and `use`."""
+        return self.use(scope, await self.identify(scope, digest), linearizable=linearizable)
+
+    def use(self, scope: Scope, identity: Identity, *, linearizable: bool = True) -> Handle:
+        """Return the handle of an identity, which stays open until the response has ended.
+
+        If `linearizable` is False, a node answers reads from its own replica, which may lag.
+        Raises Unavailable if the server is stopping, or the token has too many connections.
+        """
+        exchange, shares = exchange_of(scope), self._service.shared.shares
+        if exchange.share is None:
+            exchange.share = shares.join(identity)
+            exchange.cleanup.callback(shares.leave, exchange.share)
+            exchange.listen()
+        handle = self._handle(identity, linearizable=linearizable)
+        if exchange not in handle.exchanges:
+            handle.exchanges.add(exchange)
+            exchange.cleanup.callback(self._release, handle, exchange)
+        if timer := self._idle.pop(handle, None):
+            timer.cancel()
+        return handle
+
+    def _handle(self, identity: Identity, *, linearizable: bool) -> Handle:
+        # An application's `authenticate` may have passed lists, which cannot be part of a key.
+        identity = identity._replace(
+            stores=tuple(identity.stores), rights=frozenset(identity.rights)
+        )
+        key = identity, linearizable
+        handle = self._open.get(key)
+        if handle is None or not handle.is_open:
+            session = Session(self._service, identity, f"{identity.host} (HTTP)")
+            handle = self._open[key] = Handle(session, linearizable=linearizable)
+            handle.ended.add_done_callback(lambda _: self._forget(key, handle))
+        return handle
+
+    def _forget(self, key: tuple[Identity, bool], handle: Handle) -> None:
+        if self._open.get(key) is handle:
+            del self._open[key]
+
+    def _release(self, handle: Handle, exchange: Exchange) -> None:
+        handle.exchanges.remove(exchange)
+        if not handle.exchanges:
+            self._idle[handle] = asyncio.get_running_loop().call_later(IDLE_S, self._close, handle)
+            if len(self._idle) > IDLE_MAX:
+                self._close(next(iter(self._idle)))
+
+    def _close(self, handle: Handle) -> None:
+        self._idle.pop(handle).cancel()
+        handle.close()

@@ -1,0 +1,116 @@
+"""Connects the ordinary client to a `Session` of this process, without a network."""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import Context
+from functools import partial
+from typing import TYPE_CHECKING, Self
+
+from pyesdb.client.address import Address
+from pyesdb.client.connection import RemoteConnection
+from pyesdb.client.database import AsyncRemoteDatabase
+from pyesdb.client.reconnecting import Calls, Reconnector
+from pyesdb.concurrency.loops import Loop
+from pyesdb.model.access import Secret
+from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.server.native.sending import DIRECT
+from pyesdb.wire import messages as m
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pyesdb.server.asgi import Message
+    from pyesdb.server.native.session import Session
+
+_ADDRESS = Address((("this-server", 0),), Secret(""), None, tls=False, tls_ca=None)
+
+
+def connect(session: Session, *, linearizable: bool) -> AsyncRemoteDatabase:
+    """Return a database backend whose calls go to `session`. Closing it ends the session."""
+    loop = Loop()
+    address = _ADDRESS._replace(linearizable=linearizable)
+    connection = RemoteConnection(address, loop, loop.check(), reconnector=partial(_Pipe, session))
+    connection.link.attach(session.caller.welcome(m.PROTOCOL))
+    return AsyncRemoteDatabase(connection, None, read_only=False)
+
+
+class _Pipe(Reconnector):
+    """The only connection of a link. It is the link's socket, and the session's ASGI server."""
+
+    is_receiving = False
+
+    def __init__(self, session: Session, address: Address, calls: Calls) -> None:
+        super().__init__(address, calls, None)
+        self._session = session
+        self._server = _ServerEnd(self._deliver)
+        self._server.put(m.frame([m.encode(m.Hello(m.PROTOCOL, m.package_version(), None))]))
+        self.socket = self
+        # The task outlives the request that opens the pipe, so it must not inherit that trace.
+        self.task = asyncio.create_task(self._run(), context=Context())
+        self.task.add_done_callback(self._ended)
+
+    async def _run(self) -> None:
+        server = self._server
+        await self._session.run({"state": {DIRECT: server}}, server.receive, server.send)
+
+    def _ended(self, _: object) -> None:
+        self.socket = None
+        self._session.caller.close()  # a task that is cancelled before it begins does not do this
+        self.give_up(Unavailable("The server is stopping. Try again.", retry_after=1.0))
+
+    def _deliver(self, frame: bytes) -> None:
+        try:
+            if self._calls.closed is None:
+                self._calls.receive(frame)
+        except PyesdbError as error:
+            self.give_up(error)
+
+    def send_now(self, frames: list[bytes]) -> None:
+        """See `reconnecting.Socket`."""
+        for frame in frames:
+            self._server.put(frame)
+
+    @property
+    def transport(self) -> Self:
+        """See `reconnecting.Socket`."""
+        return self
+
+    def close(self) -> None:
+        """End the session."""
+        assert self.task is not None
+        self.task.cancel()
+
+    abort = close
+
+
+class _ServerEnd:
+    """What a session needs of a WebSocket: `receive` and `send` of ASGI, and a `Direct`."""
+
+    def __init__(self, deliver: Callable[[bytes], None]) -> None:
+        self._deliver = deliver
+        self._queued: asyncio.Queue[bytes] = asyncio.Queue()
+        self._take: Callable[[bytes], bool] | None = None
+
+    def put(self, frame: bytes) -> None:
+        if self._take is None or not self._queued.empty() or not self._take(frame):
+            self._queued.put_nowait(frame)
+
+    async def receive(self) -> Message:
+        return {"type": "websocket.receive", "bytes": await self._queued.get()}
+
+    async def send(self, message: Message) -> None:
+        if message["type"] == "websocket.send":
+            # A link expects its messages from a callback of the loop, and not from a task.
+            asyncio.get_running_loop().call_soon(self._deliver, message["bytes"])
+            await asyncio.sleep(0)
+
+    def take_with(self, take: Callable[[bytes], bool]) -> None:
+        self._take = take
+
+    def send_now(self, data: bytes) -> bool:
+        self._deliver(data)
+        return True
+
+    def unsent_bytes(self) -> int:
+        return 0

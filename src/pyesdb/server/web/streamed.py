@@ -1,0 +1,42 @@
+"""A response whose parts are produced while the client reads them."""
+
+from __future__ import annotations
+
+from contextlib import aclosing
+from typing import TYPE_CHECKING
+
+from starlette.responses import Response
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Mapping
+
+    from pyesdb.server.asgi import Receive, Scope, Send
+
+
+class Streamed(Response):
+    """Sends each part of a generator before it requests the next, and always closes the generator.
+
+    The generator is cancelled if the client disconnects or stalls. If the token is removed or the
+    server stops, its calls to the database raise the reason, and it may yield a last part.
+    """
+
+    def __init__(
+        self,
+        parts: AsyncGenerator[bytes],
+        media_type: str,
+        headers: Mapping[str, str] | None = None,
+        status_code: int = 200,
+    ) -> None:
+        self._parts = parts
+        self.status_code, self.media_type, self.background = status_code, media_type, None
+        self.init_headers({"x-accel-buffering": "no", **(headers or {})})
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """See the ASGI specification."""
+        async with aclosing(self._parts):
+            start = {"status": self.status_code, "headers": self.raw_headers}
+            await send({"type": "http.response.start", **start})
+            if scope["method"] != "HEAD":
+                async for part in self._parts:
+                    await send({"type": "http.response.body", "body": part, "more_body": True})
+        await send({"type": "http.response.body", "body": b""})
