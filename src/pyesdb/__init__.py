@@ -111,7 +111,7 @@ if TYPE_CHECKING:
     from pyesdb.api.aio.follower import AsyncFollower
     from pyesdb.api.aio.store import AsyncStore
     from pyesdb.api.sync.consumer import Consumer
-    from pyesdb.deciders.decider import Decider, Handled
+    from pyesdb.deciders.decider import CurrentState, Decider, Handled
     from pyesdb.types.registry import EventTypes
 
     __version__: str
@@ -125,6 +125,7 @@ _LATER = {
     "AsyncConsumer": "pyesdb.api.aio.consumer",
     "Consumer": "pyesdb.api.sync.consumer",
     "EventTypes": "pyesdb.types.registry",
+    "CurrentState": "pyesdb.deciders.decider",
     "Decider": "pyesdb.deciders.decider",
     "Handled": "pyesdb.deciders.decider",
 }
@@ -176,6 +177,7 @@ __all__ = [
     "ConnectionLost",
     "Consumer",
     "Corrupt",
+    "CurrentState",
     "Cursor",
     "Database",
     "DatabaseClosed",

@@ -38,7 +38,7 @@ def order_of(
 ) -> Order[S]:
     """Validate the arguments of `handle` before anything is read, and return them as an `Order`."""
     if not isinstance(decider, Decider):  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise RequestError(f"handle takes a Decider, not {type(decider).__name__}")
+        raise RequestError(f"decider must be a Decider, not {type(decider).__name__}")
     if not callable(decide):
         raise RequestError(f"decide must be a function of the state, not {decide!r:.60}")
     check_optional_int(retries, "retries")
@@ -52,6 +52,11 @@ def order_of(
     repeated = command_id is not None
     found = check_uuid(command_id, "command_id") if repeated else UUID(bytes=uuid7_bytes())
     return Order(decider, target, decide, retries, snapshot_every, found, repeated, types)
+
+
+def load_order_of(decider: Decider[S], target: str | Selector, types: Types | None) -> Order[S]:
+    """Validate the arguments of `state`, and return them as an `Order` that decides nothing."""
+    return order_of(decider, target, lambda _: None, None, None, None, types)
 
 
 def decided(decide: Callable[[S], Any], state: S) -> Any:

@@ -1,4 +1,4 @@
-"""`Decider`: how a state is computed from events; `Handled`: the result of one decision."""
+"""`Decider`: how a state is computed from events; the results of `handle` and `state`."""
 
 import inspect
 from collections.abc import Callable
@@ -10,6 +10,7 @@ import msgspec
 from pyesdb.model.checks import check_optional_int
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import AppendManyResult, AppendResult
+from pyesdb.model.states import StreamVersion
 
 if TYPE_CHECKING:
     from pyesdb.deciders.snapshots import Keeping, Shapes
@@ -94,3 +95,14 @@ class Handled(msgspec.Struct, Generic[S], frozen=True):
     state: S
     result: AppendResult | AppendManyResult
     retries: int
+
+
+class CurrentState(msgspec.Struct, Generic[S], frozen=True):
+    """The result of `Store.state`.
+
+    For a stream, `version` is the version that the state is based on: pass it as `expected=`. For a
+    selector, it is the store's last position: pass it as `after=` of an `AppendCondition`.
+    """
+
+    state: S
+    version: StreamVersion

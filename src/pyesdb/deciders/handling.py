@@ -6,12 +6,13 @@ load, and each append is guarded by the version or position of that load.
 
 import logging
 from collections.abc import Callable, Generator
+from contextlib import suppress
 from typing import Any, Generic, TypeVar
 from uuid import UUID
 
 import msgspec
 
-from pyesdb.deciders.decider import Decider, Handled, keeping_of
+from pyesdb.deciders.decider import CurrentState, Decider, Handled, keeping_of
 from pyesdb.deciders.snapshots import Keeping, Shapes
 from pyesdb.model.errors import (
     CommandMismatch,
@@ -236,6 +237,16 @@ def handling(order: Order[S]) -> Steps[S]:
     yield from _reread(order, fold, result)
     yield from _keep(order, keeping, fold, at, result)
     return Handled(fold.state, result, retries)
+
+
+def loading(order: Order[S]) -> Generator[Step, Any, CurrentState[S]]:
+    """The steps of `state`: the load of a decision, from a snapshot if `handle` has stored one."""
+    keeping = None
+    if isinstance(order.target, str):
+        with suppress(RequestError):  # a state that cannot be stored has no snapshots
+            keeping = keeping_of(order.decider, order.types)
+    fold, at = yield from _load(order, keeping)
+    return CurrentState(fold.state, at)
 
 
 def _reread(order: Order[S], fold: Fold[S], result: Result) -> Generator[Step, Any, None]:

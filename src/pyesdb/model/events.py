@@ -13,8 +13,8 @@ from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.encoding import JSON
 from pyesdb.model.errors import InvalidEvent, LimitExceeded, RequestError
 from pyesdb.model.event_classes import listed, not_an_event
-from pyesdb.model.ids import uuid7_bytes
-from pyesdb.model.names import check_tags, check_type
+from pyesdb.model.ids import derived_uuid, uuid7_bytes
+from pyesdb.model.names import check_label, check_tags, check_type
 from pyesdb.model.versions import Cursor
 
 T = TypeVar("T")
@@ -350,6 +350,17 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
     def decode(self, type: "_Type[T]") -> T:  # noqa: A002  (binding name)
         """The data as an object of `type` (msgspec or pydantic); raises InvalidEvent."""
         return encoding.decode_as(self.data, type, "the data", self)
+
+    def effect_id(self, name: str) -> UUID:
+        """A command id for the reaction to this event that is called `name`.
+
+        The id is the same in every process and at every delivery, so a command that is repeated
+        with it within the `dedup_window` stores nothing. Give each command its own name.
+        """
+        effect = check_label(name, "the name of an effect")
+        # event ids are unique only within a stream, and a copy of a store has the same events
+        identity = f"{self.store}/{self.version}/{len(effect)}/{effect}{self.stream}"
+        return derived_uuid((self._created // 1000).to_bytes(6), self._id, identity, version=8)
 
     def to_cloudevent(self) -> dict[str, Any]:
         """This event as a CloudEvent 1.0 in JSON format. Its `data` has floats, like `json()`."""

@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from struct import Struct
 from time import time_ns
+from uuid import UUID
 
 from pyesdb.model.process import fork_mark
 
@@ -44,3 +45,14 @@ def uuid7_bytes() -> bytes:
     now = (time_ns() << 12) // 1_000_000  # in 1/4096 of a millisecond
     # the four version bits are between the milliseconds and their fraction
     return (now + (now >> 12) * 0xF000 + 0x7000).to_bytes(8) + random
+
+
+def derived_uuid(time: bytes, origin: bytes, name: str, *, version: int) -> UUID:
+    """A UUID of six bytes of time and a digest of an id and a name. Stored ids depend on it."""
+    from hashlib import blake2b
+
+    digest = blake2b(origin + name.encode("utf-8", "surrogatepass"), digest_size=10).digest()
+    raw = bytearray(time + digest)
+    raw[6] = raw[6] & 0x0F | version << 4
+    raw[8] = raw[8] & 0x3F | 0x80
+    return UUID(bytes=bytes(raw))

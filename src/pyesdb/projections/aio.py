@@ -38,6 +38,9 @@ class _Origin:
     async def head(self) -> int:
         return (await self._store.stats()).position
 
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
     @asynccontextmanager
     async def follow(self, selector: pyesdb.Selector, after: pyesdb.Cursor) -> AsyncGenerator[Feed]:
         async with self._store.follow(selector, after=after) as follower:
@@ -135,6 +138,11 @@ class AsyncProjector:
         with self._made() as work:
             return await work.status()
 
+    async def wait_for(self, position: int | None, *, timeout: pyesdb.Duration = 5.0) -> None:
+        """See `Projection.wait_for`."""
+        with self._made() as work:
+            await work.wait_for(position, timeout)
+
     def stop(self) -> None:
         """See `Projector.stop`."""
         self._stopped = True
@@ -204,3 +212,14 @@ class AsyncProjection(Declared):
     async def status(self, store: pyesdb.AsyncStore, to: Target) -> ProjectionStatus:
         """See `Projection.status`."""
         return await self.projector(store, to).status()
+
+    async def wait_for(
+        self,
+        store: pyesdb.AsyncStore,
+        to: Target,
+        position: int | None,
+        *,
+        timeout: pyesdb.Duration = 5.0,
+    ) -> None:
+        """See `Projection.wait_for`."""
+        await self.projector(store, to).wait_for(position, timeout=timeout)

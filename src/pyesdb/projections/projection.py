@@ -1,5 +1,6 @@
 """`Projection` and `Projector`: the synchronous half."""
 
+import time
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
@@ -48,6 +49,9 @@ class _Origin:
     async def head(self) -> int:
         return self._store.stats().position
 
+    async def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)  # noqa: ASYNC251  (this half has no event loop)
+
     @asynccontextmanager
     async def follow(self, selector: pyesdb.Selector, after: pyesdb.Cursor) -> AsyncGenerator[Feed]:
         with self._store.follow(selector, after=after) as follower:
@@ -90,6 +94,14 @@ class Projector:
         work = self._new()
         try:
             return finish(work.status())
+        finally:
+            finish(work.close())
+
+    def wait_for(self, position: int | None, *, timeout: pyesdb.Duration = 5.0) -> None:
+        """See `Projection.wait_for`."""
+        work = self._new()
+        try:
+            finish(work.wait_for(position, timeout))
         finally:
             finish(work.close())
 
@@ -176,3 +188,19 @@ class Projection(Declared):
     def status(self, store: pyesdb.Store, to: Target) -> ProjectionStatus:
         """The progress of the read model. Changes nothing. Raises HistoryChanged."""
         return self.projector(store, to).status()
+
+    def wait_for(
+        self,
+        store: pyesdb.Store,
+        to: Target,
+        position: int | None,
+        *,
+        timeout: pyesdb.Duration = 5.0,
+    ) -> None:
+        """Wait until the read model has the effects of all events up to `position`.
+
+        Pass the `position` of an append's result; None (nothing was stored) returns at once. This
+        call projects nothing: the projection must run in some thread or process. Raises
+        DeadlineExceeded after `timeout`, and HistoryChanged.
+        """
+        self.projector(store, to).wait_for(position, timeout=timeout)

@@ -9,10 +9,12 @@ import inspect
 import logging
 import os
 import socket
+import time
 import uuid
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, Protocol, TypeVar
 
 import pyesdb
@@ -35,6 +37,8 @@ MARK_S = 5.0
 """How long a run waits for a selected event before it writes the examined position."""
 MARK_MAX_S = 60.0
 """The same after longer periods without events, so that an idle store costs little."""
+POLL_S = 0.002, 0.05
+"""The first and the longest pause of `wait_for` between two reads of the checkpoint."""
 TRIES = 5
 """Attempts for a batch that the database rolls back because of others: a deadlock, a conflict."""
 BATCH_BYTES = 4 << 20
@@ -59,6 +63,7 @@ class Origin(Protocol):
     def id(self) -> str: ...  # noqa: D102
     async def history(self) -> History: ...  # noqa: D102
     async def head(self) -> int: ...  # noqa: D102
+    async def sleep(self, seconds: float) -> None: ...  # noqa: D102
     def follow(  # noqa: D102
         self, selector: pyesdb.Selector, after: pyesdb.Cursor
     ) -> AbstractAsyncContextManager[Feed]: ...
@@ -214,6 +219,48 @@ class Work:
             head,
             "" if found is None else found.owner,
         )
+
+    async def wait_for(self, position: int | None, timeout: pyesdb.Duration) -> None:
+        """Wait until the read model has the effects of all events up to `position`."""
+        limit = _wait_limit(position, timeout)
+        if position is None:
+            return
+        end, pause = time.monotonic() + limit, POLL_S[0]
+        self._history = await self._origin.history()
+        needed = 0  # the checkpoint must reach this position before another check can succeed
+        while True:
+            found = await self._do(self._read_mark())
+            if found is not None:
+                self._check_history(found, self._history)
+                if found.position >= needed:
+                    missing = await self._first_missing(found.position, position)
+                    if missing is None:
+                        return
+                    needed = missing
+            left = end - time.monotonic()
+            if left <= 0:
+                raise pyesdb.DeadlineExceeded(
+                    f"projection {self._name!r} of store {self._origin.id!r} "
+                    f"{'has not started' if found is None else f'is at {found.position}'}, and did "
+                    f"not reach position {position} within {limit:g} s. Check that it runs, or "
+                    "wait again."
+                )
+            await self._origin.sleep(min(pause, left))
+            pause = min(pause * 2, POLL_S[1])
+
+    async def _first_missing(self, checkpoint: int, position: int) -> int | None:
+        """The first selected event after the checkpoint and up to `position`, or None.
+
+        Returns 0 if the store does not have that position yet. Comparing the checkpoint is not
+        enough, because a run that selects nothing writes its checkpoint late.
+        """
+        if checkpoint >= position:
+            return None
+        async with self._following(checkpoint) as feed:
+            event = await feed.get(0)
+            if event is not None:
+                return event.position if event.position <= position else None
+            return None if feed.position >= position else 0
 
     # -- starting
 
@@ -521,6 +568,18 @@ class Work:
             raise pyesdb.RequestError(
                 f"a {what} for this read model must be `async def`: its connection is asynchronous"
             )
+
+
+def _wait_limit(position: object, timeout: object) -> float:
+    """Check the arguments of `wait_for`, and return the timeout in seconds."""
+    if position is not None and (type(position) is not int or position < 0):
+        raise pyesdb.RequestError(
+            f"position must be the position of an event or of an append, not {position!r:.60}"
+        )
+    limit = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
+    if isinstance(limit, bool) or not isinstance(limit, (int, float)) or not limit >= 0:
+        raise pyesdb.RequestError(f"timeout must be seconds or a timedelta, not {timeout!r:.60}")
+    return min(limit, 1e9)
 
 
 def _is_away(error: pyesdb.PyesdbError) -> bool:

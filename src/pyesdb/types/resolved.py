@@ -1,7 +1,6 @@
 """`Resolved`: the registered types of a handle. They never change."""
 
 from collections.abc import Callable
-from hashlib import blake2b
 from typing import Any
 from uuid import UUID
 
@@ -9,6 +8,7 @@ from pyesdb.model import encoding
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.event_classes import kind_of, listed, name_of, not_an_event
 from pyesdb.model.events import NewEvent, RecordedEvent, made_of, raw_metadata, with_metadata
+from pyesdb.model.ids import derived_uuid
 from pyesdb.types.codecs import Codec, version_in
 
 
@@ -149,8 +149,5 @@ def _stamped(metadata: bytes, codec: Codec) -> bytes:
 
 def derived_id(command_id: UUID, stream: object, number: int) -> UUID:
     """The id of an event from an object in a command. It has the time of the command id."""
-    name = command_id.bytes + f"{number}/{stream}".encode("utf-8", "surrogatepass")
-    raw = bytearray(command_id.bytes[:6] + blake2b(name, digest_size=10).digest())
-    raw[6] = raw[6] & 0x0F | (0x70 if command_id.version == 7 else 0x80)
-    raw[8] = raw[8] & 0x3F | 0x80
-    return UUID(bytes=bytes(raw))
+    raw, version = command_id.bytes, 7 if command_id.version == 7 else 8
+    return derived_uuid(raw[:6], raw, f"{number}/{stream}", version=version)

@@ -1,7 +1,7 @@
-"""Runs the steps of `AsyncStore.handle` on the event loop."""
+"""Runs the steps of `AsyncStore.handle` and `state` on the event loop."""
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Generator
 from inspect import isasyncgen, isawaitable
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -9,17 +9,15 @@ from pyesdb.model.errors import SnapshotNotFound
 
 if TYPE_CHECKING:
     from pyesdb.api.decisions import Deadline
-    from pyesdb.deciders.decider import Handled
     from pyesdb.deciders.handling import Holds, Load, Order, Step
 
-S = TypeVar("S")
+T = TypeVar("T")
 
 
-async def handle(store: Any, order: "Order[S]", deadline: "Deadline") -> "Handled[S]":
-    """Run the steps of a decision."""
-    from pyesdb.deciders.handling import handling
-
-    steps = handling(order)
+async def run_steps(
+    store: Any, order: "Order[Any]", steps: "Generator[Step, Any, T]", deadline: "Deadline"
+) -> T:
+    """Run the steps of a decision or of a load, and return their result."""
     try:
         step = next(steps)
         while True:

@@ -12,7 +12,7 @@ from pyesdb.api import appending, requests
 from pyesdb.api.aio.consumer import AsyncConsumer, task_gone
 from pyesdb.api.aio.events import AsyncEvents, AsyncLoaded
 from pyesdb.api.aio.follower import AsyncFollower
-from pyesdb.api.aio.handle import handle
+from pyesdb.api.aio.handle import run_steps
 from pyesdb.api.binding import Binding
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.following import Following, check_not_past, is_past
@@ -49,7 +49,7 @@ from pyesdb.model.versions import Cursor, Token
 if TYPE_CHECKING:
     from pyesdb.api.backend import AsyncDatabaseBackend, AsyncRead, AsyncStoreBackend
     from pyesdb.api.typed import Types
-    from pyesdb.deciders.decider import Decider, Handled
+    from pyesdb.deciders.decider import CurrentState, Decider, Handled
     from pyesdb.model.commands import Command
 
 S = TypeVar("S")
@@ -497,9 +497,19 @@ class AsyncStore(AsyncSubscribing):
         at a time. If the call is cancelled before the append, nothing is stored.
         """
         from pyesdb.api.decisions import Deadline, order_of
+        from pyesdb.deciders.handling import handling
 
         order = order_of(decider, target, decide, retries, snapshot_every, command_id, self._types)
-        return await handle(self, order, Deadline(await self._timeout_s(timeout)))
+        deadline = Deadline(await self._timeout_s(timeout))
+        return await run_steps(self, order, handling(order), deadline)
+
+    async def state(self, decider: "Decider[S]", target: str | Selector) -> "CurrentState[S]":
+        """See `Store.state`."""
+        from pyesdb.api.decisions import Deadline, load_order_of
+        from pyesdb.deciders.handling import loading
+
+        order = load_order_of(decider, target, self._types)
+        return await run_steps(self, order, loading(order), Deadline(await self._timeout_s(None)))
 
     def follow(
         self,

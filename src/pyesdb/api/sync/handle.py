@@ -1,23 +1,22 @@
-"""Runs the steps of `Store.handle` on the calling thread."""
+"""Runs the steps of `Store.handle` and `state` on the calling thread."""
 
 import time
+from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pyesdb.model.errors import SnapshotNotFound
 
 if TYPE_CHECKING:
     from pyesdb.api.decisions import Deadline
-    from pyesdb.deciders.decider import Handled
     from pyesdb.deciders.handling import Holds, Load, Order, Step
 
-S = TypeVar("S")
+T = TypeVar("T")
 
 
-def handle(store: Any, order: "Order[S]", deadline: "Deadline") -> "Handled[S]":
-    """Run the steps of a decision."""
-    from pyesdb.deciders.handling import handling
-
-    steps = handling(order)
+def run_steps(
+    store: Any, order: "Order[Any]", steps: "Generator[Step, Any, T]", deadline: "Deadline"
+) -> T:
+    """Run the steps of a decision or of a load, and return their result."""
     try:
         step = next(steps)
         while True:

@@ -14,7 +14,7 @@ from pyesdb.api.following import Following, check_not_past, is_past
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, Unparking
 from pyesdb.api.sync.events import Events, Loaded
 from pyesdb.api.sync.follower import Follower
-from pyesdb.api.sync.handle import handle
+from pyesdb.api.sync.handle import run_steps
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.model.appends import Append
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from pyesdb.api.backend import DatabaseBackend, StoreBackend
     from pyesdb.api.sync.consumer import Consumer
     from pyesdb.api.typed import Types
-    from pyesdb.deciders.decider import Decider, Handled
+    from pyesdb.deciders.decider import CurrentState, Decider, Handled
     from pyesdb.model.commands import Command
 
 S = TypeVar("S")
@@ -556,9 +556,23 @@ class Store(Subscribing):
         registered class.
         """
         from pyesdb.api.decisions import Deadline, order_of
+        from pyesdb.deciders.handling import handling
 
         order = order_of(decider, target, decide, retries, snapshot_every, command_id, self._types)
-        return handle(self, order, Deadline(self._timeout_s(timeout)))
+        deadline = Deadline(self._timeout_s(timeout))
+        return run_steps(self, order, handling(order), deadline)
+
+    def state(self, decider: "Decider[S]", target: str | Selector) -> "CurrentState[S]":
+        """Load a decider's state and its version, as `handle` does, but decide and store nothing.
+
+        A stream that does not exist has the initial state and the version NO_STREAM. The load
+        starts from the newest usable snapshot that `handle` has stored.
+        """
+        from pyesdb.api.decisions import Deadline, load_order_of
+        from pyesdb.deciders.handling import loading
+
+        order = load_order_of(decider, target, self._types)
+        return run_steps(self, order, loading(order), Deadline(self._timeout_s(None)))
 
     # -- following
 
