@@ -61,6 +61,12 @@ $(VENV)/.demo: $(VENV)/.run requirements/demo.txt
 	$(PIP) install --quiet --no-build-isolation --no-deps --require-hashes -r requirements/demo.txt
 	@touch $@
 
+$(VENV)/.node: $(VENV)/.made requirements/package.json requirements/package-lock.json
+	mkdir -p $(VENV)/node
+	cp requirements/package.json requirements/package-lock.json $(VENV)/node
+	npm ci --silent --ignore-scripts --no-audit --no-fund --prefix $(VENV)/node
+	@touch $@
+
 $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 	$(PIP) install --quiet --no-deps --require-hashes -r requirements/lock.txt
 	@touch $@
@@ -119,7 +125,7 @@ postgres: $(VENV)/.test ## test read models in PostgreSQL
 versions: $(VENV)/.test nats ## test compatibility with the programs, clients, servers and files of earlier releases
 	$(BIN)/python $(TESTS) -q tests/process/versions
 
-slow: $(VENV)/.test $(OTHERS) nats ## run the tests that `make test` omits: rarer kinds of stores, real processes, crashes
+slow: $(VENV)/.check $(VENV)/.node $(OTHERS) nats ## run the tests that `make test` omits: rarer kinds of stores, real processes, crashes
 	$(BIN)/python $(TESTS) -q --replay=1 --durations=10 -m 'slow and not stress' $(QUICK)
 	$(BIN)/python $(TESTS) -q --replay=1 --durations=10 -m 'not stress' tests/cluster tests/process tests/soak --ignore tests/process/docs
 	$(BIN)/python $(TESTS) -q --replicated --kind=default $(CONTRACT)
@@ -201,7 +207,7 @@ lowest: .venv-lowest/.made nats ## test with the oldest release of each library 
 	.venv-lowest/bin/python $(TESTS) -q $(BOTH_HALVES) tests/contract/test_data_kinds.py tests/contract/test_types.py
 
 # Many long tests mostly wait for other processes and use little CPU, so they run with more jobs.
-check: export REQUIRE = nats postgresql history
+check: export REQUIRE = nats postgresql history web
 check: ## run everything except stress, chaos and bench; use it before a release or to finish a feature
 	tools/install-system.sh
 	$(MAKE) -j2 --output-sync=target $(VENV)/.check $(OTHERS) .venv-lowest/.made .venv-encryption/.made

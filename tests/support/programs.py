@@ -1,0 +1,34 @@
+"""Finds the programs that the tests of the HTTP API and the console need besides Python."""
+
+import importlib
+import shutil
+import sys
+from pathlib import Path
+from types import ModuleType
+
+from tests.support.options import absent
+
+NODE_MODULES = Path(sys.prefix, "node", "node_modules")
+
+
+def program(*names: str) -> str:
+    """Return the path of the first of these programs that is installed."""
+    for name in names:
+        if found := shutil.which(name):
+            return found
+    absent("web", f"{names[0]} is not installed")
+
+
+def node_package(name: str) -> Path:
+    """Return the folder of a package of requirements/package.json."""
+    if not (NODE_MODULES / name).is_dir():
+        absent("web", f"{name} is not installed; `make web` installs it")
+    return NODE_MODULES / name
+
+
+def library(name: str) -> ModuleType:
+    """Import a library of requirements/check.in."""
+    try:
+        return importlib.import_module(name)
+    except ModuleNotFoundError:
+        absent("web", f"{name} is not installed; `make web` installs it")
