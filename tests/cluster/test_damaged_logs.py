@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -126,9 +127,13 @@ def test_the_thread_reads_once_a_day_and_tries_again_what_failed(
     unused: Any = None
     scrubbing, done, checks = LogScrubbing(unused, unused), list[tuple[str, float]](), [0.0]
 
+    over = threading.Event()
+
     def wait(seconds: float) -> bool:
         checks.append(checks[-1] + seconds)
-        return checks[-1] > 700
+        if checks[-1] > 700:
+            over.set()
+        return over.is_set()
 
     def scrub() -> None:
         done.append(("scrub", checks[-1]))
@@ -140,5 +145,6 @@ def test_the_thread_reads_once_a_day_and_tries_again_what_failed(
     monkeypatch.setattr(scrubbing._stopped, "wait", wait)
     monkeypatch.setattr(scrubbing, "scrub", scrub)
     monkeypatch.setattr(scrubbing, "repair", lambda: done.append(("repair", checks[-1])))
-    scrubbing._run()
+    with scrubbing.running():
+        assert over.wait(60)
     assert done == [("scrub", 30), ("scrub", 60), ("repair", 60), ("repair", 660)]

@@ -212,6 +212,14 @@ class Peers:
             database.close()
 
 
+def answers_of(
+    peers: Peers, members: Sequence[Member], request: Request[T], timeout_s: float
+) -> dict[str, T]:
+    """Send a request to all given nodes concurrently. Omit the nodes that fail to answer."""
+    found = ask_each(members, lambda one: peers.ask(one, request, timeout_s), timeout_s)
+    return {name: answer for name, answer in found.items() if not isinstance(answer, PyesdbError)}
+
+
 def ask_each(
     members: Sequence[Member], question: Callable[[Member], T], timeout_s: float
 ) -> dict[str, T | PyesdbError]:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+
+from pyesdb.model.errors import DatabaseClosed, PyesdbError
+from pyesdb.telemetry.log import logger
 
 STOP_S = 1.0
 """Work that waits for another process longer than this goes on while everything ends."""
@@ -25,3 +29,27 @@ def in_background(
     finally:
         stop.set()
         thread.join(wait_s)
+
+
+def repeating(
+    work: Callable[[], object],
+    name: str,
+    every_s: float,
+    stop: threading.Event | None = None,
+    level: int = logging.DEBUG,
+) -> AbstractContextManager[None]:
+    """Call `work` after each pause of `every_s`, as `in_background`. Log PyesdbError at `level`."""
+    stop = stop or threading.Event()
+
+    def run() -> None:
+        while not stop.wait(every_s):
+            try:
+                work()
+            except DatabaseClosed:
+                return
+            except PyesdbError as error:
+                logger.log(level, "the periodic task %s failed, and will retry: %s", name, error)
+            except Exception:  # noqa: BLE001  (this thread must keep running)
+                logger.exception("the periodic task %s failed, and will retry", name)
+
+    return in_background(run, name, stop)

@@ -16,7 +16,7 @@ from pyesdb.cluster.admin.upgrade import upgrade
 from pyesdb.cluster.certificates import certificate_problem, certificate_warnings
 from pyesdb.cluster.logs.comparison import compared
 from pyesdb.cluster.members import in_url
-from pyesdb.cluster.peers import SILENT, ask_each
+from pyesdb.cluster.peers import SILENT, answers_of, ask_each
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep.checks import CLOCK_S
 from pyesdb.cluster.upkeep.duplicates import find_duplicates
@@ -123,11 +123,9 @@ class Overview:
         """Merge the statistics of visible stores from this node (`own`) and the other nodes."""
         found = {each.store_id: each for each in own}
         if min(self._replication.placement.counts()) < len(self._cluster.members):
-            wanted = ListFigures()
-            others = self._cluster.others
-            answers = ask_each(others, lambda one: self._peers.ask(one, wanted, ASK_S), ASK_S)
+            answers = answers_of(self._peers, self._cluster.others, ListFigures(), ASK_S)
             for answer in answers.values():
-                for each in answer if isinstance(answer, list) else ():
+                for each in answer:
                     if visible(each.store_id):
                         found.setdefault(each.store_id, each)
         return [found[store_id] for store_id in sorted(found)]

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyesdb.cluster.peers import ask_each
+from pyesdb.cluster.peers import answers_of
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import DescribeServer
 from pyesdb.model.commands import RaiseMachine, required
-from pyesdb.model.errors import ConflictError, PyesdbError, Unavailable
+from pyesdb.model.errors import ConflictError, Unavailable
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.telemetry.log import logger
 
@@ -55,13 +55,12 @@ def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, Se
 
     Cached answers are not used, because a node may now run a different release.
     """
-    answers = ask_each(cluster.others, lambda one: peers.ask(one, DescribeServer(), _ASK_S), _ASK_S)
-    if silent := [name for name, found in answers.items() if isinstance(found, PyesdbError)]:
+    answers = answers_of(peers, cluster.others, DescribeServer(), _ASK_S)
+    if silent := [member.name for member in cluster.others if member.name not in answers]:
         raise Unavailable(
             f"there is no answer from {' and '.join(f'node {name}' for name in silent)}, so it "
             "is unknown which machine version all nodes support. Nothing was changed. Try again "
             "when `pyesdb cluster status` shows that all nodes are running"
         )
     own = database._backend.administer(DescribeServer())  # pyright: ignore[reportPrivateUsage]
-    others = {name: found for name, found in answers.items() if isinstance(found, ServerState)}
-    return {cluster.node: own, **others}
+    return {cluster.node: own, **answers}

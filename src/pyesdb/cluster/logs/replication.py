@@ -214,13 +214,11 @@ class Replication:
 
     def facts(self, incarnation: int) -> dict[str, str]:
         """Return the metadata of a store's log. Raises StreamError if the log does not exist."""
-        found = self._connection.call(self._info(incarnation), 2 * API_S)
-        return dict(found["config"].get("metadata", {}))
+        return dict(self._ask("INFO", incarnation)["config"].get("metadata", {}))
 
     def first_entry(self, incarnation: int) -> int:
         """See `node.replication.Replication`."""
-        found = self._connection.call(self._info(incarnation), 2 * API_S)
-        return max(1, found["state"]["first_seq"])
+        return max(1, self._ask("INFO", incarnation)["state"]["first_seq"])
 
     def catalog_begins(self) -> int:
         """See `node.replication.Replication`."""
@@ -231,8 +229,9 @@ class Replication:
         found = [self._outages.get(self._stream_of(each)) for each in (0, incarnation)]
         return min((one.since for one in found if one and one.is_long), default=None)
 
-    async def _info(self, incarnation: int) -> dict[str, Any]:
-        return await self._connection.ask(f"STREAM.INFO.{self._stream_of(incarnation)}")
+    def _ask(self, verb: str, incarnation: int, body: Any = None) -> dict[str, Any]:
+        asking = self._connection.ask(f"STREAM.{verb}.{self._stream_of(incarnation)}", body)
+        return self._connection.call(asking, 2 * API_S)
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
         """See `node.replication.Replication`."""
@@ -332,9 +331,7 @@ class Replication:
     def delete(self, incarnation: int) -> None:
         """Delete the log of an erased store, if it is still there."""
         try:
-            self._connection.call(
-                self._connection.ask(f"STREAM.DELETE.{self._stream_of(incarnation)}"), 2 * API_S
-            )
+            self._ask("DELETE", incarnation)
         except StreamError as error:
             if error.number != NO_STREAM:
                 raise
@@ -377,10 +374,7 @@ class Replication:
 
     def truncate(self, incarnation: int, first: int) -> None:
         """Remove the entries before number `first` from the log of a store."""
-        self._connection.call(
-            self._connection.ask(f"STREAM.PURGE.{self._stream_of(incarnation)}", {"seq": first}),
-            2 * API_S,
-        )
+        self._ask("PURGE", incarnation, {"seq": first})
 
     def numbers_from(self, incarnation: int, first: int) -> list[int]:
         """Read a batch from one log replica, starting at `first`, and return the entry numbers."""

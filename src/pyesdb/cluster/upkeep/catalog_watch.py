@@ -9,20 +9,20 @@ A node that can reach neither the log nor another node cannot detect changes. It
 
 from __future__ import annotations
 
+import logging
 import os
 import shlex
 import signal
-import threading
 import time
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
-from pyesdb.cluster.peers import ask_each
-from pyesdb.concurrency.background import in_background
+from pyesdb.cluster.peers import answers_of
+from pyesdb.concurrency.background import repeating
 from pyesdb.log.contract import State
 from pyesdb.model.administration import ListCopies, ListTokens
-from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreFailed, Unavailable
+from pyesdb.model.errors import PyesdbError, StoreFailed, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.node.lifecycle.tokens import list_tokens
 from pyesdb.store.reading import answers
@@ -50,7 +50,6 @@ class CatalogWatch:
         self._node = node
         self._others = others
         self._peers = peers
-        self._stopped = threading.Event()
         self._reason: PyesdbError | None = None
         """The error that requires the process to exit."""
         self._entries: dict[str, int] = {}
@@ -70,19 +69,8 @@ class CatalogWatch:
             time.sleep(0.1)
         if reason := self._reason_to_end():
             raise reason
-        with in_background(self._run, "pyesdb-catalog", self._stopped):
+        with repeating(self.check, "pyesdb-catalog", EVERY_S, level=logging.WARNING):
             yield
-
-    def _run(self) -> None:
-        while not self._stopped.wait(EVERY_S):
-            try:
-                self.check()
-            except DatabaseClosed:
-                return
-            except PyesdbError as error:
-                logger.warning("the catalog cannot be checked: %s", error)
-            except Exception:  # noqa: BLE001  (this thread must keep running)
-                logger.exception("checking the catalog")
 
     def check(self) -> None:
         """Decide whether the node may serve clients. After a fatal error, terminate the process."""
@@ -144,16 +132,14 @@ class CatalogWatch:
     def _differs_from(self, others: Sequence[Member]) -> bool:
         """True if this node accepts a token that any of the given nodes has removed or changed."""
         own = set(list_tokens(self._node))
-        found = ask_each(others, lambda one: self._peers.ask(one, ListTokens(), ASK_S), ASK_S)
-        return any(own.difference(one) for one in found.values() if isinstance(one, list))
+        found = answers_of(self._peers, others, ListTokens(), ASK_S)
+        return any(own.difference(tokens) for tokens in found.values())
 
     def _entries_of_others(self) -> dict[str, int]:
-        asked = ListCopies(SYSTEM)
-        found = ask_each(self._others, lambda one: self._peers.ask(one, asked, ASK_S), ASK_S)
+        found = answers_of(self._peers, self._others, ListCopies(SYSTEM), ASK_S)
         return {
             name: copy.entry
             for name, copies in found.items()
-            if isinstance(copies, list)
             for copy in copies
             if not copy.problem
         }

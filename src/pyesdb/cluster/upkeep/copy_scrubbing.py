@@ -11,7 +11,7 @@ import time
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
-from pyesdb.concurrency.background import in_background
+from pyesdb.concurrency.background import repeating
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.sqlite import pages
 from pyesdb.store.checking.verify import verify
@@ -48,16 +48,7 @@ class Scrubbing:
 
     def running(self) -> AbstractContextManager[None]:
         """Check the replicas for the duration of a block."""
-        return in_background(self._run, "pyesdb-scrubbing", self._stopped)
-
-    def _run(self) -> None:
-        while not self._stopped.wait(LOOK_S):
-            try:
-                self.scrub()
-            except PyesdbError as error:
-                logger.debug("the copies are not checked now: %s", error)
-            except Exception:  # noqa: BLE001  (this thread must keep running)
-                logger.exception("checking the copies")
+        return repeating(self.scrub, "pyesdb-scrubbing", LOOK_S, self._stopped)
 
     def scrub(self) -> None:
         """Check all replicas that are due."""

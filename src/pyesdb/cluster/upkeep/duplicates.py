@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from pyesdb.cluster.nats.configuration import node_of
-from pyesdb.cluster.peers import ask_each
+from pyesdb.cluster.peers import answers_of
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.administration import ListLogServers
 from pyesdb.model.errors import InvalidConfig
@@ -75,8 +75,7 @@ def find_duplicates(cluster: Cluster, running: Sequence[Member], peers: Peers) -
 
 def _ask(members: Sequence[Member], peers: Peers) -> list[list[RemoteLogServer]]:
     """Ask each node which log servers it is connected to. Older releases do not answer."""
-    answers = ask_each(members, lambda one: peers.ask(one, ListLogServers(), _ASK_S), _ASK_S)
-    return [answer for answer in answers.values() if isinstance(answer, list)]
+    return list(answers_of(peers, members, ListLogServers(), _ASK_S).values())
 
 
 def _hosts(node: str, servers: Iterable[RemoteLogServer]) -> list[str]:

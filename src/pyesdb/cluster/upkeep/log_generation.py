@@ -8,15 +8,14 @@ secret cannot cause the deletion of the current logs.
 
 from __future__ import annotations
 
-import threading
+import logging
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
-from pyesdb.cluster.peers import ask_each
-from pyesdb.concurrency.background import in_background
+from pyesdb.cluster.peers import answers_of
+from pyesdb.concurrency.background import repeating
 from pyesdb.model.administration import DescribeLogs
 from pyesdb.node import directory
-from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -35,7 +34,6 @@ class LogGeneration:
         self._base = base
         self._server = server
         self._peers = peers
-        self._stopped = threading.Event()
 
     def follow(self) -> bool:
         """Delete this node's logs if another node has a newer generation.
@@ -45,21 +43,9 @@ class LogGeneration:
         known = directory.known(self._base)
         joined = known is not None and known.format == directory.CLUSTERED
         request = DescribeLogs(known.database if known and joined else "")
-        found = ask_each(
-            self._server.cluster.others,
-            lambda member: self._peers.ask(member, request, _ASK_S),
-            _ASK_S,
-        )
-        begun = [answer for answer in found.values() if isinstance(answer, int)]
-        return self._server.begin_again(max(begun, default=0))
+        found = answers_of(self._peers, self._server.cluster.others, request, _ASK_S)
+        return self._server.begin_again(max(found.values(), default=0))
 
     def following(self) -> AbstractContextManager[None]:
         """Call `follow` periodically, for the duration of a block."""
-        return in_background(self._run, "pyesdb-log-generation", self._stopped)
-
-    def _run(self) -> None:
-        while not self._stopped.wait(EVERY_S):
-            try:
-                self.follow()
-            except Exception:  # noqa: BLE001  (this thread must keep running)
-                logger.exception("comparing the generation of the logs")
+        return repeating(self.follow, "pyesdb-log-generation", EVERY_S, level=logging.ERROR)

@@ -12,8 +12,7 @@ import time
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
-from pyesdb.concurrency.background import in_background
-from pyesdb.model.errors import PyesdbError
+from pyesdb.concurrency.background import repeating
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
@@ -49,21 +48,15 @@ class LogScrubbing:
 
     def running(self) -> AbstractContextManager[None]:
         """Check the logs for the duration of a block."""
-        return in_background(self._run, "pyesdb-log-scrubbing", self._stopped)
+        return repeating(self._check_if_due, "pyesdb-log-scrubbing", CHECK_S, self._stopped)
 
-    def _run(self) -> None:
-        while not self._stopped.wait(CHECK_S):
-            try:
-                if time.monotonic() >= self._due:
-                    self.scrub()
-                    self._due = time.monotonic() + EVERY_S
-                if self._gaps and time.monotonic() >= self._repair_due:
-                    self.repair()
-                    self._repair_due = time.monotonic() + REPAIR_AGAIN_S
-            except PyesdbError as error:
-                logger.debug("the logs are not checked now: %s", error)
-            except Exception:  # noqa: BLE001  (this thread must keep running)
-                logger.exception("checking the logs")
+    def _check_if_due(self) -> None:
+        if time.monotonic() >= self._due:
+            self.scrub()
+            self._due = time.monotonic() + EVERY_S
+        if self._gaps and time.monotonic() >= self._repair_due:
+            self.repair()
+            self._repair_due = time.monotonic() + REPAIR_AGAIN_S
 
     def scrub(self) -> None:
         """Read all logs, and report their gaps."""

@@ -11,12 +11,11 @@ While the log is smaller than STUCK_BYTES, every running node of the store must 
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Collection, Mapping
 from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING
 
-from pyesdb.concurrency.background import in_background
+from pyesdb.concurrency.background import repeating
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import PyesdbError
 from pyesdb.telemetry.clock import now_us
@@ -67,22 +66,12 @@ class Truncation:
         self._replication = replication
         self._peers = peers
         self._database = database
-        self._stopped = threading.Event()
         self._later: dict[int, int] = {}
         """When (us) to retry each log that could not be truncated, by incarnation."""
 
     def running(self) -> AbstractContextManager[None]:
         """Truncate logs periodically, for the duration of a block."""
-        return in_background(self._run, "pyesdb-truncation", self._stopped)
-
-    def _run(self) -> None:
-        while not self._stopped.wait(EVERY_S):
-            try:
-                self.truncate()
-            except PyesdbError as error:
-                logger.debug("the logs are not shortened now: %s", error)
-            except Exception:  # noqa: BLE001  (this thread must keep running)
-                logger.exception("shortening the logs")
+        return repeating(self.truncate, "pyesdb-truncation", EVERY_S)
 
     def truncate(self) -> None:
         """Truncate each log that is due, if it is this node's turn for that log."""
