@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from functools import cached_property
+from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Unpack
 
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.errors import PyesdbError, RequestError
+from pyesdb.server.access.origins import checked_origins
 from pyesdb.server.access.tokens import Access
 from pyesdb.server.asgi import Receive, Scope, Send, status_of
 from pyesdb.server.calls.service import Service
@@ -16,6 +17,7 @@ from pyesdb.server.calls.shared import Authenticate, ServiceOptions
 from pyesdb.server.health import Health
 from pyesdb.server.monitoring import metrics
 from pyesdb.server.native import session
+from pyesdb.server.web.exchange import Exchange
 
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
@@ -42,6 +44,8 @@ class App:
             )
         self.database = database
         """This reference keeps the database open: a garbage-collected database is closed."""
+        self._origins = checked_origins(options.access.get("origins", ()))
+        self._site: Site | None = None
         self.service = Service(backend, options)
         self._health = Health(self.service.shared)
 
@@ -51,7 +55,7 @@ class App:
             case "websocket":
                 await session.connect(self.service, scope, receive, send)
             case "http":
-                await self._http(scope, receive, send)
+                await Exchange(scope, receive, send).run(self._http)
             case "lifespan":
                 await _lifespan(receive, send)
             case _:
@@ -68,22 +72,23 @@ class App:
             await self._metrics(scope, send)
         elif path == "/connect" or (path.endswith("/connect") and _wants_websocket(scope)):
             await _reply(send, 400, _NO_UPGRADE)
-        elif self._site is None:
-            await _reply(send, 404, _NO_LIBRARIES)
+        elif site := self._site or await self._load_site():
+            await site(scope, receive, send)
         else:
-            await self._site(scope, receive, send)
+            await _reply(send, 404, _NO_LIBRARIES)
 
-    @cached_property
-    def _site(self) -> Site | None:
-        """The HTTP API and the console, or None if their libraries are not installed.
+    async def _load_site(self) -> Site | None:
+        """Return the HTTP API and the console, or None if their libraries are not installed.
 
         They are imported at the first request, so a server with only Python clients saves the cost.
         """
         if not all(map(find_spec, ("starlette", "jinja2"))):
             return None
+        await asyncio.to_thread(import_module, "pyesdb.server.site")
         from pyesdb.server.site import Site
 
-        return Site(self.service)
+        self._site = self._site or Site(self.service, self._origins)
+        return self._site
 
     async def _metrics(self, scope: Scope, send: Send) -> None:
         try:
@@ -118,8 +123,7 @@ async def _lifespan(receive: Receive, send: Send) -> None:
 async def _reply(
     send: Send, status: int, body: bytes, content_type: str = "text/plain; charset=utf-8"
 ) -> None:
-    # The request may have an endless body that is never read, so close the connection.
-    headers = [(b"content-type", content_type.encode()), (b"connection", b"close")]
+    headers = [(b"content-type", content_type.encode()), (b"content-length", b"%d" % len(body))]
     await send({"type": "http.response.start", "status": status, "headers": headers})
     await send({"type": "http.response.body", "body": body})
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from starlette.routing import BaseRoute, Router
 
-from pyesdb.server.web.exchange import Exchange
+from pyesdb.server.web.cors import allowing
 from pyesdb.server.web.handles import Handles
 
 if TYPE_CHECKING:
@@ -17,11 +17,13 @@ if TYPE_CHECKING:
 class Site:
     """The ASGI application for all HTTP requests except health checks and metrics."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Service, origins: frozenset[str]) -> None:
         self.handles = Handles(service)
         mounts: list[BaseRoute] = []
         self._router = Router(mounts, redirect_slashes=False)
+        self._with_cors = allowing(origins, self._router)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
-        await Exchange(scope, receive, send).run(self._router)
+        is_api = scope["path"].removeprefix(scope.get("root_path", "")).startswith("/api/")
+        await (self._with_cors if is_api else self._router)(scope, receive, send)

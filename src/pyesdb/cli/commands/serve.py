@@ -46,6 +46,13 @@ if TYPE_CHECKING:
     help="A host name that clients use, such as that of a proxy. Others are refused then.",
 )
 @click.option(
+    "--allow-origin",
+    "origins",
+    multiple=True,
+    metavar="ORIGIN",
+    help="An origin whose pages may use the HTTP API, such as https://app.example.com.",
+)
+@click.option(
     "--insecure",
     is_flag=True,
     help="Start without TLS. Until the first token is added, anyone who can reach the port has "
@@ -67,6 +74,7 @@ def serve(
     tls_cert: str | None,
     tls_key: str | None,
     names: tuple[str, ...],
+    origins: tuple[str, ...],
     insecure: bool,
     form: "Form",
 ) -> int:
@@ -80,6 +88,7 @@ def serve(
     if find_spec("uvicorn") is None:
         raise click.UsageError('pyesdb serve needs more packages: pip install "pyesdb[server]"')
     from pyesdb import operations
+    from pyesdb.server.access.origins import checked_origins
     from pyesdb.server.calls.shared import ServiceOptions
     from pyesdb.server.listening import listen, raise_descriptors
     from pyesdb.server.monitoring.logs import logging_to_stderr
@@ -87,6 +96,7 @@ def serve(
     from pyesdb.server.systemd import notify
 
     settings = load(current().config, os.environ)
+    allowed = checked_origins(origins)
     cluster = cluster_given(tls_cert, tls_key)
     host, port = _place(cluster, host, port)
     here = is_loopback(host)
@@ -113,6 +123,7 @@ def serve(
             "local": local,
             "open_to_all": insecure and unguarded,
             "names": _names(names, cluster) if names or here or unguarded else None,
+            "origins": allowed,
         }
         schedule = _backup_schedule(db, settings)
         options = ServiceOptions(

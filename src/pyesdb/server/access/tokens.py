@@ -1,7 +1,7 @@
 """Authenticates requests by access token or local token, and refuses cross-site browser requests.
 
-Tokens are compared by digest. Every check of an access token rereads the catalog, so a removed
-token is refused immediately. Concurrent requests share one read.
+Tokens are compared by digest. Every new WebSocket rereads the catalog, so a removed token is
+refused at once. Concurrent checks share one read. An HTTP request uses the last read if current.
 """
 
 from __future__ import annotations
@@ -39,6 +39,8 @@ class Access(TypedDict, total=False):
     """True if clients need no token, provided that the database has never had a token."""
     names: Collection[str] | None
     """The host names that requests may use, besides IP addresses. None allows any name."""
+    origins: Collection[str]
+    """The origins of the web pages that may use the HTTP API, like "https://app.example.com"."""
 
 
 class Tokens:
@@ -61,10 +63,13 @@ class Tokens:
         self._reading = asyncio.Lock()
         self._next: asyncio.Task[None] | None = None
 
-    async def identify(self, scope: Scope, digest: bytes | None = None) -> Identity:
+    async def identify(
+        self, scope: Scope, digest: bytes | None = None, *, is_current: bool = False
+    ) -> Identity:
         """Return the sender's identity. Raises Unauthenticated, AccessDenied or Unavailable.
 
         `digest` replaces the token of the Authorization header; b"" stands for no token.
+        If `is_current`, the catalog has not changed since the last `refresh`.
         """
         headers: dict[bytes, bytes] = dict(scope["headers"])
         check_browser(headers, self._names)
@@ -85,7 +90,8 @@ class Tokens:
             raise catalog_is_stuck()
         if digest and digest == self._local:
             return Identity(LOCAL, host=host, digest=digest)
-        await self.refresh()
+        if not (is_current and (digest in self._known if digest else self._open)):
+            await self.refresh()  # another process may have added the token a moment ago
         found = self._known.get(digest)
         if found is not None:
             rights = all_rights(found.may)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from pyesdb.concurrency.signals import AsyncWaiter
 from pyesdb.model.access import UNKNOWN
 from pyesdb.model.errors import AccessDenied, Ended, PyesdbError, Unauthenticated, Unavailable
-from pyesdb.server.access.tokens import Tokens
+from pyesdb.server.access.tokens import Tokens, check_browser
 from pyesdb.server.calls.caller import Caller, CommonHandlers, Observer
 from pyesdb.server.calls.forwarding import Forwarding
 from pyesdb.server.calls.queries import QuickQueries
@@ -43,16 +43,32 @@ class Service:
         forwarding = options.nodes and Forwarding(options.nodes)
         self._handlers = CommonHandlers(QuickQueries(), RequestRunner(database), forwarding)
         self._watching: asyncio.Task[None] | None = None
+        self._refreshed: AsyncWaiter | None = None
+        """The waiter of `_watch`, once it has read the tokens. A change unregisters it."""
 
-    async def identify(self, scope: Scope, digest: bytes | None = None) -> Identity:
-        """Return the identity of the sender of an ASGI request. See `Tokens.identify`.
+    async def identify(self, scope: Scope) -> Identity:
+        """Return the identity of the sender of an ASGI request.
 
         Raises Unauthenticated or AccessDenied, and records the refusal in the audit.
         """
+        return await self._identify(scope, None, is_request=False)
+
+    async def identify_request(self, scope: Scope, digest: bytes | None) -> Identity:
+        """Like `identify`, for the HTTP API and the console. For `digest`, see `Tokens.identify`.
+
+        It reads the catalog only if the tokens may have changed. It refuses other origins even with
+        an application's `authenticate`, which may accept cookies.
+        """
+        return await self._identify(scope, digest, is_request=True)
+
+    async def _identify(self, scope: Scope, digest: bytes | None, *, is_request: bool) -> Identity:
         host = str((scope.get("client") or ("",))[0])
         try:
             if self._authenticate is None:
-                return await self.tokens.identify(scope, digest)
+                is_current = is_request and self._has_current_tokens()
+                return await self.tokens.identify(scope, digest, is_current=is_current)
+            if is_request:
+                check_browser(dict(scope["headers"]), None)
             identity = self._authenticate(scope)
             if identity is None:
                 raise Unauthenticated("the client is not known")
@@ -62,6 +78,9 @@ class Service:
             shown = self.shared.paths.error(error, None)
             raise shown from (None if shown is error else error)
         return identity._replace(host=identity.host or host)
+
+    def _has_current_tokens(self) -> bool:
+        return self._refreshed in self.shared.database.node.system.changes.head.waiting
 
     def connect(self, identity: Identity, address: str, observer: Observer | None = None) -> Caller:
         """Connect a client, and count it against its token's share.
@@ -89,6 +108,7 @@ class Service:
         waiter = AsyncWaiter(asyncio.get_running_loop())
         try:
             while self.callers:
+                self._refreshed = None
                 changes.head.add(waiter)
                 try:
                     await self.tokens.refresh()
@@ -98,6 +118,7 @@ class Service:
                     logger.warning("the access tokens cannot be read: %s", error)
                     await asyncio.sleep(_RETRY_S)
                     continue
+                self._refreshed = waiter
                 for caller in list(self.callers):
                     self._check_token(caller)
                     caller.check()

@@ -36,7 +36,7 @@ async def read_body(scope: Scope, limit: int = BODY_BYTES_MAX) -> bytes:
     _check_size(int(dict(scope["headers"]).get(b"content-length", 0)), limit)
     body, more = bytearray(), True
     end = asyncio.get_running_loop().time() + BODY_MAX_S
-    share, counted = exchange.share, 0
+    share, counted = exchange.traffic and exchange.traffic.share, 0
 
     def release(share: Share) -> None:
         share.taken -= counted

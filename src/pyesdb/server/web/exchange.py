@@ -4,19 +4,33 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import ExitStack
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from pyesdb.model import limits
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from pyesdb.server.asgi import Application, Message, Receive, Scope, Send
+    from pyesdb.server.web.traffic import Traffic
 
-    from pyesdb.server.asgi import Message, Receive, Scope, Send
-    from pyesdb.server.calls.shares import Share
-
+CONNECTION = "pyesdb.connection"
+"""The key under which an ASGI server may offer a weak reference to a `Connection`."""
 _KEY = "pyesdb.exchange"
 PART_BYTES = 64 << 10
 """A response is sent in parts of this size. A client must read one in `CLIENT_READ_MAX_S`."""
+STALLED_S = 2.0
+"""How long a client may take to read a part while its token has too many unsent bytes."""
+
+
+class Connection(Protocol):
+    """The connection of a request. `HttpConnection` documents these members."""
+
+    is_pipelined: bool
+
+    def admit(self, traffic: Traffic) -> None: ...  # noqa: D102
+    def request_began(self, exchange: Exchange) -> None: ...  # noqa: D102
+    def request_ended(self, exchange: Exchange) -> None: ...  # noqa: D102
+    async def linger(self) -> None: ...  # noqa: D102
+    async def abort(self) -> None: ...  # noqa: D102
 
 
 def exchange_of(scope: Scope) -> Exchange:
@@ -29,12 +43,15 @@ class Exchange:
 
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
         self._scope, self._receive, self._send = scope, receive, send
+        offered = scope.get("state", {}).get(CONNECTION)
+        self._connection: Connection | None = offered and offered()
         self.cleanup = ExitStack()
         """Callbacks that run after the response has ended."""
-        self.share: Share | None = None
-        """The share of the client's token, once the request has a handle."""
+        self.traffic: Traffic | None = None
+        """The traffic of the client's token, once the token is accepted."""
         self.body: bytes | None = None
         """The whole body, once `bodies.read_body` has read it."""
+        self._loop = asyncio.get_running_loop()
         self._limit = asyncio.timeout(None)
         self._listening: asyncio.Task[None] | None = None
         self._received: asyncio.Queue[Message] = asyncio.Queue(1)
@@ -42,68 +59,105 @@ class Exchange:
             name == b"transfer-encoding" or (name == b"content-length" and value != b"0")
             for name, value in scope["headers"]
         )
-        self._is_over = False
+        self._lingers = self._is_over = False
+        self._stalled: asyncio.TimerHandle | None = None
 
-    async def run(self, application: Callable[[Scope, Receive, Send], Awaitable[None]]) -> None:
+    async def run(self, application: Application) -> None:
         """Let an application answer the request."""
+        if self._connection is not None:
+            self._connection.request_began(self)
+            self.cleanup.callback(self._connection.request_ended, self)
         try:
             async with self._limit:
-                await application({**self._scope, _KEY: self}, self.receive, self._send_in_parts)
+                await application({**self._scope, _KEY: self}, self.receive, self._send_message)
         except TimeoutError:
             if not self._limit.expired():
                 raise
+            if self._connection is not None:
+                await self._connection.abort()
         finally:
             self._is_over = True
             if self._listening is not None:
                 self._listening.cancel()
             self.cleanup.close()
 
+    @property
+    def expects_silence(self) -> bool:
+        """True if the request has arrived whole, and its response is not complete."""
+        return not (self._has_unread_body or self._is_over)
+
+    def admit(self, traffic: Traffic) -> None:
+        """Count the request's connection for a token. Raises Unavailable if it has too many."""
+        if self._connection is not None:
+            self._connection.admit(traffic)
+        else:  # other ASGI servers do not reveal their connections
+            traffic.join()
+            self.cleanup.callback(traffic.leave)
+        self.traffic = traffic
+        self._listen()
+
     def cancel(self, delay_s: float = 0) -> None:
         """Cancel the request's task, unless the response ends within the delay."""
-        when, before = asyncio.get_running_loop().time() + delay_s, self._limit.when()
+        when, before = self._loop.time() + delay_s, self._limit.when()
         if not self._is_over and not self._limit.expired() and (before is None or when < before):
             self._limit.reschedule(when)
 
-    def listen(self) -> None:
+    async def receive(self) -> Message:
+        """Return the next part of the request's body."""
+        self._listen()
+        return await self._received.get()
+
+    def _listen(self) -> None:
         """Begin to receive from the client, so that a disconnect cancels the request."""
         if self._listening is None:
-            self._listening = asyncio.create_task(self._listen())
+            self._listening = asyncio.create_task(self._receive_all())
 
-    async def _listen(self) -> None:
+    async def _receive_all(self) -> None:
         while (message := await self._receive())["type"] == "http.request":
             self._has_unread_body = message.get("more_body", False)
             await self._received.put(message)
         self.cancel()
 
-    async def receive(self) -> Message:
-        """Return the next part of the request's body."""
-        self.listen()
-        return await self._received.get()
-
-    async def _send_in_parts(self, message: Message) -> None:
-        if message["type"] == "http.response.start" and self._has_unread_body:
-            # The rest of the body may be endless.
-            headers = [*message.get("headers", ()), (b"connection", b"close")]
-            message = {**message, "headers": headers}
-        body, share = message.get("body", b""), self.share
-        if share is not None:
-            share.owed += len(body)
+    async def _send_message(self, message: Message) -> None:
+        if message["type"] == "http.response.start":
+            await self._send_part(self._start(message))
+            return
+        body, traffic = message.get("body", b""), self.traffic
+        is_last = not message.get("more_body")
+        ends = is_last and not self._lingers
+        if traffic is not None:
+            traffic.unsent += len(body)
         try:
-            at = 0
-            while len(body) - at > PART_BYTES:
-                await self._send_part(
-                    {**message, "body": body[at : at + PART_BYTES], "more_body": True}
-                )
-                at += PART_BYTES
-            await self._send_part({**message, "body": body[at:]} if at else message)
+            for at in range(0, len(body) or 1, PART_BYTES):
+                part, more = body[at : at + PART_BYTES], not ends or at + PART_BYTES < len(body)
+                await self._send_part({**message, "body": part, "more_body": more})
         finally:
-            if share is not None:
-                share.owed -= len(body)
-        self._is_over = message["type"] == "http.response.body" and not message.get("more_body")
+            if traffic is not None:
+                traffic.unsent -= len(body)
+        if is_last and self._lingers and self._connection is not None:
+            await self._connection.linger()
+            await self._send_part({**message, "body": b""})
+        self._is_over = is_last
+
+    def _start(self, message: Message) -> Message:
+        """Keep the connection only for a client with a token that has nothing more to send."""
+        connection = self._connection
+        still_sends = self._has_unread_body or (connection is not None and connection.is_pipelined)
+        if self.traffic is not None and not still_sends:
+            return message
+        self._lingers = still_sends and connection is not None
+        return {**message, "headers": [*message.get("headers", ()), (b"connection", b"close")]}
 
     async def _send_part(self, message: Message) -> None:
-        stalled = asyncio.get_running_loop().call_later(limits.CLIENT_READ_MAX_S, self.cancel)
+        self._stalled = self._loop.call_later(STALLED_S, self._check_stalled, self._loop.time())
         try:
             await self._send(message)
         finally:
-            stalled.cancel()
+            self._stalled.cancel()
+
+    def _check_stalled(self, since: float) -> None:
+        is_late = self._loop.time() >= since + limits.CLIENT_READ_MAX_S
+        if is_late or (self.traffic is not None and self.traffic.is_full):
+            self.cancel()
+        else:
+            self._stalled = self._loop.call_later(STALLED_S, self._check_stalled, since)

@@ -14,6 +14,7 @@ from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.native.session import Session
 from pyesdb.server.web import pipe
 from pyesdb.server.web.exchange import Exchange, exchange_of
+from pyesdb.server.web.traffic import Traffic
 
 if TYPE_CHECKING:
     from pyesdb.api.aio.store import AsyncStore
@@ -30,7 +31,7 @@ T = TypeVar("T")
 IDLE_S = 60.0
 """How long a handle stays open without a request."""
 IDLE_MAX = 256
-"""How many handles without a request are kept."""
+"""How many handles without a request are kept. Each counts as a connection."""
 STORES_MAX = 256
 """How many stores a handle caches."""
 LAST_WORDS_S = 5.0
@@ -40,11 +41,11 @@ LAST_WORDS_S = 5.0
 class Handle:
     """The database as one token sees it. All requests of that token from one host share it."""
 
-    def __init__(self, session: Session, *, linearizable: bool) -> None:
-        self._backend = pipe.connect(session, linearizable=linearizable)
+    def __init__(self, session: Session, traffic: Traffic, *, linearizable: bool) -> None:
+        self._backend = pipe.connect(session, traffic, linearizable=linearizable)
         self.db = AsyncDatabase(self._backend)
         self.identity = session.caller.client.identity
-        self.share = session.caller.client.share
+        self._traffic = traffic
         self.exchanges: set[Exchange] = set()
         """The requests that use this handle."""
         self.ended: asyncio.Future[PyesdbError] = asyncio.get_running_loop().create_future()
@@ -105,7 +106,7 @@ class Handle:
 
     async def give_way(self) -> None:
         """Yield to other clients. Call this between steps of about 100 events."""
-        await self.share.give_way_on_loop()
+        await self._traffic.step()
 
     async def decode(self, body: bytes, decode: Callable[[bytes], T]) -> T:
         """Return `decode(body)`. A large body is decoded on a thread of the token's share."""
@@ -120,7 +121,8 @@ class Handle:
                 except Exception as error:  # noqa: BLE001  (the request raises it)
                     future.set_exception(error)
 
-        self.share.queries.put(partial(self.share.step, work))
+        share = self._traffic.share
+        share.queries.put(partial(share.step, work))
         return await asyncio.wrap_future(future)
 
     def close(self) -> None:
@@ -134,6 +136,8 @@ class Handles:
     def __init__(self, service: Service) -> None:
         self._service = service
         self.options = service.shared.options
+        self._idle_max = min(IDLE_MAX, self.options.connections_max // 8)
+        self._traffic: dict[str, Traffic] = {}
         self._open: dict[tuple[Identity, bool], Handle] = {}
         self._idle: dict[Handle, asyncio.TimerHandle] = {}
         """The handles without a request, the oldest first, and the timers that close them."""
@@ -143,7 +147,19 @@ class Handles:
 
         `digest` replaces the token of the Authorization header; b"" stands for no token.
         """
-        return await self._service.identify(scope, digest)
+        identity = await self._service.identify_request(scope, digest)
+        exchange, traffic = exchange_of(scope), self._traffic_of(identity)
+        if exchange.traffic is None:
+            exchange.admit(traffic)
+            await traffic.start()
+        return identity
+
+    def _traffic_of(self, identity: Identity) -> Traffic:
+        traffic = self._traffic.get(identity.name)
+        if traffic is None:
+            traffic = self._traffic[identity.name] = Traffic(self._service.shared.shares, identity)
+        traffic.identity = identity  # the token's rate limit may have changed
+        return traffic
 
     async def of(
         self, scope: Scope, digest: bytes | None = None, *, linearizable: bool = True
@@ -152,17 +168,12 @@ class Handles:
         return self.use(scope, await self.identify(scope, digest), linearizable=linearizable)
 
     def use(self, scope: Scope, identity: Identity, *, linearizable: bool = True) -> Handle:
-        """Return the handle of an identity, which stays open until the response has ended.
+        """Return the handle for a result of `identify`. It is held until the response has ended.
 
         If `linearizable` is False, a node answers reads from its own replica, which may lag.
         Raises Unavailable if the server is stopping, or the token has too many connections.
         """
-        exchange, shares = exchange_of(scope), self._service.shared.shares
-        if exchange.share is None:
-            exchange.share = shares.join(identity)
-            exchange.cleanup.callback(shares.leave, exchange.share)
-            exchange.listen()
-        handle = self._handle(identity, linearizable=linearizable)
+        exchange, handle = exchange_of(scope), self._handle(identity, linearizable=linearizable)
         if exchange not in handle.exchanges:
             handle.exchanges.add(exchange)
             exchange.cleanup.callback(self._release, handle, exchange)
@@ -179,7 +190,8 @@ class Handles:
         handle = self._open.get(key)
         if handle is None or not handle.is_open:
             session = Session(self._service, identity, f"{identity.host} (HTTP)")
-            handle = self._open[key] = Handle(session, linearizable=linearizable)
+            traffic = self._traffic_of(identity)
+            handle = self._open[key] = Handle(session, traffic, linearizable=linearizable)
             handle.ended.add_done_callback(lambda _: self._forget(key, handle))
         return handle
 
@@ -191,7 +203,7 @@ class Handles:
         handle.exchanges.remove(exchange)
         if not handle.exchanges:
             self._idle[handle] = asyncio.get_running_loop().call_later(IDLE_S, self._close, handle)
-            if len(self._idle) > IDLE_MAX:
+            if len(self._idle) > self._idle_max:
                 self._close(next(iter(self._idle)))
 
     def _close(self, handle: Handle) -> None:

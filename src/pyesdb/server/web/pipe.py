@@ -14,6 +14,7 @@ from pyesdb.client.reconnecting import Calls, Reconnector
 from pyesdb.concurrency.loops import Loop
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.native.sending import DIRECT
 from pyesdb.wire import messages as m
 
@@ -22,15 +23,17 @@ if TYPE_CHECKING:
 
     from pyesdb.server.asgi import Message
     from pyesdb.server.native.session import Session
+    from pyesdb.server.web.traffic import Traffic
 
 _ADDRESS = Address((("this-server", 0),), Secret(""), None, tls=False, tls_ca=None)
 
 
-def connect(session: Session, *, linearizable: bool) -> AsyncRemoteDatabase:
+def connect(session: Session, traffic: Traffic, *, linearizable: bool) -> AsyncRemoteDatabase:
     """Return a database backend whose calls go to `session`. Closing it ends the session."""
     loop = Loop()
     address = _ADDRESS._replace(linearizable=linearizable)
-    connection = RemoteConnection(address, loop, loop.check(), reconnector=partial(_Pipe, session))
+    pipe = partial(_Pipe, session, traffic)
+    connection = RemoteConnection(address, loop, loop.check(), reconnector=pipe)
     connection.link.attach(session.caller.welcome(m.PROTOCOL))
     return AsyncRemoteDatabase(connection, None, read_only=False)
 
@@ -40,10 +43,10 @@ class _Pipe(Reconnector):
 
     is_receiving = False
 
-    def __init__(self, session: Session, address: Address, calls: Calls) -> None:
+    def __init__(self, session: Session, traffic: Traffic, address: Address, calls: Calls) -> None:
         super().__init__(address, calls, None)
         self._session = session
-        self._server = _ServerEnd(self._deliver)
+        self._server = _ServerEnd(self._deliver, traffic)
         self._server.put(m.frame([m.encode(m.Hello(m.PROTOCOL, m.package_version(), None))]))
         self.socket = self
         # The task outlives the request that opens the pipe, so it must not inherit that trace.
@@ -87,8 +90,8 @@ class _Pipe(Reconnector):
 class _ServerEnd:
     """What a session needs of a WebSocket: `receive` and `send` of ASGI, and a `Direct`."""
 
-    def __init__(self, deliver: Callable[[bytes], None]) -> None:
-        self._deliver = deliver
+    def __init__(self, deliver: Callable[[bytes], None], traffic: Traffic) -> None:
+        self._deliver, self._traffic = deliver, traffic
         self._queued: asyncio.Queue[bytes] = asyncio.Queue()
         self._take: Callable[[bytes], bool] | None = None
 
@@ -101,6 +104,8 @@ class _ServerEnd:
 
     async def send(self, message: Message) -> None:
         if message["type"] == "websocket.send":
+            if len(message["bytes"]) > SMALL_BYTES:
+                await self._traffic.make_room()  # meanwhile the session holds back its queries
             # A link expects its messages from a callback of the loop, and not from a task.
             asyncio.get_running_loop().call_soon(self._deliver, message["bytes"])
             await asyncio.sleep(0)

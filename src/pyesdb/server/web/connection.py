@@ -1,0 +1,154 @@
+"""The HTTP connection of `pyesdb serve`: uvicorn's protocol, with limits that uvicorn lacks.
+
+It overrides only the methods of asyncio's protocols. A request finds it in the state of its scope.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import weakref
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from uvicorn.protocols.http.h11_impl import H11Protocol
+
+from pyesdb.model import limits
+from pyesdb.server.web.exchange import CONNECTION, PART_BYTES
+
+if TYPE_CHECKING:
+    from pyesdb.server.listening import Listener
+    from pyesdb.server.web.exchange import Exchange
+    from pyesdb.server.web.traffic import Traffic
+
+READ_BYTES = 8 << 10
+"""How much of one connection is parsed in one turn of the event loop.
+
+The parser is written in Python, so a large read of tiny headers or chunks would delay all clients.
+"""
+HEAD_S = 10.0
+"""How long a new connection may take to send the head of its first request."""
+LINGER_S = 1.0
+"""How long a client may continue to send after a response that closes its connection."""
+
+
+class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
+    """The connection of one HTTP client, or of a Python client until its WebSocket begins."""
+
+    listener: Listener
+    buffer: memoryview
+    """The receive buffer of all connections of the listener."""
+
+    def __init__(self, *, app_state: dict[str, Any], **options: Any) -> None:
+        # A WebSocket keeps this state, and should not keep this object.
+        super().__init__(app_state={**app_state, CONNECTION: weakref.ref(self)}, **options)
+        self._exchange: Exchange | None = None
+        self.is_pipelined = False
+        """True if the client has sent a request before the previous response was complete.
+
+        The next response then closes the connection, because uvicorn would buffer without a limit.
+        """
+        self._traffic: Traffic | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_discarding = False
+        self._lost = asyncio.Event()
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # pyright: ignore[reportIncompatibleMethodOverride]
+        """Wait for the first request."""
+        super().connection_made(transport)
+        self._wire = transport
+        self._abort_after(HEAD_S)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        """Return the buffer for the next read."""
+        return self.buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        """Parse the bytes that have arrived."""
+        if self._exchange is not None and self._exchange.expects_silence:
+            self.is_pipelined = True
+        if not self._is_discarding:
+            self.data_received(bytes(self.buffer[:nbytes]))
+            if self._is_websocket():
+                self._release()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Stop counting the connection in its token's share."""
+        super().connection_lost(exc)
+        self._release()
+
+    def _is_websocket(self) -> bool:
+        return not self._wire.is_closing() and self._wire.get_protocol() is not self
+
+    def _release(self) -> None:
+        self._lost.set()
+        self._stop_timer()
+        if self._traffic is not None:
+            self._traffic.leave()
+            self._traffic = None
+
+    def admit(self, traffic: Traffic) -> None:
+        """Count the connection for a token from now on. Raises Unavailable if it has too many."""
+        if traffic is self._traffic or self._lost.is_set():
+            return
+        traffic.join()
+        if self._traffic is not None:  # a proxy sends the requests of several tokens
+            self._traffic.leave()
+        else:
+            self.listener.admit(self._wire)
+            # Otherwise the kernel buffers megabytes, and a slow reader looks like a stalled one.
+            with suppress(AttributeError, OSError):
+                option = socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, PART_BYTES
+                self._wire.get_extra_info("socket").setsockopt(*option)
+        self._traffic = traffic
+
+    def request_began(self, exchange: Exchange) -> None:
+        """Stop waiting for a request."""
+        self._exchange = exchange
+        self._stop_timer()
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def request_ended(self, exchange: Exchange) -> None:
+        """Limit the time in which the client reads the rest, and sends its next request."""
+        if exchange is not self._exchange:  # the next request has begun
+            return
+        self._exchange = None
+        if self._is_websocket():
+            self._release()
+        elif not self._lost.is_set():
+            self._abort_after(limits.CLIENT_READ_MAX_S)
+
+    def _abort_after(self, delay_s: float) -> None:
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._wire.abort)
+
+    async def linger(self) -> None:
+        """Discard what the client still sends, until it closes the connection.
+
+        Closing a socket with unread bytes resets it, and the client may then lose the response.
+        """
+        self._is_discarding = True
+        if not self._wire.is_closing():
+            self._wire.resume_reading()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LINGER_S):
+                await self._lost.wait()
+
+    async def abort(self) -> None:
+        """Close the connection, even if the client does not read."""
+        if not self._lost.is_set():
+            self._wire.abort()
+            await self._lost.wait()
+
+
+def connections_of(listener: Listener) -> type[H11Protocol]:
+    """Return the HTTP protocol class for one listener."""
+
+    class Accepted(HttpConnection):
+        buffer = memoryview(bytearray(READ_BYTES))
+
+    Accepted.listener = listener
+    return Accepted
