@@ -1,0 +1,293 @@
+"""Requests for the figures that a server samples, and their answers.
+
+Only a server answers them (`server.monitoring.lists`). Lists, totals and problems cover only the
+stores that the client may read. Curves end at the server's last sample.
+"""
+
+from datetime import datetime
+from typing import ClassVar, Literal
+
+import msgspec
+
+from pyesdb.model.administration import Request
+from pyesdb.model.results import StoreFigures, StoreStatus
+
+Period = Literal["15m", "1h", "24h"]
+
+
+class Curve(msgspec.Struct, frozen=True):
+    """A figure over a period: 60 steps of 15 s or of a minute, or 96 steps of 15 minutes."""
+
+    start: datetime
+    """When the first step begins. The last step is still in progress."""
+    step_s: int
+    values: list[float | None]
+    """The value at the end of each step, or the rate during it. None is a gap, not zero."""
+
+
+class Attention(msgspec.Struct, frozen=True):
+    """Something that needs attention. The fields that apply depend on `kind`.
+
+    - "failed": a store cannot be used; `detail` says why.
+    - "nodes": this node cannot reach `value` other nodes.
+    - "disk": only `value` of the disk's `limit` bytes are free.
+    - "parked": a subscription has `value` parked events; `detail` is the last reason.
+    - "limit": a store uses `value` of `limit`; `detail` names the setting.
+    - "behind": a subscription lags by `value` seconds; its position has not moved `since`.
+    """
+
+    kind: Literal["failed", "nodes", "disk", "parked", "limit", "behind"]
+    store_id: str = ""
+    subscription: str = ""
+    value: int = 0
+    limit: int = 0
+    detail: str = ""
+    since: datetime | None = None
+
+
+# -- stores
+
+
+class StoreRow(msgspec.Struct, frozen=True):
+    """A store in the list of stores."""
+
+    store_id: str
+    incarnation: int
+    status: StoreStatus
+    reason: str
+    description: str
+    tags: tuple[str, ...]
+    template: str | None
+    created: datetime
+    sampled: bool
+    """False if the store has not been read yet. The figures below are then 0, not real."""
+    events: int
+    streams: int
+    bytes: int
+    file_bytes: int
+    position: int
+    last_event: datetime | None
+    rate: float | None
+    """Events per minute, over the last minute; None before the second sample."""
+    subscriptions: int
+    parked: int
+    lag_s: float
+    """The longest lag of its subscriptions."""
+    attention: list[Attention]
+    rates: Curve | None
+    """Events per minute, if the request has a period."""
+
+
+class StoreList(msgspec.Struct, frozen=True):
+    """One page of stores."""
+
+    stores: list[StoreRow]
+    total: int
+    """How many stores match, on all pages."""
+    next: str | None
+    """Pass this as `after`, with the same sort order, to get the next page."""
+
+
+StoreOrder = Literal["id", "status", "rate", "events", "streams", "size", "lag", "last_event"]
+
+
+class ListStoreRows(Request[StoreList], frozen=True):
+    """A page of the stores that match all given filters."""
+
+    CHANGES: ClassVar[bool] = False
+
+    search: str = ""
+    """Words that must each occur in the id, the description or a tag, in any case."""
+    prefix: str = ""
+    tags: tuple[str, ...] = ()
+    store_id: str | None = None
+    show: Literal["all", "attention", "active", "idle"] = "all"
+    """A store is active if it recorded an event in the period (by default, the last hour)."""
+    sort: StoreOrder = "id"
+    descending: bool = False
+    after: str = ""
+    limit: int = 50
+    period: Period | None = None
+
+
+class TotalCurves(msgspec.Struct, frozen=True):
+    """The totals over a period."""
+
+    rate: Curve
+    events: Curve
+    file_bytes: Curve
+    lag_s: Curve
+    appended: int
+    """How many events were appended in the part of the period that the curves cover."""
+
+
+class Totals(msgspec.Struct, frozen=True):
+    """The sums over all stores, and what needs attention."""
+
+    stores: int
+    statuses: dict[StoreStatus, int]
+    trashed: int
+    unsampled: int
+    """How many stores have not been read yet, and so are missing from the sums."""
+    sampled: datetime | None
+    """When the last sample of all stores was taken."""
+    events: int
+    file_bytes: int
+    disk_free: int | None
+    """None unless the client may read all stores."""
+    rate: float | None
+    lag_s: float
+    lag_store: str
+    """The store with the longest lag; "" if no subscription lags."""
+    subscriptions: int
+    subscriptions_in_trouble: int
+    """How many subscriptions have parked events or are behind."""
+    attention: list[Attention]
+    """The most serious problems, worst first."""
+    attention_total: int
+    curves: TotalCurves | None
+
+
+class SumUpStores(Request[Totals], frozen=True):
+    """The totals of all stores; with curves if there is a period."""
+
+    CHANGES: ClassVar[bool] = False
+
+    period: Period | None = None
+
+
+# -- subscriptions
+
+
+class SubscriptionListRow(msgspec.Struct, frozen=True):
+    """A subscription in the list of subscriptions; see `browsing.SubscriptionState`."""
+
+    store_id: str
+    name: str
+    position: int
+    lag: int
+    lag_s: float
+    in_flight: int
+    parked: int
+    consumers: int
+    last_reason: str
+    attention: list[Attention]
+    lag_curve: Curve | None
+    lag_s_curve: Curve | None
+    in_flight_curve: Curve | None
+    parked_curve: Curve | None
+
+
+class SubscriptionList(msgspec.Struct, frozen=True):
+    """One page of subscriptions."""
+
+    subscriptions: list[SubscriptionListRow]
+    total: int
+    next: str | None
+
+
+SubscriptionOrder = Literal["attention", "store", "name", "lag", "lag_s", "in_flight", "parked"]
+
+
+class ListSubscriptionRows(Request[SubscriptionList], frozen=True):
+    """A page of the subscriptions of all stores. A sample has the first 100 of each store."""
+
+    CHANGES: ClassVar[bool] = False
+
+    search: str = ""
+    """Words that must each occur in the name or the store's id, in any case."""
+    store_id: str | None = None
+    name: str | None = None
+    show: Literal["all", "attention"] = "all"
+    sort: SubscriptionOrder = "attention"
+    """ "attention": those with parked events first, then those that are behind."""
+    descending: bool = False
+    after: str = ""
+    limit: int = 50
+    period: Period | None = None
+
+
+# -- the server
+
+
+class OperationFigures(msgspec.Struct, frozen=True):
+    """The calls of one kind since the server started."""
+
+    operation: str
+    calls: int
+    failed: int
+    mean_s: float
+    p99_s: float | None
+    """99 % of the calls took at most this long; None if that is more than 30 s."""
+
+
+class BackupFigures(msgspec.Struct, frozen=True):
+    """The last scheduled backup of each store, in summary."""
+
+    newest: datetime | None
+    oldest: datetime | None
+    missing: int
+    """How many stores have no backup."""
+
+
+class ServerFigures(msgspec.Struct, frozen=True):
+    """The load of one server or node."""
+
+    started: datetime
+    connections: int
+    disk_free: int
+    disk_size: int
+    operations: list[OperationFigures]
+    errors: dict[str, int]
+    """Errors since the start, by code."""
+    backups: BackupFigures | None
+    """None without scheduled backups."""
+    calls: Curve
+    failed: Curve
+    """Calls, and failed calls, per minute."""
+    latency_s: Curve
+    """The mean duration of a call; a gap where there was none."""
+    disk_free_curve: Curve
+
+
+class MeasureServer(Request[ServerFigures], frozen=True):
+    """The figures of the server that answers. Needs the right "admin"."""
+
+    CHANGES: ClassVar[bool] = False
+
+    period: Period = "1h"
+
+
+# -- samples
+
+
+class SubscriptionSample(msgspec.Struct, frozen=True, gc=False):
+    """What a sample adds to `SubscriptionFigures`."""
+
+    position: int
+    waiting_since: datetime | None
+    last_reason: str
+
+
+class StoreSample(msgspec.Struct, frozen=True):
+    """What a node has read of one store."""
+
+    incarnation: int
+    figures: StoreFigures
+    reason: str = ""
+    """Why the store is not running."""
+    is_read: bool = False
+    """False if only the status and the size of the files are known."""
+    last_event: datetime | None = None
+    subscription_count: int = 0
+    subscriptions: tuple[SubscriptionSample, ...] = ()
+    """One for each of `figures.subscriptions`."""
+
+
+class ListSamples(Request[list[StoreSample]], frozen=True):
+    """Sample the stores that a node has a copy of. The other nodes ask for this."""
+
+    CHANGES: ClassVar[bool] = False
+
+    first_reads_s: float
+    """How long the node may spend on stores that it has not read before."""
