@@ -66,6 +66,13 @@ _LIMITS = {
     "CLIENT_HELLO_MAX_S": ("time until a client's first message", "disconnected"),
     "CLIENT_READ_MAX_S": ("time in which a client reads nothing", "disconnected"),
     "CLIENT_SUBSCRIPTIONS_MAX": ("subscriptions consumed on a connection", "RequestError"),
+    "SQL_TEXT_BYTES_MAX": ("text of an SQL statement", "InvalidSql"),
+    "SQL_CPU_MAX_S": ("CPU time of an SQL statement", "DeadlineExceeded"),
+    "SQL_MEMORY_BYTES_MAX": ("memory of an SQL statement", "InvalidSql"),
+    "SQL_ROWS_MAX": ("rows of an SQL result", "truncated"),
+    "SQL_COLUMNS_MAX": ("columns of an SQL result", "InvalidSql"),
+    "SQL_RESULT_BYTES_MAX": ("size of an SQL result, and of one value", "truncated"),
+    "SQL_PROCESSES_MAX": ("SQL statements that a server runs at once", "calls wait"),
 }
 """What users meet: a setting's name, as LimitExceeded.setting has it, or words; and the error."""
 

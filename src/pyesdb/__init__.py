@@ -42,6 +42,7 @@ from pyesdb.model.errors import (
     InvalidConfig,
     InvalidEvent,
     InvalidSelector,
+    InvalidSql,
     InvalidStoreId,
     InvalidStreamName,
     InvalidTarget,
@@ -94,6 +95,7 @@ from pyesdb.model.results import (
     VerifyResult,
 )
 from pyesdb.model.selectors import AppendCondition, Query, QueryItem, Selector, select
+from pyesdb.model.sql import SqlResult
 from pyesdb.model.states import ExpectedVersion, StreamState, StreamVersion
 from pyesdb.model.subscriptions import (
     DeliveredEvent,
@@ -201,6 +203,7 @@ __all__ = [
     "InvalidConfig",
     "InvalidEvent",
     "InvalidSelector",
+    "InvalidSql",
     "InvalidStoreId",
     "InvalidStreamName",
     "InvalidTarget",
@@ -228,6 +231,7 @@ __all__ = [
     "Snapshot",
     "SnapshotConflict",
     "SnapshotNotFound",
+    "SqlResult",
     "Store",
     "StoreAlreadyExists",
     "StoreChanges",

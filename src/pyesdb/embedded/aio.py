@@ -7,7 +7,7 @@ of threads, so that it never blocks the loop. Long work runs on threads of the l
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from pyesdb.concurrency.loops import Loop, on_thread
 from pyesdb.embedded.database import EmbeddedDatabase
@@ -18,7 +18,7 @@ from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.errors import DiskFull, PyesdbError, Unavailable
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.outcomes import Outcome
-from pyesdb.model.queries import Query, ReadAll, ReadStream
+from pyesdb.model.queries import Query, ReadAll, ReadStream, Sql
 from pyesdb.model.states import StreamVersion
 from pyesdb.node.full_disk import FREEING
 from pyesdb.node.node import Node
@@ -136,6 +136,10 @@ class AsyncEmbeddedStore:
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> Awaitable[T]:
         """The answer to a query."""
+        if query.__class__ is Sql:  # it may take seconds, and cancelling must end it
+            return self._database.on_own_thread(
+                lambda told: cast(T, self._store.sql(cast(Sql, query), timeout_s, told.check)), None
+            )
         return self.in_pool(lambda: self._store.ask(query))
 
     def catch_up(self, timeout_s: float) -> Awaitable[None]:

@@ -10,8 +10,9 @@ from pyesdb.model.commands import AppendEvents, Command, SetStreamMetadata
 from pyesdb.model.errors import Corrupt, PyesdbError
 from pyesdb.model.events import Origin
 from pyesdb.model.outcomes import Outcome
-from pyesdb.model.queries import Query, ReadAll, ReadStream
+from pyesdb.model.queries import Query, ReadAll, ReadStream, Sql
 from pyesdb.model.results import ScavengeResult, VerifyResult
+from pyesdb.model.sql import SqlResult
 from pyesdb.model.versions import Token
 from pyesdb.node import full_disk, scavenging
 from pyesdb.node.node import Node
@@ -106,8 +107,19 @@ class EmbeddedStore:
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> T:
         """The answer to a query."""
+        if query.__class__ is Sql:
+            return cast(T, self.sql(cast(Sql, query), timeout_s))
         runtime = self.runtime
         return runtime.ask(partial(answer, self._source, runtime.clock, query))
+
+    def sql(
+        self, query: Sql, timeout_s: float | None, going: Callable[[], None] = lambda: None
+    ) -> SqlResult:
+        """Run a user's statement. `going` is called regularly, and may raise an error to end it."""
+        from pyesdb.store.reading.sql import run_sql  # imports `subprocess`
+
+        limit = self.timeout_s if timeout_s is None else timeout_s
+        return run_sql(self.runtime, query, limit, going)
 
     def catch_up(self, timeout_s: float) -> None:
         """Let reads after this call see everything that was committed before it."""

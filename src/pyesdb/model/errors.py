@@ -86,6 +86,10 @@ class InvalidSelector(RequestError):
     """The store cannot evaluate this selector."""
 
 
+class InvalidSql(RequestError):
+    """The SQL statement is not a valid SELECT on the views, or it exceeds a limit."""
+
+
 class InvalidConfig(RequestError):
     """A setting is unknown or has a value that is not allowed."""
 
@@ -336,6 +340,7 @@ __all__ = [
     "InvalidConfig",
     "InvalidEvent",
     "InvalidSelector",
+    "InvalidSql",
     "InvalidStoreId",
     "InvalidStreamName",
     "InvalidTarget",

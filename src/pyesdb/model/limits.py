@@ -112,4 +112,21 @@ CLIENT_SUBSCRIPTIONS_MAX = 4096
 CONTROL_CALL_BYTES_MAX = 64 << 10
 """A watch, a job or the lookup of a store. The server decodes these on its event loop."""
 
+SQL_TEXT_BYTES_MAX = 64 << 10
+"""A statement with its parameters. It stays in the server's memory while it waits for its turn."""
+
+SQL_CPU_MAX_S = 2.0
+"""A running statement keeps other statements waiting, and the store's log from being reset."""
+
+SQL_MEMORY_BYTES_MAX = 256 << 20
+"""Rows are sorted and grouped in memory, so that a statement writes no file."""
+
+SQL_ROWS_MAX = 1_000
+SQL_COLUMNS_MAX = 100
+SQL_RESULT_BYTES_MAX = 4 << 20
+"""A result is one message."""
+
+SQL_PROCESSES_MAX = 2
+"""Each statement can occupy a CPU. A token runs one statement at a time."""
+
 POSITION_MAX = 2**62

@@ -16,6 +16,7 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.results import Snapshot, StoreStats, StreamInfo
 from pyesdb.model.selectors import Selector
+from pyesdb.model.sql import Parameters, SqlResult
 from pyesdb.model.states import StreamVersion
 from pyesdb.model.subscriptions import Kept, ParkedEvent, SubscriptionInfo
 
@@ -251,6 +252,16 @@ class ParkedEvents(Query[list[ParkedEvent]], frozen=True):
     name: str
     after: int
     limit: int
+
+
+class Sql(Query[SqlResult], frozen=True):
+    """One SELECT on the views `events` and `streams`; raises InvalidSql, DeadlineExceeded.
+
+    It is answered by a child process (`store.reading.sql`), not on a read connection.
+    """
+
+    sql: str
+    parameters: Parameters
 
 
 # -- consumers

@@ -116,6 +116,11 @@ STORE: dict[str, Callable[[Any], Any]] = {
     "handle": lambda store: store.handle(
         Decider(initial=lambda: 0, evolve=lambda state, _: state), "order-1", lambda _: None
     ),
+    "sql": lambda store: store.sql("SELECT * FROM events"),
+    "state": lambda store: store.state(
+        Decider(initial=lambda: 0, evolve=lambda state, _: state), "order-1"
+    ),
+    "sql": lambda store: store.sql("SELECT * FROM events"),
     "stats": lambda store: store.stats(),
     "verify": lambda store: store.verify(),
     "info": lambda store: store.info(),

@@ -1,7 +1,7 @@
 """`AsyncStore`: the asynchronous API of one store and its persistent subscriptions."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack
 from uuid import UUID
@@ -37,6 +37,7 @@ from pyesdb.model.results import (
     VerifyResult,
 )
 from pyesdb.model.selectors import AppendCondition, Selector
+from pyesdb.model.sql import SqlResult, SqlValue, check_statement
 from pyesdb.model.states import ExpectedVersion, StreamState, StreamVersion
 from pyesdb.model.subscriptions import (
     ParkedEvent,
@@ -535,6 +536,21 @@ class AsyncStore(AsyncSubscribing):
             return store, Following(store, first, selector, head, system=all_streams)
 
         return AsyncFollower(start, self._database.loop, self._database.check)
+
+    async def sql(
+        self,
+        sql: str,
+        parameters: Sequence[SqlValue] | Mapping[str, SqlValue] = (),
+        *,
+        consistency: Literal["local", "linearizable"] = "local",
+        at_least: Token | int | None = None,
+        timeout: Duration | None = None,
+    ) -> SqlResult:
+        """See `Store.sql`. Cancelling stops the statement."""
+        query = q.Sql(*check_statement(sql, parameters))
+        if consistency != "local" or at_least is not None:
+            await self._wait(consistency, at_least, timeout)
+        return await (await self._store(timeout)).ask(query, await self._timeout_s(timeout))
 
     async def stats(self) -> StoreStats:
         """See `Store.stats`."""

@@ -1,7 +1,7 @@
 """`Store`: the synchronous API of one store and its persistent subscriptions."""
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack
 from uuid import UUID
@@ -35,6 +35,7 @@ from pyesdb.model.results import (
     VerifyResult,
 )
 from pyesdb.model.selectors import AppendCondition, Selector
+from pyesdb.model.sql import SqlResult, SqlValue, check_statement
 from pyesdb.model.states import ExpectedVersion, StreamState, StreamVersion
 from pyesdb.model.subscriptions import (
     ParkedEvent,
@@ -598,6 +599,26 @@ class Store(Subscribing):
             check_not_past(after, head, store.store_id)
         state = Following(store, start, selector, head, system=system)
         return Follower(store, state, self._database.check, self._owner)
+
+    def sql(
+        self,
+        sql: str,
+        parameters: Sequence[SqlValue] | Mapping[str, SqlValue] = (),
+        *,
+        consistency: Literal["local", "linearizable"] = "local",
+        at_least: Token | int | None = None,
+        timeout: Duration | None = None,
+    ) -> SqlResult:
+        """Run one SELECT on the views `events` and `streams`. Hidden events are not visible.
+
+        `parameters` holds the values for `?` or for `:name`. The result has at most 1,000 rows and
+        4 MiB. Raises InvalidSql, and DeadlineExceeded after 2 s of CPU time. On a server, the token
+        needs the right `manage`.
+        """
+        query = q.Sql(*check_statement(sql, parameters))
+        if consistency != "local" or at_least is not None:
+            self._wait(consistency, at_least, timeout)
+        return self._store(timeout).ask(query, self._timeout_s(timeout))
 
     def stats(self) -> StoreStats:
         """Return this store's statistics, in constant time."""

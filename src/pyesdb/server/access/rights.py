@@ -75,6 +75,8 @@ def needs(what: object, store_id: str) -> list[Need]:
     match what:
         case c.AppendEvents():
             return [("write", store_id)]
+        case q.Sql():  # it can occupy a CPU for seconds
+            return [("manage", store_id)]
         case q.Query():
             return [("write" if isinstance(what, _OF_WRITERS) else "read", store_id)]
         case c.DeleteStream(tombstone=True) | c.SetStreamMetadata() | c.TruncateStream():

@@ -22,8 +22,10 @@ from pyesdb.model import limits
 from pyesdb.model import queries as q
 from pyesdb.model.errors import RequestError
 from pyesdb.model.events import RecordedEvent, fitting
+from pyesdb.model.sql import check_statement
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.server.access.rights import needs
+from pyesdb.server.calls.call import stopping
 from pyesdb.store.reading.answers import answer
 from pyesdb.store.reading.connections import NotAtOnceError
 from pyesdb.wire import codec
@@ -105,7 +107,32 @@ class ClientQueries:
 
 
 def _ask(call: ClientCall, store: EmbeddedStore, query: q.Query[Any]) -> None:
-    call.succeed(bounded(store.ask(query)), store.runtime)
+    if isinstance(query, q.Sql):
+        _queue_sql(call, store, query)
+    else:
+        call.succeed(bounded(store.ask(query)), store.runtime)
+
+
+def _queue_sql(call: ClientCall, store: EmbeddedStore, query: q.Sql) -> None:
+    """Queue a statement. It waits for its child process on a thread outside the pool."""
+    client = call.client
+    check_statement(query.sql, query.parameters)
+
+    def going() -> None:
+        if client.closed or client.shared.closed:
+            raise stopping()
+        call.check_wanted()
+
+    def run(_: ClientCall) -> None:
+        limit_s = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
+        left_s = limit_s - (perf_counter() - call.began)
+        call.succeed(store.sql(query, left_s, going), store.runtime)
+
+    def work() -> None:
+        if not client.hold_if_slow(call.reply, partial(client.share.sql.put, work)):
+            call.attempt(run)
+
+    client.share.sql.put(work)
 
 
 def find(call: ClientCall) -> None:

@@ -167,11 +167,15 @@ class Recent:
 class Share:
     """Tracks and limits the resource use of one token."""
 
-    def __init__(self, pool: Pool, recent: Recent) -> None:
+    def __init__(
+        self, pool: Pool, recent: Recent, start_sql: Callable[[Work], object] | None = None
+    ) -> None:
         self._recent = recent
         self.queries = _Line(self._queries_at_once, pool.submit)
         self.waiting = _Line(lambda: WAITING_OF_ONE, pool.submit)
         self.long = _Line(lambda: LONG_OF_ONE, _on_thread)
+        self.sql = _Line(lambda: 1, start_sql or _on_thread)
+        """One statement of the token at a time joins the server's queue, so tokens take turns."""
         self.connections = 0
         self.owed = 0
         """Bytes of answers that the token's clients have not read."""
@@ -293,13 +297,16 @@ class Shares:
     def __init__(self, pool: Pool, connections_max: int) -> None:
         self._pool = pool
         self._recent = Recent()
+        self._sql = _Line(lambda: limits.SQL_PROCESSES_MAX, _on_thread)
         self._by_name: dict[str, Share] = {}
         self._connections = 0
         self.connections_max = connections_max
 
     def join(self, identity: Identity) -> Share:
         """Count a new connection; raises Unavailable if there are too many."""
-        share = self._by_name.setdefault(identity.name, Share(self._pool, self._recent))
+        share = self._by_name.setdefault(
+            identity.name, Share(self._pool, self._recent, self._sql.put)
+        )
         if self._connections >= self.connections_max:
             raise Unavailable("the server has reached its connection limit: try again later")
         if share.connections >= max(1, self.connections_max // 2):

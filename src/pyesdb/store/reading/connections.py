@@ -47,7 +47,7 @@ class ReaderPool:
     ) -> None:
         self._path = path
         self._name = str(path)
-        self._keys = keys
+        self.keys = keys
         self._database = database
         self._incarnation = incarnation
         self._on_moved = on_moved
@@ -254,7 +254,7 @@ class ReaderPool:
         before, check = self._stat(), cipher.read_check(self._path)
         self._on_open()
         try:
-            reader = Reader(self._path, read_only=self._read_only, keys=self._keys, held=True)
+            reader = Reader(self._path, read_only=self._read_only, keys=self.keys, held=True)
         except PyesdbError:
             if self._stat() != before:  # the file was replaced meanwhile
                 raise MovedError from None

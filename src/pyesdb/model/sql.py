@@ -1,0 +1,127 @@
+"""SQL that users write: checks of a statement and its parameters, and its result as JSON or CSV."""
+
+import math
+import re
+from base64 import b64encode
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, cast
+
+import msgspec
+
+from pyesdb.model import limits
+from pyesdb.model.errors import InvalidSql
+
+SqlValue = int | float | str | bytes | None
+Parameters = list[Any] | dict[str, Any]
+"""Values for `?` or for `:name`. Each is a SqlValue, a union that msgspec cannot decode."""
+
+VIEWS = {
+    "events": (
+        "position", "stream", "version", "type", "id", "created", "time", "content_type", "data",
+        "metadata", "tags",
+    ),
+    "streams": ("stream", "version", "first_version", "state", "created", "max_age", "max_count"),
+}  # fmt: skip
+"""The views that a statement may read, with their columns."""
+
+_FORMULA = re.compile(r"[\t\r\n]|[\s\x00-\x1f\ufeff]*[=+\-@\uff1d\uff0b\uff0d\uff20]")
+"""The start of a cell that a spreadsheet may evaluate. Some also accept the full-width signs."""
+
+
+class SqlResult(msgspec.Struct, frozen=True):
+    """The result of `Store.sql`. A value in a row is an int, a float, a str, bytes or None.
+
+    `truncated` is True if the statement had more rows than fit in one result. `head` is the store's
+    last position when the statement ran.
+    """
+
+    columns: tuple[str, ...]
+    rows: list[tuple[Any, ...]]
+    truncated: bool
+    head: int
+
+
+def check_statement(sql: object, parameters: object) -> tuple[str, Parameters]:
+    """Check the types and the size of a statement and its parameters. Raises InvalidSql."""
+    if not isinstance(sql, str):
+        raise InvalidSql(f"The statement must be a str, not {sql!r:.60}.")
+    if "\0" in sql:
+        raise InvalidSql("The statement contains a NUL character. Pass such text as a parameter.")
+    checked: Parameters
+    if isinstance(parameters, Mapping):
+        named = cast("Mapping[object, object]", parameters)
+        checked = {_name(name): _parameter(value) for name, value in named.items()}
+    elif isinstance(parameters, Sequence) and not isinstance(parameters, (str, bytes, bytearray)):
+        checked = [_parameter(value) for value in cast("Sequence[object]", parameters)]
+    else:
+        raise InvalidSql(
+            "The parameters must be a list (for ?) or a mapping (for :name), not "
+            f"{parameters!r:.60}."
+        )
+    try:
+        size = len(msgspec.msgpack.encode((sql, checked)))
+    except (TypeError, UnicodeError) as error:
+        raise InvalidSql(f"The statement or a parameter cannot be encoded: {error}.") from None
+    if size > limits.SQL_TEXT_BYTES_MAX:
+        raise InvalidSql(
+            f"The statement and its parameters have {size:,} bytes, and the limit is "
+            f"{limits.SQL_TEXT_BYTES_MAX:,}. Shorten them."
+        )
+    return sql, checked
+
+
+def _name(name: object) -> str:
+    if not isinstance(name, str):
+        raise InvalidSql(f"The name of a parameter must be a str, not {name!r:.60}.")
+    return name
+
+
+def _parameter(value: object) -> SqlValue:
+    if isinstance(value, int) and not -(2**63) <= value < 2**63:
+        raise InvalidSql("An integer parameter must fit in 64 bits. Pass a larger one as text.")
+    if value is not None and not isinstance(value, (int, float, str, bytes)):
+        raise InvalidSql(f"A parameter must be a number, text, bytes or null, not {value!r:.60}.")
+    return value
+
+
+def json_rows(result: SqlResult) -> list[list[Any]]:
+    """Return the rows with values that JSON can express.
+
+    Bytes become `{"base64": ...}`, and an infinite number "Infinity" or "-Infinity".
+    """
+    return [
+        [
+            {"base64": as_text(value)} if isinstance(value, bytes) else _finite(value)
+            for value in row
+        ]
+        for row in result.rows
+    ]
+
+
+def _finite(value: SqlValue) -> SqlValue:
+    if isinstance(value, float) and math.isinf(value):
+        return "Infinity" if value > 0 else "-Infinity"
+    return value
+
+
+def as_text(value: SqlValue) -> str:
+    """Return a value as text: bytes in base64, and NULL as an empty string."""
+    if isinstance(value, bytes):
+        return b64encode(value).decode()
+    return "" if value is None else str(_finite(value))
+
+
+def csv_lines(columns: Iterable[str], rows: Iterable[Iterable[SqlValue]]) -> list[str]:
+    """Return a header and the rows as CSV records (RFC 4180), without line ends.
+
+    Text that a spreadsheet would evaluate as a formula gets a leading apostrophe.
+    """
+    return [",".join(map(_csv_cell, row)) for row in (columns, *rows)]
+
+
+def _csv_cell(value: SqlValue) -> str:
+    text = as_text(value)
+    if not isinstance(_finite(value), (str, bytes)):
+        return text
+    guard = "'" if _FORMULA.match(text) else ""
+    return '"' + guard + text.replace('"', '""') + '"'

@@ -1,0 +1,23 @@
+-- What the SQL of users sees of a store (sandbox.py). Temporary views hide the file's tables and
+-- views of the same name.
+
+-- name: sandbox_events
+SELECT sql FROM sqlite_schema WHERE name = 'events';
+
+-- name: sandbox_views
+-- SQLite may evaluate a user's condition before the WHERE clause of a view, and an error message can
+-- quote a value. So the content of a hidden event is also replaced by NULL. The CAST keeps SQLite
+-- from substituting a user's `version = 7` into these checks.
+CREATE TEMP VIEW event AS
+SELECT e.position, e.stream, CAST(e.version AS INTEGER) AS version, e.type,
+    iif(e.version >= s.first, e.id, NULL) AS id,
+    iif(e.version >= s.first, e.created, NULL) AS created,
+    iif(e.version >= s.first, e.time, NULL) AS time,
+    iif(e.version >= s.first, e.content_type, NULL) AS content_type,
+    iif(e.version >= s.first, e.data, NULL) AS data,
+    iif(e.version >= s.first, e.metadata, NULL) AS metadata,
+    iif(e.version >= s.first, e.tags, NULL) AS tags
+FROM main.event e JOIN main.stream s ON s.id = e.stream
+WHERE e.version >= s.first;
+-- An erased name is a digest that begins with a control character.
+CREATE TEMP VIEW streams AS SELECT * FROM main.streams WHERE stream >= ' ';

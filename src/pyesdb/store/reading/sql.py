@@ -1,0 +1,140 @@
+"""Runs a user's SQL statement in a child process (`sqlite.sandbox`), and waits for its result.
+
+SQLite cannot limit the memory of one connection, or interrupt a slow function call. A process can
+be limited and killed, and it shares neither the interpreter lock nor SQLite's file locks.
+"""
+
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from pyesdb.model import limits
+from pyesdb.model.errors import DeadlineExceeded, InvalidSql, PyesdbError, Unavailable, error_for
+from pyesdb.model.keys import Key
+from pyesdb.model.queries import Sql
+from pyesdb.model.sql import SqlResult, check_statement
+from pyesdb.sqlite import cipher, sandbox
+from pyesdb.store.reading.progress import head
+from pyesdb.store.runtime import StoreRuntime
+from pyesdb.telemetry.log import logger
+
+_POLL_S = 0.05
+"""How often the waiting thread checks whether the call is still wanted."""
+
+_PROGRAM = """\
+import sys, types
+size, package, *sys.path = sys.argv[1:]
+sys.modules["pyesdb"] = types.ModuleType("pyesdb")
+sys.modules["pyesdb"].__path__ = [package]
+from pyesdb.sqlite.sandbox import main
+main(int(size))
+"""
+"""The child's program. It skips `pyesdb/__init__.py`, whose imports would double its start time."""
+
+
+def run_sql(
+    store: StoreRuntime, query: Sql, timeout_s: float, going: Callable[[], None]
+) -> SqlResult:
+    """Return the result of a statement. `going` is called regularly, and may raise to cancel."""
+    sql, parameters = check_statement(query.sql, query.parameters)
+    end = time.monotonic() + timeout_s
+
+    def check_wanted() -> None:
+        going()
+        if store.ended is not None:
+            raise store.ended
+        if time.monotonic() > end:
+            raise DeadlineExceeded(
+                "The deadline passed before the statement finished. Try again with a longer "
+                "timeout."
+            )
+
+    def run(key: Key | None) -> SqlResult:
+        path, identity = os.fsencode(store.path), {"incarnation": store.incarnation}
+        material = None if key is None else key.material
+        request = sandbox.Request(path, material, identity, sql, parameters, limits.SQL_CPU_MAX_S)
+        return _in_child(request, check_wanted)
+
+    check_wanted()
+    store.ask(head)  # opens the file, which recovers its log or repairs it if necessary
+    try:
+        return cipher.opened(store.path, store.readers.keys, run)
+    except (InvalidSql, DeadlineExceeded):
+        raise
+    except PyesdbError:
+        store.ask(head)  # raises a more precise error if the store was removed meanwhile
+        raise
+
+
+def _in_child(request: sandbox.Request, check_wanted: Callable[[], None]) -> SqlResult:
+    encoded = msgspec.msgpack.encode(request)  # sent through a pipe, because it may hold a key
+    with _start(len(encoded)) as child:
+        try:
+            output, errors = _exchange(child, encoded, check_wanted)
+        finally:
+            child.kill()
+            child.wait()
+    if child.returncode == -sandbox.OUT_OF_TIME:
+        raise DeadlineExceeded(
+            f"The statement was stopped after {request.cpu_s:g} s of CPU time. Let it read fewer "
+            "events: add a condition on `position`, `stream` or `type`.",
+            retryable=False,
+        )
+    try:
+        reply = msgspec.msgpack.decode(output, type=sandbox.Reply)
+    except msgspec.DecodeError:
+        text = errors[-2000:].decode(errors="replace")
+        logger.error("the process for SQL ended with status %s: %s", child.returncode, text)
+        raise Unavailable(
+            f"The process that runs the statement ended with status {child.returncode}. The log "
+            "says why."
+        ) from None
+    if reply.result is None:
+        raise error_for(reply.code, reply.message, {})
+    return reply.result
+
+
+def _start(request_bytes: int) -> "subprocess.Popen[bytes]":
+    """Start the child with the code and the libraries of this process."""
+    if not sys.executable or getattr(sys, "frozen", False):
+        raise Unavailable(
+            "SQL runs in a new Python process, but this program has no Python executable. Run the "
+            "statement through a server.",
+            retryable=False,
+        )
+    package = Path(sandbox.__file__).parents[1]
+    arguments = map(str, (request_bytes, package, *sys.path))
+    pipe = subprocess.PIPE
+    try:
+        return subprocess.Popen(
+            [sys.executable, "-P", "-c", _PROGRAM, *arguments],
+            bufsize=0,
+            stdin=pipe,
+            stdout=pipe,
+            stderr=pipe,
+            start_new_session=True,  # Ctrl-C is for the parent, which may finish its calls first
+        )
+    except OSError as error:
+        raise Unavailable(
+            f"The process that runs the statement cannot be started ({error.strerror}). Try again."
+        ) from error
+
+
+def _exchange(
+    child: "subprocess.Popen[bytes]", request: bytes, check_wanted: Callable[[], None]
+) -> tuple[bytes, bytes]:
+    """Send the request, and return the child's stdout and stderr once it has ended."""
+    with suppress(BrokenPipeError):  # the child has ended, and its status says why
+        while request and child.stdin is not None:
+            request = request[child.stdin.write(request) :]
+    while True:
+        try:
+            return child.communicate(timeout=_POLL_S)
+        except subprocess.TimeoutExpired:
+            check_wanted()
