@@ -11,7 +11,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TypeVar
 
@@ -159,7 +159,7 @@ def _shorten_log(node: Context, store: StoreRuntime, how: Callable[[Compacting],
         return False
     keys = node.keys.of(SYSTEM if store is node.system else store.store_id)
     try:
-        with Compacting(store.path, keys) as file:
+        with closing(Compacting(store.path, keys)) as file:
             if store.readers.synced:  # commits after a damaged frame must be kept
                 tail.check(file.connection, store.path)
             deadline = time.monotonic() + _QUIET_S

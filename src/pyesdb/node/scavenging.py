@@ -10,6 +10,7 @@ replicated store keeps the bytes of its entries until it is deleted, so there `e
 
 import time
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from weakref import WeakKeyDictionary
@@ -157,7 +158,7 @@ class _Emptying:
         `cleaned`: what another node has recorded as removed from its file.
         """
         runtime = self._runtime
-        with Compacting(runtime.path, self._node.keys.of(runtime.store_id)) as file:
+        with closing(Compacting(runtime.path, self._node.keys.of(runtime.store_id))) as file:
             with typed_errors(runtime.path):
                 check_identity(files.identity_of(file.connection), runtime)
             clean = runtime.ask(leftovers.removed)[1]

@@ -11,8 +11,7 @@ import os
 from collections.abc import Callable, Generator
 from contextlib import closing
 from pathlib import Path
-from types import TracebackType
-from typing import Any, Self
+from typing import Any
 
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
@@ -34,7 +33,7 @@ _SUFFIXES = ("", "-journal", "-wal", "-shm", _DENSE)
 
 
 class FileSnapshot:
-    """A consistent snapshot of a store's file. A context manager."""
+    """A consistent snapshot of a store's file. Close it after use."""
 
     def __init__(self, path: Path, *, read_only: bool, keys: cipher.Keys | None = None) -> None:
         self.path = path
@@ -99,17 +98,6 @@ class FileSnapshot:
         """End the snapshot."""
         self.connection.close()
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
-    ) -> None:
-        self.close()
-
 
 def run_steps(steps: Steps, on_progress: Progress | None) -> None:
     """Run all steps of some work. An exception of `on_progress` ends it and is raised unchanged."""
@@ -139,23 +127,18 @@ def _new(path: Path, key: Key | None) -> files.Connection:
 
 def back_to_wal(path: Path, keys: cipher.Keys | None = None) -> None:
     """Give a copy a write-ahead log, as stores have."""
-    with typed_errors(path):
-        connection = files.open_writer(path, durability="os", keys=keys)
-        try:
-            connection.execute("PRAGMA journal_mode=WAL").fetchall()
-        finally:
-            connection.close()
+    with (
+        typed_errors(path),
+        closing(files.open_writer(path, durability="os", keys=keys)) as connection,
+    ):
+        connection.execute("PRAGMA journal_mode=WAL").fetchall()
 
 
 def clean(path: Path, key: Key | None) -> None:
     """Rewrite a copy, so that it has no remains of data that was removed before."""
-    with typed_errors(path):
-        connection = files.reader_with(path, key, read_only=False)
-        try:
-            connection.execute("PRAGMA query_only=0").fetchall()
-            compact(connection, path, encrypted=key is not None)
-        finally:
-            connection.close()
+    with typed_errors(path), closing(files.reader_with(path, key, read_only=False)) as connection:
+        connection.execute("PRAGMA query_only=0").fetchall()
+        compact(connection, path, encrypted=key is not None)
 
 
 def compact(connection: files.Connection, path: Path, *, encrypted: bool) -> None:

@@ -16,8 +16,6 @@ written to any file in plain text.
 import os
 from contextlib import closing
 from pathlib import Path
-from types import TracebackType
-from typing import Self
 from urllib.parse import quote
 
 import apsw
@@ -35,7 +33,7 @@ _LOG_HEADER, _FRAME_HEADER = 32, 24
 
 
 class Compacting:
-    """A connection that shrinks a store's file. A context manager."""
+    """A connection that shrinks a store's file. Close it after use."""
 
     def __init__(self, path: Path, keys: cipher.Keys | None) -> None:
         self.path = path
@@ -146,14 +144,3 @@ class Compacting:
     def close(self) -> None:
         """Close the connection."""
         self.connection.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
-    ) -> None:
-        self.close()

@@ -7,6 +7,7 @@ encrypted.
 """
 
 import os
+from contextlib import closing
 from pathlib import Path
 from urllib.parse import quote
 
@@ -23,24 +24,17 @@ def rewrite(source: Path, keys: cipher.Keys | None, target: Path, key: Key) -> N
 
     The key check is written beside it. Raises AccessDenied, DiskFull, Corrupt (the source).
     """
-    connection = files.open_reader(source, keys=keys)
-    try:
-        with typed_errors(target):
-            os.close(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
-            name = f"file:{quote(str(target))}?{cipher.parameters(key)}"
-            connection.execute("PRAGMA query_only=0").fetchall()
-            connection.vacuum_into(target, name)
-    finally:
-        connection.close()
+    with closing(files.open_reader(source, keys=keys)) as connection, typed_errors(target):
+        os.close(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+        name = f"file:{quote(str(target))}?{cipher.parameters(key)}"
+        connection.execute("PRAGMA query_only=0").fetchall()
+        connection.vacuum_into(target, name)
     cipher.check_encrypted(target)
     cipher.write_check(target, cipher.new_check(key))
     with typed_errors(target):
-        made = files.open_writer(target, durability="fsync", keys=lambda: [key])
-        try:
+        with closing(files.open_writer(target, durability="fsync", keys=lambda: [key])) as made:
             made.execute("PRAGMA journal_mode=WAL").fetchall()
             made.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-        finally:
-            made.close()
         files.sync(target)
         files.sync(target.parent)
 
@@ -61,12 +55,8 @@ def rewrite_draft(path: Path, keys: cipher.Keys | None, key: Key) -> None:
 
 def summary(path: Path, keys: cipher.Keys | None) -> list[object]:
     """Facts in which two files of one history agree. Reads every page; raises Corrupt."""
-    connection = files.open_reader(path, keys=keys)
-    try:
-        with typed_errors(path):
-            found: list[object] = [files.identity_of(connection)]
-            for query in (statement("last_state"), statement("last_event_state"), _CHECK):
-                found += connection.execute(query).fetchall()
-            return found
-    finally:
-        connection.close()
+    with closing(files.open_reader(path, keys=keys)) as connection, typed_errors(path):
+        found: list[object] = [files.identity_of(connection)]
+        for query in (statement("last_state"), statement("last_event_state"), _CHECK):
+            found += connection.execute(query).fetchall()
+        return found

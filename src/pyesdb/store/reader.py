@@ -62,6 +62,10 @@ class Reader:
         """All rows of a named statement with these parameters."""
         return self.execute(self._texts[name], args).fetchall()
 
+    def close(self) -> None:
+        """Close the connection."""
+        self.connection.close()
+
     def find(self, name: str, keys: Sequence[Any]) -> list[tuple[Any, ...]]:
         """All rows of a named statement that ends in `IN (?)`, for any number of keys."""
         found: list[tuple[Any, ...]] = []

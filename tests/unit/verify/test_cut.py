@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -60,7 +61,10 @@ def test_a_copy_has_a_chain_of_its_own(tmp_path: Path) -> None:
     checkpoint(source)
     shutil.copyfile(source, copy)
     adopt(copy, {"store": "copy", "incarnation": 77}, Control(0, {}, frozen=False))
-    with FileSnapshot(source, read_only=False) as old, FileSnapshot(copy, read_only=False) as new:
+    with (
+        closing(FileSnapshot(source, read_only=False)) as old,
+        closing(FileSnapshot(copy, read_only=False)) as new,
+    ):
         before, behind = newest_state(old.all), newest_state(new.all)
     assert behind.seq == before.seq + 1
     assert behind.chain != before.chain

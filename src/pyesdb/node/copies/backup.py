@@ -4,6 +4,7 @@ Invariants: a file under the name of a backup is complete and durable; no file i
 """
 
 from collections.abc import Mapping
+from contextlib import closing
 from os import PathLike
 from pathlib import Path
 from typing import Any
@@ -93,7 +94,7 @@ def write_backup(node: Node, store_id: str, file: Path, on_progress: Progress | 
 
     Raises StoreElsewhere if only other nodes keep the store.
     """
-    with snapshot_of(node, store_id) as moment:
+    with closing(snapshot_of(node, store_id)) as moment:
         copy = node.running(store_id) if node.replication and store_id != SYSTEM else None
         try:
             manifest, digest = _write(node, store_id, moment, file, on_progress)

@@ -3,6 +3,7 @@
 Invariants: the source is not changed; the new store appears only when it is complete.
 """
 
+from contextlib import closing
 from datetime import datetime
 from typing import Any
 
@@ -78,7 +79,7 @@ def _settings(node: Node, source: str, draft: Draft) -> dict[str, Any]:
 
 def _clone(node: Node, source: str, draft: Draft, as_of: AsOf) -> Key | None:
     """Copy the file under the same key, and remove the events after `as_of`."""
-    with snapshot_of(node, source) as moment:
+    with closing(snapshot_of(node, source)) as moment:
         key = moment.key
         copy_of(moment, draft.file, None)
     if key is not None:
@@ -91,12 +92,11 @@ def _clone(node: Node, source: str, draft: Draft, as_of: AsOf) -> Key | None:
 
 
 def _position(draft: Draft, as_of: int | datetime, keys: Keys) -> int:
-    reader = Reader(draft.file, read_only=False, keys=keys)
-    try:
-        with typed_errors(draft.file):
-            return answers.position_until(reader, as_of) or 0
-    finally:
-        reader.connection.close()
+    with (
+        closing(Reader(draft.file, read_only=False, keys=keys)) as reader,
+        typed_errors(draft.file),
+    ):
+        return answers.position_until(reader, as_of) or 0
 
 
 def _split(
@@ -111,13 +111,13 @@ def _split(
     files.create(draft.file, identity, key)
     runtime.ask(answers.applied)  # checks the log too, or commits after damage would be left out
     repaired(runtime.path)
-    reader = Reader(runtime.path, read_only=False, keys=node.keys.of(source))
-    try:
-        with typed_errors(runtime.path), reader.transaction():
-            check_identity(files.identity_of(reader.connection), runtime)
-            until = answers.position_until(reader, as_of)
-            moment = OneConnection(reader, Origin(source, runtime.incarnation))
-            extract.copy_selected(moment, select, until, draft.file, lambda: [key] if key else [])
-    finally:
-        reader.connection.close()
+    with (
+        closing(Reader(runtime.path, read_only=False, keys=node.keys.of(source))) as reader,
+        typed_errors(runtime.path),
+        reader.transaction(),
+    ):
+        check_identity(files.identity_of(reader.connection), runtime)
+        until = answers.position_until(reader, as_of)
+        moment = OneConnection(reader, Origin(source, runtime.incarnation))
+        extract.copy_selected(moment, select, until, draft.file, lambda: [key] if key else [])
     return key

@@ -10,6 +10,7 @@ Invariant: a store that was written to is never replaced.
 
 import time
 from collections.abc import Sequence
+from contextlib import closing
 from functools import partial
 
 import msgspec
@@ -67,13 +68,9 @@ def used(node: Node, record: c.Record) -> bool:
         return True
     try:
         repaired(path)
-        reader = Reader(path, read_only=False, keys=keys)
-        try:
-            with typed_errors(path):
-                identity = files.identity_of(reader.connection)
-                return identity.get("incarnation") != record.incarnation or _anything(reader)
-        finally:
-            reader.connection.close()
+        with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
+            identity = files.identity_of(reader.connection)
+            return identity.get("incarnation") != record.incarnation or _anything(reader)
     except Unavailable:
         if node.catalog.get(record.store_id) == record:
             raise

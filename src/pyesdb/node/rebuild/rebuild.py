@@ -12,6 +12,7 @@ kept; the new catalog is complete before it is in place, and knows every store t
 import os
 import shutil
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -263,8 +264,7 @@ def _fill(
     changes: Iterator[list[c.Change]],
 ) -> None:
     outcomes: list[Outcome] = []
-    applier = Applier(path, "os")
-    try:
+    with closing(Applier(path, "os")) as applier:
         connection = files.draft(path, identity, ring.for_new(SYSTEM))
         begin_after(connection, position, now_us())
         applier.adopt(connection)
@@ -272,8 +272,6 @@ def _fill(
         for start in range(0, len(commands), _TOGETHER):
             outcomes += applier.commit(commands[start : start + _TOGETHER])[1]
         files.finish_draft(connection)
-    finally:
-        applier.close()
     if refused := commit.refusals(outcomes):
         raise Internal(f"the catalog cannot be rebuilt ({refused[0]}): please report this")
 

@@ -5,6 +5,7 @@ key, a file mode, a disk) ends the survey. Only damaged stores, stores of other 
 directories are skipped.
 """
 
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -79,12 +80,9 @@ class Survey:
             if not path.exists():
                 raise RequestError(f"it has no {path.name}")
             repaired(path)
-            reader = Reader(path, read_only=False, keys=ring.of(store_id))
-            try:
+            with closing(Reader(path, read_only=False, keys=ring.of(store_id))) as reader:
                 meta: dict[str, Any] = dict(reader.all("meta"))
                 first = reader.all("all_forwards", 0, POSITION_MAX, 1)
-            finally:
-                reader.connection.close()
         if meta.get("database") != self._database:
             self.foreign.add(str(meta.get("database")))
             raise RequestError("it belongs to another database")

@@ -22,7 +22,7 @@ import os
 import re
 import shutil
 from collections.abc import Generator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from pyesdb.machine.control import first_rows
@@ -264,13 +264,10 @@ def _fill(
     except FileExistsError:  # left by a process that ended
         shutil.rmtree(draft)
         draft.mkdir(mode=0o700)
-    connection = files.draft(draft / "store.db", identity, key)
-    try:
+    with closing(files.draft(draft / "store.db", identity, key)) as connection:
         if begins:
             begin_after(connection, begins, 0)
         files.finish_draft(connection)
-    finally:
-        connection.close()
 
 
 @contextmanager

@@ -7,6 +7,7 @@ Invariant: events of stores that exist or can be recovered are never changed.
 """
 
 import time
+from contextlib import closing
 from typing import Any
 
 from pyesdb.model.commands import Redact, with_digest
@@ -61,7 +62,7 @@ def _emptied(node: Context) -> bool:
     system = node.system
     deadline = time.monotonic() + _TIMEOUT_S
 
-    with Compacting(system.path, node.keys.of(SYSTEM)) as file:
+    with closing(Compacting(system.path, node.keys.of(SYSTEM))) as file:
         if not file.gives_back:
             with drafts.new_draft(node) as draft:
                 while_quiet(node, system, deadline, lambda: file.rewrite(draft.file))

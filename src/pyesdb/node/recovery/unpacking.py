@@ -1,5 +1,6 @@
 """Unpacks a backup into a new file, and proves that it is whole."""
 
+from contextlib import closing
 from pathlib import Path
 
 from pyesdb.machine.state import MACHINE_VERSION, newest_state
@@ -37,7 +38,7 @@ def prove(
 
     `of_cluster`: the machine version of the cluster that the store comes into.
     """
-    with FileSnapshot(path, read_only=False, keys=keys) as moment:
+    with closing(FileSnapshot(path, read_only=False, keys=keys)) as moment:
         if not other_programs.runs_nothing(moment.connection):
             raise Corrupt(
                 f"{source} has triggers or virtual tables, which a store never has. Use another "

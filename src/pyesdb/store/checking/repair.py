@@ -142,19 +142,18 @@ def _examine(path: Path, misfits: dict[int, Misfit]) -> tuple[str, int]:
 
     Also returns the number of a page that proves that another program wrote to the file.
     """
-    connection = files.open_without_checkpoint(path, checked=False)
-    try:
-        with typed_errors(path):
-            if not other_programs.same_schema(connection):
-                return "its tables are not those of a store", 0
-            for (said,) in connection.execute("PRAGMA integrity_check").fetchall():
-                if said != "ok":
-                    return str(said), 0
-            reader = Reader(path, read_only=False, connection=connection)
-            proof = _Proof(path, reader, misfits, tail.pages_in_log(connection, path))
-            return proof.problem(), proof.evidence
-    finally:
-        connection.close()
+    with (
+        closing(files.open_without_checkpoint(path, checked=False)) as connection,
+        typed_errors(path),
+    ):
+        if not other_programs.same_schema(connection):
+            return "its tables are not those of a store", 0
+        for (said,) in connection.execute("PRAGMA integrity_check").fetchall():
+            if said != "ok":
+                return str(said), 0
+        reader = Reader(path, read_only=False, connection=connection)
+        proof = _Proof(path, reader, misfits, tail.pages_in_log(connection, path))
+        return proof.problem(), proof.evidence
 
 
 def _joined(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:

@@ -4,6 +4,7 @@ Invariant: no other process has the file open. The caller holds the store's lock
 is not at the store's path.
 """
 
+from contextlib import closing
 from pathlib import Path
 
 from pyesdb.machine.state import State, decode_state, newest_state
@@ -40,12 +41,8 @@ def last_entry(path: Path, keys: Keys | None) -> int:
 
 def last_state(path: Path, keys: Keys | None) -> State:
     """The state after the last entry of a file that is not open."""
-    reader = Reader(path, read_only=False, keys=keys)
-    try:
-        with typed_errors(path):
-            return newest_state(reader.all)
-    finally:
-        reader.connection.close()
+    with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
+        return newest_state(reader.all)
 
 
 def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
@@ -57,31 +54,23 @@ def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
         last = _newest_with_events(path, keys)
         if last is None:
             return False
-        reader = Reader(other, read_only=False, keys=keys)
-        try:
-            with typed_errors(other):
-                newest = newest_state(reader.all)
-                if newest.seq < last.seq:
-                    return False
-                found = [decode_state(row[0]) for row in reader.all("state_at", last.position)]
-                return newest.position < last.position or any(
-                    state.chain != last.chain for state in found
-                )
-        finally:
-            reader.connection.close()
+        with closing(Reader(other, read_only=False, keys=keys)) as reader, typed_errors(other):
+            newest = newest_state(reader.all)
+            if newest.seq < last.seq:
+                return False
+            found = [decode_state(row[0]) for row in reader.all("state_at", last.position)]
+            return newest.position < last.position or any(
+                state.chain != last.chain for state in found
+            )
     except PyesdbError:
         return False
 
 
 def _newest_with_events(path: Path, keys: Keys | None) -> State | None:
     """The state after the last entry that has events."""
-    reader = Reader(path, read_only=False, keys=keys)
-    try:
-        with typed_errors(path):
-            rows = reader.all("recent_states", -1, 1)
-            return decode_state(rows[0][0]) if rows else None
-    finally:
-        reader.connection.close()
+    with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
+        rows = reader.all("recent_states", -1, 1)
+        return decode_state(rows[0][0]) if rows else None
 
 
 def refusals(outcomes: list[Outcome]) -> list[Refused]:
@@ -90,12 +79,8 @@ def refusals(outcomes: list[Outcome]) -> list[Refused]:
 
 
 def _identity_of(path: Path, keys: Keys | None) -> dict[str, int | str]:
-    reader = files.open_reader(path, keys=keys)
-    try:
-        with typed_errors(path):
-            return files.identity_of(reader)
-    finally:
-        reader.close()
+    with closing(files.open_reader(path, keys=keys)) as reader, typed_errors(path):
+        return files.identity_of(reader)
 
 
 def incarnation_of(path: Path, keys: Keys | None = None, database: str | None = None) -> int | None:

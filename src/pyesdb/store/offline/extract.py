@@ -9,6 +9,7 @@ Invariants:
 """
 
 from collections.abc import Iterable
+from contextlib import closing
 from pathlib import Path
 
 from msgspec.structs import astuple, replace
@@ -55,8 +56,7 @@ def copy_selected(
     Retention and custom metadata of their streams are copied. Snapshots, subscriptions and tracked
     positions are not, because they refer to the source's versions and positions.
     """
-    building = _Builder(target, keys)
-    try:
+    with closing(_Builder(target, keys)) as building:
         read = AllRead(source, q.ReadAll(select=selector, until=until, system=True))
         firsts: dict[str, int] = {}
         page = read.open()
@@ -67,19 +67,16 @@ def copy_selected(
             page = read.next_page()
         building.describe(source.reader)
         building.commit()
-    finally:
-        building.close()
     _forget_commands(target, keys)
 
 
 def _forget_commands(path: Path, keys: Keys | None) -> None:
     """Delete the records of the commands that built the copy. No caller knows their ids."""
-    with typed_errors(path):
-        connection = files.open_writer(path, durability="os", keys=keys)
-        try:
-            connection.execute(statement("forget_commands")).fetchall()
-        finally:
-            connection.close()
+    with (
+        typed_errors(path),
+        closing(files.open_writer(path, durability="os", keys=keys)) as connection,
+    ):
+        connection.execute(statement("forget_commands")).fetchall()
 
 
 class _Builder:

@@ -11,6 +11,7 @@ Invariants:
 - No removed content stays in free pages.
 """
 
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -35,19 +36,18 @@ Row = tuple[Any, ...]
 
 def cut(path: Path, position: int, keys: Keys | None = None) -> None:
     """Remove all events of a draft after `position`."""
-    with typed_errors(path):
-        connection = files.open_writer(path, durability="os", keys=keys)
-        try:
-            connection.execute("BEGIN IMMEDIATE")
-            tx = Tx(connection)
-            if tx.state.position <= position:
-                connection.execute("ROLLBACK")
-                return
-            _cut(tx, position)
-            connection.execute("COMMIT")
-            compact(connection, path, encrypted=read_check(path) is not None)
-        finally:
-            connection.close()
+    with (
+        typed_errors(path),
+        closing(files.open_writer(path, durability="os", keys=keys)) as connection,
+    ):
+        connection.execute("BEGIN IMMEDIATE")
+        tx = Tx(connection)
+        if tx.state.position <= position:
+            connection.execute("ROLLBACK")
+            return
+        _cut(tx, position)
+        connection.execute("COMMIT")
+        compact(connection, path, encrypted=read_check(path) is not None)
 
 
 def _cut(tx: Tx, position: int) -> None:
