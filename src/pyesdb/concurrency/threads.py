@@ -35,17 +35,18 @@ def run_on_thread(function: Callable[..., None], *args: object) -> None:
         function(*args)
 
 
-def run_despite_signals(step: Callable[[], None]) -> None:
+def run_despite_signals(step: Callable[[], object]) -> None:
     """Run `step` to its end: repeat it when a signal handler raises into it.
 
     `step` must be safe to run twice. If this thread's stack is exhausted, another thread runs it.
     """
     while True:
         try:
-            return step()
+            step()
+            return
         except RecursionError:
             if start_thread(run_despite_signals, step):
-                return None
+                return
             raise
         except Exception:
             raise

@@ -26,10 +26,10 @@ from pyesdb.concurrency.threads import run_despite_signals, run_on_thread, start
 from pyesdb.log.contract import State
 from pyesdb.model import limits
 from pyesdb.model.commands import Barrier, Command, Entry, with_digest
-from pyesdb.model.errors import DeadlineExceeded, PyesdbError
+from pyesdb.model.errors import DeadlineExceeded, Internal, PyesdbError
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.mutexes import new_lock
-from pyesdb.model.outcomes import Outcome
+from pyesdb.model.outcomes import Appended, Outcome, Refused, error_of
 from pyesdb.sqlite.locks import LockFile, command_of
 from pyesdb.store.writing.applier import Applier
 from pyesdb.store.writing.batch import WriteBatch, internal
@@ -41,13 +41,11 @@ from pyesdb.store.writing.pending import (
     TAKEN,
     WITHDRAWN,
     AsyncCall,
-    Deadlines,
+    LoopDeadlines,
     PendingCall,
     PostedCall,
     RemoteCall,
     SyncCall,
-    answer,
-    deadline_passed,
     outcome_unknown,
     wake_all,
 )
@@ -76,14 +74,14 @@ class WaitingCalls:
     withdrawn is in no batch.
     """
 
-    def __init__(self, on_deadline: Callable[[AsyncCall], float | None]) -> None:
+    def __init__(self) -> None:
         self._mutex = new_lock()
         self._queued: deque[PendingCall] = deque()
         self._queued_bytes = 0
         self._space = threading.Condition(self._mutex)
         self._blocked = 0
         """How many callers wait for space."""
-        self._deadlines = Deadlines(on_deadline)
+        self._deadlines: dict[AbstractEventLoop, LoopDeadlines[AsyncCall]] = {}
         self._closed: PyesdbError | None = None
         self.on_error: Callable[[BaseException], None] = lambda _: None
         """Called with the error of a call before the call raises it."""
@@ -124,6 +122,31 @@ class WaitingCalls:
                 call.state = WITHDRAWN
             return call.state == WITHDRAWN
 
+    def _deadlines_on(self, loop: AbstractEventLoop) -> LoopDeadlines[AsyncCall]:
+        """The deadlines of `loop`, which runs on this thread. Forgets closed loops."""
+        found = self._deadlines.get(loop)
+        if found is None:
+            for other in [other for other in list(self._deadlines) if other.is_closed()]:
+                self._deadlines.pop(other, None)
+            found = self._deadlines[loop] = LoopDeadlines(loop, self._deadline_passed)
+        return found
+
+    def _deadline_passed(self, call: AsyncCall) -> float | None:
+        """Handle the deadline of a call. Returns a later moment to be called again, or None.
+
+        A queued call ends here. A call in a batch gets GRACE_S more, then its outcome is unknown.
+        """
+        if call.future.done() or call.state is DONE:
+            return None
+        if self.withdraw(call):
+            call.future.set_exception(self.deadline_exceeded())
+        elif call.overdue:
+            call.future.set_exception(outcome_unknown(call))
+        else:
+            call.overdue = True
+            return call.loop.time() + GRACE_S
+        return None
+
     def lock_holder(self) -> str:
         """The other process that holds the store's lock file, as text; "" if there is none."""
         return ""
@@ -142,9 +165,18 @@ class WaitingCalls:
 
     def _answer_of(self, call: PendingCall) -> Outcome:
         """The outcome of a settled call; raises its error or its refusal."""
+        outcome = call.outcome
         if call.error is not None:
             self.on_error(call.error)
-        return answer(call)
+        if outcome.__class__ is Appended:
+            return outcome  # pyright: ignore[reportReturnType]
+        if call.error is not None:
+            raise call.error.with_traceback(None)
+        if outcome is None:
+            raise Internal("a command was settled without an outcome; please report this")
+        if isinstance(outcome, Refused):
+            raise error_of(outcome)
+        return outcome
 
     def _fail_queued(self, error: PyesdbError) -> None:
         """Answer all queued calls with `error`."""
@@ -199,7 +231,7 @@ class WriteQueue(WaitingCalls):
         on_moved: Callable[[], PyesdbError],
         on_applied: Callable[[Entry], None],
     ) -> None:
-        super().__init__(lambda call: deadline_passed(self, call))
+        super().__init__()
         self._applier = applier
         self._lock = lock
         """Which process may write. The applier is its owner."""
@@ -244,7 +276,7 @@ class WriteQueue(WaitingCalls):
         if self.full():
             await self._wait_for_space_on(loop, end)
         call = AsyncCall(command, loop)
-        deadlines = self._deadlines.on(loop)
+        deadlines = self._deadlines_on(loop)
         try:
             deadlines.add(call, end)
             if (handover := self._enqueue_nowait(call)) is not None:

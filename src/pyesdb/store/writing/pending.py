@@ -9,11 +9,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from pyesdb.model.commands import Command, command_id_of, weight
-from pyesdb.model.errors import DeadlineExceeded, Internal, OutcomeUnknown
-from pyesdb.model.outcomes import Appended, Outcome, Refused, error_of
+from pyesdb.model.errors import OutcomeUnknown
+from pyesdb.model.outcomes import Outcome
 
 if TYPE_CHECKING:  # a program without an event loop does not load asyncio
     from asyncio import AbstractEventLoop, Future, TimerHandle
@@ -107,20 +107,6 @@ class RemoteCall(PendingCall):
             self.on_done([self])
 
 
-def answer(call: PendingCall) -> Outcome:
-    """The outcome of a settled call; raises its error or its refusal."""
-    outcome = call.outcome
-    if outcome.__class__ is Appended:
-        return outcome  # pyright: ignore[reportReturnType]
-    if call.error is not None:
-        raise call.error.with_traceback(None)
-    if outcome is None:
-        raise Internal("a command was settled without an outcome; please report this")
-    if isinstance(outcome, Refused):
-        raise error_of(outcome)
-    return outcome
-
-
 def wake_all(calls: list[PendingCall]) -> None:
     """Wake the callers of settled calls: one call per event loop, and per connection."""
     by_loop: dict[AbstractEventLoop, list[AsyncCall]] = {}
@@ -164,29 +150,6 @@ GRACE_S = 5.0
 
 POLL_S = 0.005
 """How often a caller polls for what sends no signal, such as space in a full queue."""
-
-
-class _Queue(Protocol):
-    def withdraw(self, call: PendingCall) -> bool: ...
-
-    def deadline_exceeded(self) -> DeadlineExceeded: ...
-
-
-def deadline_passed(queue: _Queue, call: AsyncCall) -> float | None:
-    """Handle the deadline of a call. Returns a later moment to be called again, or None.
-
-    A queued call ends here. A call in a batch gets GRACE_S more, then its outcome is unknown.
-    """
-    if call.future.done() or call.state is DONE:
-        return None
-    if queue.withdraw(call):
-        call.future.set_exception(queue.deadline_exceeded())
-    elif call.overdue:
-        call.future.set_exception(outcome_unknown(call))
-    else:
-        call.overdue = True
-        return call.loop.time() + GRACE_S
-    return None
 
 
 class LoopDeadlines(Generic[K]):
@@ -237,20 +200,3 @@ class LoopDeadlines(Generic[K]):
         finally:
             if self._ends:
                 self._arm(min(self._ends.values()))
-
-
-class Deadlines:
-    """The deadlines of a write queue, by event loop."""
-
-    def __init__(self, on_deadline: Callable[[AsyncCall], float | None]) -> None:
-        self._on_deadline = on_deadline
-        self._loops: dict[AbstractEventLoop, LoopDeadlines[AsyncCall]] = {}
-
-    def on(self, loop: AbstractEventLoop) -> LoopDeadlines[AsyncCall]:
-        """The deadlines of `loop`, which runs on this thread. Forgets closed loops."""
-        found = self._loops.get(loop)
-        if found is None:
-            for other in [other for other in list(self._loops) if other.is_closed()]:
-                self._loops.pop(other, None)
-            found = self._loops[loop] = LoopDeadlines(loop, self._on_deadline)
-        return found

@@ -52,7 +52,6 @@ from pyesdb.store.writing.pending import (
     PostedCall,
     RemoteCall,
     SyncCall,
-    deadline_passed,
     outcome_unknown,
     wake_all,
 )
@@ -102,7 +101,7 @@ class Proposer(WaitingCalls):
         on_applied: Callable[[Entry], None],
         clock: Callable[[], int],
     ) -> None:
-        super().__init__(self._deadline_passed)
+        super().__init__()
         self._applier = applier
         self._log = log
         self._run_in_pool = run_in_pool
@@ -145,7 +144,7 @@ class Proposer(WaitingCalls):
             while call.state is not DONE:
                 self._wait(call, deadline)
         except BaseException:
-            run_despite_signals(partial(self._abandon, call))
+            run_despite_signals(partial(self.withdraw, call))
             raise
         return self._answer_of(call)
 
@@ -157,7 +156,7 @@ class Proposer(WaitingCalls):
         if self.full():
             await self._wait_for_space_on(loop, end)
         call = AsyncCall(command, loop)
-        deadlines = self._deadlines.on(loop)
+        deadlines = self._deadlines_on(loop)
         try:
             deadlines.add(call, end)
             self._enqueue(call)
@@ -165,7 +164,7 @@ class Proposer(WaitingCalls):
             loop.call_soon(self._send_without_waiting)
             await call.future
         except BaseException:
-            run_despite_signals(partial(self._abandon, call))
+            run_despite_signals(partial(self.withdraw, call))
             raise
         finally:
             deadlines.discard(call)
@@ -212,10 +211,6 @@ class Proposer(WaitingCalls):
             self._queued.append(call)
             self._queued_bytes += call.bytes
 
-    def _abandon(self, call: PendingCall) -> None:
-        """Withdraw the call of a caller that leaves by an exception."""
-        self.withdraw(call)
-
     def _wait(self, call: SyncCall, deadline: float) -> None:
         """Wait until a call is answered or its deadline has passed.
 
@@ -232,7 +227,7 @@ class Proposer(WaitingCalls):
     def _deadline_passed(self, call: AsyncCall) -> float | None:
         """Do the same for an asynchronous call."""
         call.overdue = call.overdue or not self._progresses()
-        return deadline_passed(self, call)
+        return super()._deadline_passed(call)
 
     # -- sending
 
