@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
 from collections import deque
-from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING
 
 from pyesdb.client.blocking import LostError, Value
 from pyesdb.client.link import late
-from pyesdb.concurrency.loops import on_thread
 from pyesdb.concurrency.signals import SyncWaiter
-from pyesdb.model.checks import check_progress
-from pyesdb.model.errors import Unavailable
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
@@ -23,7 +19,6 @@ if TYPE_CHECKING:
     from pyesdb.client.read_ahead import ReadAhead
     from pyesdb.model.errors import PyesdbError
 
-T = TypeVar("T")
 _ENDING_S = 10.0
 """How long a call waits for its operation to stop after the progress callback raised an error."""
 _BRIEF_S = 0.01
@@ -120,11 +115,7 @@ async def call_async(
 ) -> Value:
     """Make a call and await it. `on_progress` is called on another thread."""
     if on_progress is not None:
-
-        def work(told: OnProgress) -> Value:
-            return call(connection, sent, told)
-
-        return await on_worker(connection, work, on_progress)
+        return await connection.loop.run_long(partial(call, connection, sent), on_progress)
     future: asyncio.Future[Value] = connection.loop.check().create_future()
 
     def done(value: bytes, applied: int, error: PyesdbError | None) -> None:
@@ -141,25 +132,3 @@ async def call_async(
     except asyncio.CancelledError:
         cancel()
         raise
-
-
-async def on_worker(
-    connection: RemoteConnection, work: Callable[[OnProgress], T], on_progress: OnProgress | None
-) -> T:
-    """Run `work(told)` on another thread.
-
-    `told` is the progress callback; it raises an error once this call is cancelled.
-    """
-    check_progress(on_progress)
-    cancelled = threading.Event()
-
-    def told(done: int, total: int) -> None:
-        if cancelled.is_set():
-            raise Unavailable("the call was cancelled. Try again")
-        if on_progress is not None:
-            on_progress(done, total)
-
-    try:
-        return await on_thread(connection.loop.check(), None, lambda: work(told))
-    finally:
-        cancelled.set()

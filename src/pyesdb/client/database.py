@@ -8,6 +8,7 @@ import time
 import warnings
 from collections.abc import Generator
 from contextlib import contextmanager
+from functools import partial
 from importlib import import_module
 from os import urandom
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import msgspec
 
 from pyesdb.client.blocking import BlockingConnection
-from pyesdb.client.calls import AwaitedAnswer, Value, call, call_async, on_worker
+from pyesdb.client.calls import AwaitedAnswer, Value, call, call_async
 from pyesdb.client.connection import Known, RemoteConnection
 from pyesdb.client.link import OutgoingCall
 from pyesdb.client.loop_thread import LoopThread
@@ -298,11 +299,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
         """Send an administrative request. `on_progress` is called on another thread."""
         self.check()
         if type(request) in codec.LOCAL:
-
-            def work(told: OnProgress) -> T:
-                return self._administer(request, told)
-
-            return await on_worker(self.connection, work, on_progress)
+            return await self.loop.run_long(partial(self._administer, request), on_progress)
         with self._ending_handles(request):
             value = await call_async(self.connection, self._request(request), on_progress)
         return self._answer(request, value)

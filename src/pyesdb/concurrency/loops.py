@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from pyesdb.model.errors import WrongEventLoop
+from pyesdb.model.checks import check_progress
+from pyesdb.model.errors import Unavailable, WrongEventLoop
 
 T = TypeVar("T")
 
@@ -19,6 +20,25 @@ async def on_thread(loop: asyncio.AbstractEventLoop, executor: Any, function: Ca
     except RuntimeError:
         return function()
     return await running
+
+
+class Cancellable:
+    """A progress callback that ends the work when its call was cancelled."""
+
+    def __init__(self, on_progress: Callable[[int, int], None] | None) -> None:
+        self._on_progress = on_progress
+        self.ended = False
+
+    def __call__(self, done: int, total: int) -> None:
+        """Report progress."""
+        self.check()
+        if self._on_progress is not None:
+            self._on_progress(done, total)
+
+    def check(self) -> None:
+        """Raise Unavailable if the call was cancelled."""
+        if self.ended:
+            raise Unavailable("the call was cancelled: try again")
 
 
 class Loop:
@@ -41,3 +61,14 @@ class Loop:
     async def run(self, executor: Any, function: Callable[[], T]) -> T:
         """Run a blocking function on a thread of `executor`; None: of the loop's own."""
         return await on_thread(self.check(), executor, function)
+
+    async def run_long(
+        self, work: Callable[[Cancellable], T], on_progress: Callable[[int, int], None] | None
+    ) -> T:
+        """Run long work on a thread of the loop's own: it would occupy a small pool for minutes."""
+        check_progress(on_progress)
+        report = Cancellable(on_progress)
+        try:
+            return await self.run(None, lambda: work(report))
+        finally:
+            report.ended = True
