@@ -22,6 +22,7 @@ from pyesdb.node.lifecycle.settings import check_replicas
 from pyesdb.node.node import Node
 from pyesdb.node.registry import open_memory, open_node
 from pyesdb.node.replication import Replication
+from pyesdb.node.upkeep.open_stores import default_most
 
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?(?:/|$)")
 
@@ -104,7 +105,7 @@ def open_target(
             replication=replication,
         )
     if "max_open_stores" in loaded.given:  # of the directory in this process: the last one counts
-        node.max_open_stores = loaded.process("max_open_stores")
+        node.opened.most = loaded.process("max_open_stores") or default_most()
     return Opened(node, keys, server, max_stores)
 
 

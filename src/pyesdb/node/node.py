@@ -43,7 +43,6 @@ from pyesdb.node.replicas import copies
 from pyesdb.node.replicas.catalog import renew_catalog
 from pyesdb.node.replicas.reconciler import Reconciler
 from pyesdb.node.replication import Replication
-from pyesdb.node.upkeep.open_stores import default_most
 from pyesdb.node.upkeep.poller import Poller
 from pyesdb.sqlite import replace_directory
 from pyesdb.sqlite.forking import detect_fork
@@ -131,15 +130,6 @@ class Node(Context):
         except BaseException:
             self.shut(DatabaseClosed(), unlock=shared is None)
             raise
-
-    @property
-    def max_open_stores(self) -> int:
-        """How many stores may have files open; above this limit idle stores are closed."""
-        return self.opened.most
-
-    @max_open_stores.setter
-    def max_open_stores(self, most: int | None) -> None:
-        self.opened.most = default_most() if most is None else most
 
     def machine(self) -> int:
         """The machine version of the catalog. In a cluster no store has a later one."""

@@ -219,7 +219,7 @@ def test_others_close_for_a_store_before_it_takes_its_lane(
     store, other = db.store("acme"), db.create_store("other")
     let_rest(store)
     other.append("s", NewEvent("E"))
-    node.max_open_stores = 1
+    node.opened.most = 1
     queue = store._store().runtime.queue
     real, free = node.opened.close, []
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from pyesdb.model.versions import ANY
-from pyesdb.sqlite.statements import names, rows, statement
+from pyesdb.sqlite.statements import rows, statement, texts
 from tests.support.machine.lab import Lab, event
 
 LARGE = {"event", "event_tag", "event_payload", "command", "stream", "tag", "pruned", "delivery"}
@@ -81,7 +81,7 @@ def complete(name: str) -> bool:
     return name != "schema" and not name.startswith((*PARTS, ONCE))
 
 
-@pytest.mark.parametrize("name", [name for name in names() if complete(name)])
+@pytest.mark.parametrize("name", [name for name in texts() if complete(name)])
 def test_no_statement_walks_through_a_large_table(planned: Any, name: str) -> None:
     plan = planned(statement(name))
     large = [
@@ -98,7 +98,7 @@ def test_repeated_rows_are_searched_too(planned: Any) -> None:
 
 
 def test_walks_named_here_exist_and_walk() -> None:
-    assert set(WALKS) <= set(names())
+    assert set(WALKS) <= set(texts())
 
 
 INDEXES = {
@@ -213,7 +213,7 @@ def test_walks_of_a_selector_seek_and_come_in_order(planned: Any, name: str, ord
         assert not any("TEMP B-TREE" in line for line in plan), plan
 
 
-@pytest.mark.parametrize("name", [name for name in names() if name.startswith("and_")])
+@pytest.mark.parametrize("name", [name for name in texts() if name.startswith("and_")])
 def test_filters_of_a_walk_are_looked_up(planned: Any, name: str) -> None:
     plan = planned(f"{statement('pick_any')} {statement(name)} ORDER BY d.position LIMIT 10")
     assert not scans(plan), plan

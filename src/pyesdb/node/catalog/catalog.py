@@ -322,18 +322,13 @@ def _template(name: str, known: Template | None, event: RecordedEvent) -> Templa
 
 
 def append_to_catalog(
-    system: StoreRuntime,
-    stream: str,
-    version: int,
-    kind: str,
-    data: dict[str, Any],
-    condition: Condition | None = None,
+    system: StoreRuntime, stream: str, version: int, kind: str, data: dict[str, Any]
 ) -> int:
     """Append an event to a stream of `$system` after `version`; returns its position.
 
-    Raises WrongExpectedVersion (another process was faster), ConditionFailed.
+    Raises WrongExpectedVersion (another process was faster).
     """
-    return append_together(system, [(stream, version, kind, data)], condition)
+    return append_together(system, [(stream, version, kind, data)])
 
 
 def append_together(

@@ -12,6 +12,7 @@ Invariants:
 """
 
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from pathlib import Path
 
 from pyesdb.machine.state import State
@@ -37,7 +38,6 @@ def verify_file(
     identity: Mapping[str, int | str] | None = None,
     on_progress: OnProgress | None = None,
     *,
-    read_only: bool = False,
     keys: Keys | None = None,
 ) -> VerifyResult:
     """Verify a store's file at any path; `identity`: what its meta rows must say, if known.
@@ -47,23 +47,19 @@ def verify_file(
     if not path.exists():
         raise StoreFailed(f"{path} is missing: restore it from a backup")
     try:
-        if not read_only:
-            repaired(path)
-        reader = _open_checked(path, read_only=read_only, keys=keys)
+        repaired(path)
+        reader = _open_checked(path, keys)
     except Corrupt as error:
         return unreadable(path, error, on_progress)
-    try:
+    with closing(reader):
         return verify(reader, path, identity or {}, on_progress)
-    finally:
-        reader.connection.close()
 
 
-def _open_checked(path: Path, *, read_only: bool, keys: Keys | None) -> Reader:
+def _open_checked(path: Path, keys: Keys | None) -> Reader:
     """A connection; raises Corrupt if the log has commits that it cannot read."""
-    reader = Reader(path, read_only=read_only, keys=keys)
+    reader = Reader(path, read_only=False, keys=keys)
     try:
-        if not read_only:
-            tail.check(reader.connection, path)
+        tail.check(reader.connection, path)
     except BaseException:
         reader.connection.close()
         raise
