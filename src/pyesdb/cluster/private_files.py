@@ -5,7 +5,7 @@ from pathlib import Path
 from uuid import uuid4
 
 from pyesdb.sqlite.files import sync
-from pyesdb.sqlite.flushing import flush
+from pyesdb.sqlite.flushing import write_synced
 
 
 def write_private(path: Path, text: str, *, replace: bool = True) -> None:
@@ -16,12 +16,8 @@ def write_private(path: Path, text: str, *, replace: bool = True) -> None:
     """
     # this prefix identifies temporary files in a database directory
     draft = path.with_name(f".pyesdb.{path.name}.{uuid4().hex}")
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:
-        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
-            file.write(text)
-            file.flush()
-            flush(file.fileno())
+        write_synced(draft, text.encode())
         if replace:
             os.replace(draft, path)
         else:

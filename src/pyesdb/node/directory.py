@@ -30,7 +30,7 @@ from pyesdb.model.errors import (
 from pyesdb.node.strict_path import StrictPath
 from pyesdb.sqlite import files
 from pyesdb.sqlite.errors import translate, typed_errors
-from pyesdb.sqlite.flushing import flush
+from pyesdb.sqlite.flushing import write_synced
 from pyesdb.sqlite.locks import LockFile, command_of
 
 FORMAT = 2
@@ -168,11 +168,7 @@ def format_of(base: Path) -> int:
 def set_format(base: Path, database: str, form: int = FORMAT) -> None:
     """Replace the marker by one of today's format, or of `CLUSTERED`, durably."""
     draft = base / ".pyesdb.upgrade"
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(msgspec.json.encode(Marker(form, database)))
-        file.flush()
-        flush(file.fileno())
+    write_synced(draft, msgspec.json.encode(Marker(form, database)), os.O_TRUNC)
     os.replace(draft, base / MARKER)
     files.sync(base)
 
@@ -233,11 +229,7 @@ def _make_directory(base: Path) -> None:
 def _make(base: Path, marker: Marker) -> Marker:
     _make_directory(base)
     draft = base / f".pyesdb.{os.getpid()}.{uuid4().hex}"
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(msgspec.json.encode(marker))
-        file.flush()
-        flush(file.fileno())
+    write_synced(draft, msgspec.json.encode(marker))
     try:
         os.link(draft, base / MARKER)  # the first of several processes wins
     except FileExistsError:

@@ -22,7 +22,7 @@ from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.durations import to_datetime
 from pyesdb.sqlite import files
 from pyesdb.sqlite.errors import typed_errors
-from pyesdb.sqlite.flushing import flush
+from pyesdb.sqlite.flushing import write_synced
 from pyesdb.telemetry.clock import now_us
 
 VERSION = 1
@@ -82,12 +82,8 @@ def _replace_file(path: Path, content: bytes) -> None:
     part = path.with_name(f"{path.name}.{uuid4().hex}.part")
     with typed_errors(path):
         path.parent.mkdir(parents=True, exist_ok=True)
-        descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         try:
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(content)
-                file.flush()
-                flush(file.fileno())
+            write_synced(part, content)
             os.replace(part, path)
         finally:
             part.unlink(missing_ok=True)

@@ -29,7 +29,7 @@ import msgspec
 from pyesdb.model.errors import AccessDenied, Corrupt, Fault, NewerFormat, PyesdbError
 from pyesdb.model.keys import Key
 from pyesdb.sqlite.connection import Connection
-from pyesdb.sqlite.flushing import flush
+from pyesdb.sqlite.flushing import write_synced
 
 CHECK = "key.json"
 CHECK_FORMAT = 1
@@ -96,11 +96,7 @@ def read_check(path: Path) -> KeyCheck | None:
 
 def write_check(path: Path, check: KeyCheck) -> None:
     """Write the key check beside a new store file. Durable."""
-    descriptor = os.open(check_path(path), os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(msgspec.json.encode(check))
-        file.flush()
-        flush(file.fileno())
+    write_synced(check_path(path), msgspec.json.encode(check), os.O_TRUNC)
 
 
 def available() -> bool:

@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+from pathlib import Path
 
 _FULL: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 """On macOS, fsync may leave data in the cache of the drive; this flushes the drive too."""
@@ -17,3 +18,11 @@ def flush(descriptor: int) -> None:
         else:
             return
     os.fsync(descriptor)
+
+
+def write_synced(path: Path, content: bytes, mode: int = os.O_EXCL) -> None:
+    """Write and sync a file that only its owner can read. os.O_TRUNC allows an existing file."""
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | mode, 0o600), "wb") as file:
+        file.write(content)
+        file.flush()
+        flush(file.fileno())

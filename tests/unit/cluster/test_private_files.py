@@ -6,22 +6,22 @@ from pathlib import Path
 
 import pytest
 
-from pyesdb.cluster import private_files
 from pyesdb.cluster.private_files import write_private
+from pyesdb.sqlite import flushing
 
 
 def test_two_processes_write_a_file_at_the_same_moment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "server.json"
-    real = private_files.flush
+    real = flushing.flush
 
     def flush(descriptor: int) -> None:
-        monkeypatch.setattr(private_files, "flush", real)
+        monkeypatch.setattr(flushing, "flush", real)
         write_private(path, "second")
         real(descriptor)
 
-    monkeypatch.setattr(private_files, "flush", flush)
+    monkeypatch.setattr(flushing, "flush", flush)
     write_private(path, "first")
     assert path.read_text() == "first"
     assert path.stat().st_mode & 0o777 == 0o600
