@@ -1,7 +1,8 @@
 """`pyesdb sub ...`: persistent subscriptions and their parked events."""
 
+import itertools
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Literal, TypeVar
 
 import click
@@ -168,7 +169,7 @@ def watch(name: str, every: float, limit: int | None) -> None:
     with database(read_only=True) as db:
         store, before = db.store(current().store), None
         try:
-            for number in _polls(limit):
+            for number in itertools.count() if limit is None else range(limit):
                 if number:
                     time.sleep(every)
                 found = store.subscription_info(name)
@@ -177,13 +178,6 @@ def watch(name: str, every: float, limit: int | None) -> None:
                 before = found
         except KeyboardInterrupt:
             return  # the regular end
-
-
-def _polls(limit: int | None) -> Iterator[int]:
-    number = 0
-    while limit is None or number < limit:
-        yield number
-        number += 1
 
 
 def _print_progress(found: pyesdb.SubscriptionInfo, before: pyesdb.SubscriptionInfo | None) -> None:

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Sequence
+from functools import reduce
 from typing import Any, TypeVar
 
 import click
@@ -56,19 +57,16 @@ def selection() -> pyesdb.Selector | None:
     given: dict[str, Sequence[str]] = click.get_current_context().meta.get(_GIVEN, {})
     parts: list[pyesdb.Selector] = []
     if names := given.get("stream"):
-        parts.append(_any_of([select.stream(name) for name in names]))
+        parts.append(reduce(pyesdb.Selector.__or__, map(select.stream, names)))
     if prefixes := given.get("prefix"):
-        parts.append(_any_of([_starting_with(prefix) for prefix in prefixes]))
+        parts.append(reduce(pyesdb.Selector.__or__, map(_starting_with, prefixes)))
     if types := given.get("type"):
         parts.append(select.event_type(*types))
     if tags := given.get("tag"):
         parts.append(select.tags(*tags))
     if pairs := given.get("payload"):
         parts.append(select.payload(dict(map(_pair, pairs))))
-    chosen: pyesdb.Selector | None = None
-    for part in parts:
-        chosen = part if chosen is None else chosen & part
-    return chosen
+    return reduce(pyesdb.Selector.__and__, parts) if parts else None
 
 
 def _starting_with(prefix: str) -> pyesdb.Selector:
@@ -76,13 +74,6 @@ def _starting_with(prefix: str) -> pyesdb.Selector:
     if not prefix or "*" in prefix:
         raise click.UsageError(f"--prefix {prefix!r} must not be empty or contain *")
     return select.pattern(stream=f"{prefix}*")
-
-
-def _any_of(parts: Sequence[pyesdb.Selector]) -> pyesdb.Selector:
-    chosen = parts[0]
-    for part in parts[1:]:
-        chosen = chosen | part
-    return chosen
 
 
 def _pair(text: str) -> tuple[str, Any]:

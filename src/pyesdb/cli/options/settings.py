@@ -109,43 +109,24 @@ def refuse_url(why: str) -> Callable[[F], F]:
     return click.option("--url", hidden=True, expose_value=False, callback=check)
 
 
-data_option = _option(
-    "--data",
-    "--dir",
-    metavar="DIRECTORY",
-    help="The directory of the database. Default: PYESDB_DATA_DIR.",
-    shell_complete=directories,
-)
+def _data_option(text: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
+    return _option(
+        "--data", *aliases, metavar="DIRECTORY", help=text, shell_complete=directories, **attributes
+    )
+
+
+_DATA_HELP = "The directory of the database. Default: PYESDB_DATA_DIR."
+data_option = _data_option(_DATA_HELP, "--dir")
 url_option = _option(
     "--url",
     metavar="ADDRESS",
     help="A server instead of a directory: pyesdb://HOST. Default: PYESDB_URL.",
 )
-plain_data_option = _option(
-    "--data",
-    metavar="DIRECTORY",
-    help="The directory of the database. Default: PYESDB_DATA_DIR.",
-    shell_complete=directories,
-)
-demo_data_option = _option(
-    "--data",
-    metavar="DIRECTORY",
-    help="Keep the stores in this directory.",
-    shell_complete=directories,
-)
-cluster_data_option = _option(
-    "--data",
-    metavar="DIRECTORY",
-    help="Keep the nodes in this directory.",
-    callback=_keep_folder,
-    shell_complete=directories,
-)
-bench_data_option = _option(
-    "--data",
-    metavar="DIRECTORY",
-    help="A directory on the disk to measure. Default: PYESDB_DATA_DIR, then the current "
-    "directory.",
-    shell_complete=directories,
+plain_data_option = _data_option(_DATA_HELP)
+demo_data_option = _data_option("Keep the stores in this directory.")
+cluster_data_option = _data_option("Keep the nodes in this directory.", callback=_keep_folder)
+bench_data_option = _data_option(
+    "A directory on the disk to measure. Default: PYESDB_DATA_DIR, then the current directory."
 )
 store_option = _option(
     "--store",
