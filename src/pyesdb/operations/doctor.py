@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
+from pyesdb.opening import is_address
 from pyesdb.operations.catalog import verify_catalog
 from pyesdb.operations.diagnosis import Diagnosis, Finding, first_few
 from pyesdb.operations.environment import disk, environment, permissions
@@ -35,6 +36,7 @@ def doctor(
     """Check a database and the system below it. Progress is (done, total) stores.
 
     `directory` None: PYESDB_URL, else PYESDB_DATA_DIR; without both, only the system is checked.
+    For the address of a server, too, only the system is checked, and a hint says so.
     `config` is that of `open` (the keys of encrypted stores), `environ` os.environ by default.
     Every problem is a finding, never an exception.
     """
@@ -54,6 +56,12 @@ def _findings(
         yield Finding(
             "database", "hint", "no database was checked",
             "name a directory, or set PYESDB_DATA_DIR",
+        )  # fmt: skip
+        return
+    if is_address(target):  # the address is not shown, because it may contain a token
+        yield Finding(
+            "database", "hint", "the database was not checked, because the target is a server",
+            "doctor needs the files: run it on the server's machine, with the data directory",
         )  # fmt: skip
         return
     base = Path(os.path.realpath(os.fspath(target)))

@@ -310,3 +310,14 @@ def test_the_command(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert set(answer.documents[0]) == {"area", "level", "what", "advice"}
     people = run_here("doctor", str(data)).out
     assert "restore it from a backup" in people
+
+
+def test_a_server_is_not_reported_as_broken(monkeypatch: pytest.MonkeyPatch) -> None:
+    address = "pyesdb://secret@127.0.0.1:1"
+    monkeypatch.delattr(pyesdb, "open")
+    for result in examine(address, environ={}), examine(environ={"PYESDB_URL": address}):
+        (finding,) = [one for one in result.findings if one.area == "database"]
+        assert finding.level == "hint"
+        assert "the target is a server" in finding.what
+        assert "data directory" in finding.advice
+        assert "secret" not in repr(finding)
