@@ -198,10 +198,6 @@ class Peers:
         hosts = self._placement.hosts(incarnation) if incarnation else ()
         return [(members[name].host.lower(), members[name].port) for name in hosts]
 
-    def keeps(self, incarnation: int) -> bool:
-        """Whether this node keeps a store."""
-        return self._placement.keeps(incarnation)
-
     def close(self) -> None:
         """Close all connections.
 

@@ -117,7 +117,7 @@ def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
     `clustered`: for the node of a cluster, which is the only one that may use its directory.
     """
     try:
-        found = _marker(base)
+        found = known(base)
         if found is None:
             if not create:
                 raise DatabaseNotFound(
@@ -146,7 +146,7 @@ def join(base: Path, database: str) -> None:
 
     Raises InvalidTarget if another database is there.
     """
-    found = _marker(base) or _make(base, Marker(CLUSTERED, database))
+    found = known(base) or _make(base, Marker(CLUSTERED, database))
     if found != Marker(CLUSTERED, database):
         raise InvalidTarget(
             f"{base} holds a database that does not belong to this cluster. Start a new node with "
@@ -154,14 +154,9 @@ def join(base: Path, database: str) -> None:
         )
 
 
-def known(base: Path) -> Marker | None:
-    """The marker of an existing database."""
-    return _marker(base)
-
-
 def format_of(base: Path) -> int:
     """The format of an existing database."""
-    found = _marker(base)
+    found = known(base)
     return FORMAT if found is None else found.format
 
 
@@ -173,7 +168,8 @@ def set_format(base: Path, database: str, form: int = FORMAT) -> None:
     files.sync(base)
 
 
-def _marker(base: Path) -> Marker | None:
+def known(base: Path) -> Marker | None:
+    """The marker of an existing database."""
     base = StrictPath(base)
     if base.exists() and not base.is_dir():
         raise InvalidTarget(f"{base} is a file. Specify a directory")
@@ -237,7 +233,7 @@ def _make(base: Path, marker: Marker) -> Marker:
     finally:
         draft.unlink()
     files.sync(base)
-    found = _marker(base)
+    found = known(base)
     return marker if found is None else found
 
 

@@ -105,7 +105,8 @@ class StreamLog:
         """False once the stream is known to have all its replicas: see `_check_replicas`."""
         self._full_refusals = 0
         """How many times a leader has refused a batch for lack of space since the last entry."""
-        self._standing = Standing(State.OPEN)
+        self.standing = Standing(State.OPEN)
+        """See `log.contract.Log`. Any thread may read it."""
 
     # -- from any thread
 
@@ -120,11 +121,6 @@ class StreamLog:
     def settled(self, batch: Batch) -> None:
         """See `log.contract.Log`."""
         self._connection.soon(self._settled, batch)
-
-    @property
-    def standing(self) -> Standing:
-        """See `log.contract.Log`."""
-        return self._standing
 
     def close(self) -> None:
         """See `log.contract.Log`."""
@@ -361,7 +357,7 @@ class StreamLog:
         During a long outage all batches expire, so no batch is left whose resend would detect the
         new leader.
         """
-        refuses = self._standing.state in (State.NO_LEADER, State.FULL)
+        refuses = self.standing.state in (State.NO_LEADER, State.FULL)
         if refuses and self._compared and all(task.done() for task in self._sending.values()):
             self._full_refusals = 0
             self._stand(State.OPEN)
@@ -442,11 +438,11 @@ class StreamLog:
         An error or a mismatch with the log (`_MISFITS`) persists until a comparison succeeds.
         """
         if not self._compared:
-            error, known = error or self._standing.error, self._standing.state
+            error, known = error or self.standing.error, self.standing.state
             if known is State.BEHIND or (known in _MISFITS and state not in _MISFITS):
                 state = known
-        if (state, error) != (self._standing.state, self._standing.error):
-            self._standing = Standing(state, time.monotonic(), error)
+        if (state, error) != (self.standing.state, self.standing.error):
+            self.standing = Standing(state, time.monotonic(), error)
             self._tell = True
             self._call()
 

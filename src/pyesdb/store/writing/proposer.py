@@ -121,7 +121,8 @@ class Proposer(WaitingCalls):
         self._gathering: AbstractEventLoop | None = None
         """The loop that will send what is queued, at its next turn."""
         self._follows = False
-        self._stopped: PyesdbError | None = None
+        self.stopped: PyesdbError | None = None
+        """Why no more entries are applied here; None while they are."""
         self._trouble: PyesdbError | None = None
         """Why the next entry could not be applied yet."""
         self._unopened: PyesdbError | None = None
@@ -272,7 +273,7 @@ class Proposer(WaitingCalls):
 
     def _refusal(self) -> PyesdbError | None:
         """Why nothing can be sent; None if it can."""
-        if error := self._closed or self._stopped or self._trouble:
+        if error := self._closed or self.stopped or self._trouble:
             return error
         state, since, error = self._log.standing
         if error is not None:
@@ -384,7 +385,7 @@ class Proposer(WaitingCalls):
 
     def _apply(self, entries: Sequence[Entry]) -> None:
         for entry in entries:
-            if self._stopped is not None or self._closing.is_set():
+            if self.stopped is not None or self._closing.is_set():
                 return
             try:
                 with in_sqlite():  # no fork may happen between BEGIN and COMMIT
@@ -573,21 +574,16 @@ class Proposer(WaitingCalls):
 
     def _stop(self, error: PyesdbError) -> None:
         """Apply nothing more on this node. Reads go on."""
-        self._stopped = error
+        self.stopped = error
         self._log.close()
         self._fail_queued(error)
         self._fail_in_flight(error)
 
     @property
-    def stopped(self) -> PyesdbError | None:
-        """Why no more entries are applied here; None while they are."""
-        return self._stopped
-
-    @property
     def problem(self) -> PyesdbError | None:
         """Why entries are not applied here at the moment; None as soon as they are again."""
         unopened = None if self._follows else self._unopened
-        return self._stopped or self._trouble or self._log.standing.error or unopened
+        return self.stopped or self._trouble or self._log.standing.error or unopened
 
     @property
     def log_state(self) -> State:
@@ -599,7 +595,7 @@ class Proposer(WaitingCalls):
         """Whether this node cannot go on with its file: it is damaged, or the log no longer has the
         entry that follows here.
         """
-        return isinstance(self._stopped, Corrupt) or self._log.standing.state is State.BEHIND
+        return isinstance(self.stopped, Corrupt) or self._log.standing.state is State.BEHIND
 
     @property
     def halted(self) -> bool:
@@ -607,7 +603,7 @@ class Proposer(WaitingCalls):
         written again.
         """
         standing = self._log.standing
-        failed = self._stopped or self._trouble or standing.error
+        failed = self.stopped or self._trouble or standing.error
         return failed is not None or standing.state is State.BEHIND
 
     def _fail_in_flight(self, error: PyesdbError) -> None:
@@ -617,7 +613,7 @@ class Proposer(WaitingCalls):
             for flight in self._flights:
                 calls = [call for call in flight.calls if call.state is not DONE]
                 for call in calls:
-                    gone = isinstance(error, Ended) and self._stopped is error
+                    gone = isinstance(error, Ended) and self.stopped is error
                     call.error = error if gone else outcome_unknown(call, str(error))
                 self._drop(flight, calls)
                 failed += calls
@@ -654,7 +650,7 @@ class Proposer(WaitingCalls):
 
     def _progresses(self) -> bool:
         """Whether calls in flight may be answered soon."""
-        blocked = self._stopped or self._trouble or sys.is_finalizing()
+        blocked = self.stopped or self._trouble or sys.is_finalizing()
         return not blocked and self._log.standing.state is State.OPEN
 
     def leads_on_this_thread(self) -> bool:
