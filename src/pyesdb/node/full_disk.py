@@ -12,7 +12,6 @@ import sys
 import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager
-from pathlib import Path
 from typing import TypeVar
 
 from pyesdb.model import commands as c
@@ -24,6 +23,7 @@ from pyesdb.node.directory import Layout
 from pyesdb.node.locking import while_quiet
 from pyesdb.sqlite import tail
 from pyesdb.sqlite.compacting import Compacting
+from pyesdb.sqlite.files import size_of
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.telemetry.log import logger
 
@@ -136,7 +136,7 @@ def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[None]:
 
 def _largest_logs(node: Context) -> list[StoreRuntime]:
     ready = [id_ for id_, record in node.catalog.records().items() if record.ready]
-    ready.sort(key=lambda id_: _log_bytes(node.layout.file(id_)), reverse=True)
+    ready.sort(key=lambda id_: size_of(f"{node.layout.file(id_)}-wal"), reverse=True)
     found: list[StoreRuntime] = []
     for store_id in ready[:_OTHERS]:
         try:
@@ -146,16 +146,9 @@ def _largest_logs(node: Context) -> list[StoreRuntime]:
     return found
 
 
-def _log_bytes(path: Path) -> int:
-    try:
-        return Path(f"{path}-wal").stat().st_size
-    except OSError:
-        return 0
-
-
 def _shorten_log(node: Context, store: StoreRuntime, how: Callable[[Compacting], bool]) -> bool:
     """Free unneeded room of a store's log; returns whether that was possible now."""
-    if not _log_bytes(store.path):
+    if not size_of(f"{store.path}-wal"):
         return False
     keys = node.keys.of(SYSTEM if store is node.system else store.store_id)
     try:

@@ -62,28 +62,17 @@ def scavenge(
     def submit(command: Command, limit: float) -> Outcome:
         return retry_with_room(node, runtime, lambda: runtime.submit(command, limit))
 
-    before = _bytes(runtime.path)
+    before = files.size_with_log(runtime.path)
     with using_reserve(node.layout):
         events = runtime.scavenge(timeout_s, on_progress, going, submit)
         _forget(runtime, timeout_s, going)
         erased = _Emptying(node, runtime, going, rewrite=rewrite).run()
-    given_back = max(0, before - _bytes(runtime.path))
+    given_back = max(0, before - files.size_with_log(runtime.path))
     held_by = runtime.ask(leftovers.holders)
     is_done, is_shared = erased and not held_by, node.replication is not None
     return ScavengeResult(
         events, given_back, held_by, is_done and not is_shared, is_done and is_shared
     )
-
-
-def _bytes(path: Path) -> int:
-    """Size of a store's file and its log on disk."""
-    found = 0
-    for place in (path, Path(f"{path}-wal")):
-        try:
-            found += place.stat().st_size
-        except FileNotFoundError:
-            continue
-    return found
 
 
 def _forget(runtime: StoreRuntime, timeout_s: float, going: Callable[[], None]) -> None:

@@ -390,3 +390,16 @@ def sync(path: Path) -> None:
         flush(descriptor)
     finally:
         os.close(descriptor)
+
+
+def size_of(path: Path | str) -> int:
+    """The size of a file; 0 if it is missing or cannot be examined."""
+    try:
+        return os.stat(path).st_size
+    except OSError:
+        return 0
+
+
+def size_with_log(path: Path) -> int:
+    """The size of a store's file and its write-ahead log."""
+    return size_of(path) + size_of(f"{path}-wal")

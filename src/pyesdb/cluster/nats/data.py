@@ -25,6 +25,7 @@ from pyesdb.cluster.nats.configuration import Kept, configuration, new_server_na
 from pyesdb.cluster.nats.process import CONFIGURATION
 from pyesdb.cluster.private_files import write_private
 from pyesdb.model.errors import DatabaseLocked, Fault, InvalidConfig
+from pyesdb.sqlite.files import size_of
 from pyesdb.sqlite.locks import LockFile, command_of
 from pyesdb.telemetry.log import logger
 
@@ -180,10 +181,3 @@ class ServerData:
                 log.seek(max(start, size_of(self.log) - 65536))
             return log.read().decode("utf-8", "replace")
         return ""
-
-
-def size_of(path: Path) -> int:
-    """Return the size of a file, or 0 if it does not exist."""
-    with suppress(FileNotFoundError):
-        return path.stat().st_size
-    return 0

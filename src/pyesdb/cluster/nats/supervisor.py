@@ -20,7 +20,7 @@ from typing import Any
 
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.nats.configuration import USER, Kept
-from pyesdb.cluster.nats.data import ServerData, size_of
+from pyesdb.cluster.nats.data import ServerData
 from pyesdb.cluster.nats.group import ServerGroup, no_connection
 from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.cluster.nats.port_holder import in_use, wait_for_log_port
@@ -30,6 +30,7 @@ from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicas
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import Fault, InvalidConfig, LeaderUnavailable, PyesdbError
+from pyesdb.sqlite.files import size_of
 from pyesdb.sqlite.locks import LockFile
 from pyesdb.telemetry.log import logger
 

@@ -26,6 +26,7 @@ from pyesdb.server.access.templates import check_template
 from pyesdb.server.calls.space import Space, SpaceClaim
 from pyesdb.sqlite.archive import read_manifest
 from pyesdb.sqlite.errors import typed_errors
+from pyesdb.sqlite.files import size_with_log
 from pyesdb.wire import files
 
 if TYPE_CHECKING:
@@ -197,7 +198,7 @@ class Transfers:
                 on_step(done, total)
 
             if transfer.written is None:  # otherwise this is a repeated request
-                size = _size(node, request.store_id)
+                size = size_with_log(node.layout.file(request.store_id))
                 self.space.claim(transfer.claim, size, COPIES * size)
                 transfer.written = write_backup(node, request.store_id, transfer.path, step)
                 size = transfer.written.bytes
@@ -317,16 +318,6 @@ class Transfers:
         """Delete all files."""
         timer().drop(self._on_time)
         self._end_all(list(self._known))
-
-
-def _size(node: Node, store_id: str) -> int:
-    """Return the bytes of a store's file and its WAL, or 0 if there is no such store."""
-    path = node.layout.file(store_id)
-    found = 0
-    for name in (path, f"{path}-wal"):
-        with suppress(OSError):
-            found += os.stat(name).st_size
-    return found
 
 
 def _copy_of(error: PyesdbError) -> PyesdbError:
