@@ -19,13 +19,12 @@ from pyesdb.model.errors import (
     Forked,
     PyesdbError,
     StoreFailed,
-    StoreNotFound,
     StoreRemoved,
     StoreStarting,
     Unavailable,
 )
 from pyesdb.model.names import SYSTEM
-from pyesdb.node.catalog.catalog import Catalog, Record
+from pyesdb.node.catalog.catalog import Catalog, Record, missing
 from pyesdb.node.context import Context
 from pyesdb.node.directory import (
     FORMAT,
@@ -253,13 +252,8 @@ class Node(Context):
             self._moved(found)  # another process removed it
         if record is not None and record.exists and not reconcile.matches(self, record):
             record = self._wait_until_ready(record, wait_s)
-        if record is None:
-            raise StoreNotFound(
-                f"there is no store {store_id!r}: create_store({store_id!r}) creates it, "
-                "list_stores() shows the existing stores"
-            )
-        if not record.ready:
-            raise StoreNotFound(record.gone())
+        if record is None or not record.ready:
+            raise missing(store_id, record)
         made = self.replication is not None and not copies.is_here(self, record)
         if made:
             copies.check_here(self, record)

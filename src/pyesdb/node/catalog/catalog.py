@@ -24,7 +24,7 @@ import msgspec
 
 from pyesdb.model.commands import Condition, append_events, stream_append
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.errors import Corrupt, OutcomeUnknown
+from pyesdb.model.errors import Corrupt, OutcomeUnknown, StoreNotFound
 from pyesdb.model.events import NewEvent, RecordedEvent, new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import POSITION_MAX
@@ -319,6 +319,16 @@ def _template(name: str, known: Template | None, event: RecordedEvent) -> Templa
     if event.type == TEMPLATE_REMOVED and known is not None:
         return msgspec.structs.replace(known, version=event.version, removed=True)
     return Template(name, event.version, event.position, event.json()["settings"], removed=False)
+
+
+def missing(store_id: str, record: Record | None) -> StoreNotFound:
+    """The error for a store that does not exist."""
+    if record is not None:
+        return StoreNotFound(record.gone())
+    return StoreNotFound(
+        f"there is no store {store_id!r}: create_store({store_id!r}) creates it, list_stores() "
+        "shows the existing stores"
+    )
 
 
 def append_to_catalog(

@@ -13,8 +13,8 @@ from pyesdb.model.events import Origin
 from pyesdb.model.keys import Key
 from pyesdb.model.names import check_store_id
 from pyesdb.model.selectors import Selector, check_selector
+from pyesdb.node.catalog.catalog import missing
 from pyesdb.node.copies.backup import check_identity, copy_of, snapshot_of
-from pyesdb.node.lifecycle.listing import missing
 from pyesdb.node.lifecycle.stores import check_free, create_from_draft
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import drafts, reconcile

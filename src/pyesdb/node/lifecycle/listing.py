@@ -11,7 +11,7 @@ from pyesdb.model import queries as q
 from pyesdb.model.administration import Audit
 from pyesdb.model.config import StoreSettings
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.errors import PyesdbError, RequestError, StoreNotFound
+from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.names import SYSTEM, check_store_id, check_tags
 from pyesdb.model.results import StoreInfo, StoreStatus, TrashedStore
 from pyesdb.model.selectors import select
@@ -31,22 +31,12 @@ def everything(_: str) -> bool:
     return True
 
 
-def missing(store_id: str, record: c.Record | None) -> StoreNotFound:
-    """The error for a store that does not exist."""
-    if record is not None:
-        return StoreNotFound(record.gone())
-    return StoreNotFound(
-        f"there is no store {store_id!r}: create_store({store_id!r}) creates it, list_stores() "
-        "shows the existing stores"
-    )
-
-
 def existing(node: Node, store_id: str) -> c.Record:
     """The record of an existing store; raises StoreNotFound, InvalidStoreId."""
     check_store_id(store_id)
     record = node.catalog.get(store_id)
     if record is None or not record.exists:
-        raise missing(store_id, record)
+        raise c.missing(store_id, record)
     return record
 
 

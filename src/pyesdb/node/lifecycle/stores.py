@@ -24,7 +24,6 @@ from pyesdb.node import full_disk
 from pyesdb.node.catalog import catalog as c
 from pyesdb.node.full_disk import append_event
 from pyesdb.node.lifecycle.default_store import removed, replace, taken, used
-from pyesdb.node.lifecycle.listing import missing
 from pyesdb.node.lifecycle.quota import append_new_store
 from pyesdb.node.lifecycle.settings import check_cluster_settings, check_template
 from pyesdb.node.node import Node
@@ -194,7 +193,7 @@ def _check_created(node: Node, store_id: str, incarnation: int) -> None:
     if record is not None and record.incarnation != incarnation:
         return
     if record is None or record.last in (c.CREATED, c.CREATE_FAILED):
-        raise StoreFailed(missing(store_id, record).args[0])
+        raise StoreFailed(c.missing(store_id, record).args[0])
 
 
 def remove_store(node: Node, store_id: str, *, default: str, missing_ok: bool, purge: bool) -> None:
@@ -214,7 +213,7 @@ def remove_store(node: Node, store_id: str, *, default: str, missing_ok: bool, p
         if purge:  # another node may have answered meanwhile, and the id be used again
             there = purging.purge(node, store_id, seen) or there
     if not there and not missing_ok:
-        raise missing(store_id, node.catalog.get(store_id))
+        raise c.missing(store_id, node.catalog.get(store_id))
 
 
 def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
@@ -289,7 +288,7 @@ def recover_store(
         if trashed is None:
             if record is not None and record.exists:
                 raise StoreAlreadyExists(f"store {store_id!r} exists, and none is in the trash")
-            raise missing(store_id, record)
+            raise c.missing(store_id, record)
         if _finish_removal(node, there) or _finish_removal(node, record):
             continue
         try:
