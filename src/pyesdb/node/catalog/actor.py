@@ -5,11 +5,12 @@ import os
 import socket
 import sys
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
-from typing import Any
+from typing import Any, TypeVar
 
+T = TypeVar("T")
 _reason: ContextVar[str] = ContextVar("pyesdb_reason", default="")
 _client: ContextVar[dict[str, Any] | None] = ContextVar("pyesdb_client", default=None)
 
@@ -44,35 +45,31 @@ def actor() -> dict[str, Any]:
 
 
 @contextmanager
+def set_to(variable: ContextVar[T], value: T) -> Generator[None]:
+    """Set a context variable for the duration of a block."""
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)
+
+
+@contextmanager
 def on_behalf_of(user: str, host: str, program: str, request: str = "") -> Generator[None]:
     """Name a client of a server as the actor of the catalog events of this block.
 
     `request`: the id of what it asked for. If the answer is lost, the client asks again.
     """
-    token = _client.set({"user": user, "host": host, "pid": None, "program": program})
-    asked = _request.set(request)
-    try:
+    client = {"user": user, "host": host, "pid": None, "program": program}
+    with set_to(_client, client), set_to(_request, request):
         yield
-    finally:
-        _request.reset(asked)
-        _client.reset(token)
 
 
-@contextmanager
-def without_request() -> Generator[None]:
+def without_request() -> AbstractContextManager[None]:
     """Leave the id of the client's request out of the catalog events of this block."""
-    token = _request.set("")
-    try:
-        yield
-    finally:
-        _request.reset(token)
+    return set_to(_request, "")
 
 
-@contextmanager
-def because(reason: str) -> Generator[None]:
+def because(reason: str) -> AbstractContextManager[None]:
     """Add a reason, such as the name of a policy, to the catalog events of this block."""
-    token = _reason.set(reason)
-    try:
-        yield
-    finally:
-        _reason.reset(token)
+    return set_to(_reason, reason)

@@ -18,7 +18,7 @@ a cluster that are drained, and `$zone-<name>` their zones (`nodes`).
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -45,6 +45,7 @@ from pyesdb.store.reading.read import build
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.store.writing.applier import Control
 
+T = TypeVar("T")
 CREATED, READY, CREATE_FAILED = "StoreCreated", "StoreReady", "StoreCreateFailed"
 UPDATED, FROZEN, THAWED = "StoreUpdated", "StoreFrozen", "StoreThawed"
 REKEYED = "StoreRekeyed"
@@ -401,15 +402,11 @@ class Catalog:
 
     def records(self) -> dict[str, Record]:
         """All records by store id, including everything committed before this call."""
-        with self._mutex:
-            self._update()
-            return dict(self._fold.records)
+        return self._read(lambda fold: dict(fold.records))
 
     def get(self, store_id: str) -> Record | None:
         """The record of a store id; None if there never was one."""
-        with self._mutex:
-            self._update()
-            return self._fold.records.get(store_id)
+        return self._read(lambda fold: fold.records.get(store_id))
 
     def current(self, record: Record) -> tuple[Record, Template | None]:
         """The newest record of a store and its template, both of the same moment."""
@@ -439,9 +436,7 @@ class Catalog:
 
     def erased(self, incarnation: int) -> bool:
         """Whether a history was erased."""
-        with self._mutex:
-            self._update()
-            return incarnation in self._fold.erased
+        return self._read(lambda fold: incarnation in fold.erased)
 
     def purged_by_id(self) -> dict[str, tuple[int, ...]]:
         """The incarnations that were erased on request, under each id that they have had."""
@@ -471,57 +466,49 @@ class Catalog:
 
     def template(self, name: str) -> Template | None:
         """A template, removed or not; None if there never was one."""
-        with self._mutex:
-            self._update()
-            return self._fold.templates.get(name)
+        return self._read(lambda fold: fold.templates.get(name))
 
     def templates(self) -> list[Template]:
         """The existing templates."""
-        with self._mutex:
-            self._update()
-            return [found for found in self._fold.templates.values() if not found.removed]
+        return self._read(
+            lambda fold: [found for found in fold.templates.values() if not found.removed]
+        )
 
     def token(self, name: str) -> TokenRecord | None:
         """An access token, removed or not; None if there never was one."""
-        with self._mutex:
-            self._update()
-            return self._fold.tokens.get(name)
+        return self._read(lambda fold: fold.tokens.get(name))
 
     def tokens(self) -> list[TokenRecord]:
         """The existing access tokens."""
-        with self._mutex:
-            self._update()
-            return [found for found in self._fold.tokens.values() if not found.removed]
+        return self._read(
+            lambda fold: [found for found in fold.tokens.values() if not found.removed]
+        )
 
     def is_guarded(self) -> bool:
         """True if the database has ever had an access token."""
-        with self._mutex:
-            self._update()
-            return self._fold.guarded
+        return self._read(lambda fold: fold.guarded)
 
     def nodes(self) -> dict[str, NodeRecord]:
         """The nodes of a cluster that are or were drained."""
-        with self._mutex:
-            self._update()
-            return dict(self._fold.nodes)
+        return self._read(lambda fold: dict(fold.nodes))
 
     def zone(self, name: str) -> ZoneRecord:
         """The zone of a node of a cluster."""
-        with self._mutex:
-            self._update()
-            return self._fold.zones.get(name, ZoneRecord())
+        return self._read(lambda fold: fold.zones.get(name, ZoneRecord()))
 
     def placement(self) -> PlacementRules:
         """What decides where the stores of a cluster are."""
-        with self._mutex:
-            self._update()
-            return self._fold.placement()
+        return self._read(lambda fold: fold.placement())
 
     def count(self) -> tuple[int, int]:
         """The number of stores, and the position in `$system` that it is valid for."""
+        return self._read(lambda fold: (fold.existing, self._seen))
+
+    def _read(self, question: Callable[[Fold], T]) -> T:
+        """Answer a question about the newest state."""
         with self._mutex:
             self._update()
-            return self._fold.existing, self._seen
+            return question(self._fold)
 
     def _update(self) -> None:
         more = True

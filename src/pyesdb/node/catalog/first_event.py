@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 
 from pyesdb.model.errors import ConflictError, NotFound, RequestError
-from pyesdb.node.catalog.actor import without_request
+from pyesdb.node.catalog.actor import set_to, without_request
 
 _check: ContextVar[Callable[[], None] | None] = ContextVar("pyesdb_first_event", default=None)
 
@@ -21,15 +21,13 @@ def checked_by(check: Callable[[], None]) -> Generator[None]:
 
     Until then it is also called for a refusal, whose reason may be the other node's event.
     """
-    token = _check.set(check)
-    try:
-        yield
-    except (ConflictError, NotFound, RequestError):
-        if _check.get() is not None:
-            check()
-        raise
-    finally:
-        _check.reset(token)
+    with set_to(_check, check):
+        try:
+            yield
+        except (ConflictError, NotFound, RequestError):
+            if _check.get() is not None:
+                check()
+            raise
 
 
 @contextmanager
@@ -38,12 +36,8 @@ def apart() -> Generator[None]:
 
     These events do not belong to its request, because they do not show that it was carried out.
     """
-    token = _check.set(None)
-    try:
-        with without_request():
-            yield
-    finally:
-        _check.reset(token)
+    with set_to(_check, None), without_request():
+        yield
 
 
 @contextmanager
