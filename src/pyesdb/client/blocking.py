@@ -15,7 +15,7 @@ import socket
 import ssl
 import time
 from contextlib import suppress
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 from websockets.client import ClientProtocol
 from websockets.protocol import State
@@ -30,6 +30,9 @@ from pyesdb.telemetry.tracing import traceparent
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from pyesdb.wire.frames import binary
+
+if TYPE_CHECKING:
+    from pyesdb.client.websocket import WebSocket
 
 OPEN_AFTER = 50
 """The connection is opened after this many consecutive calls that could have used it."""
@@ -184,7 +187,8 @@ class BlockingConnection:
         self._deadline, self._follows = now + limit, False
         try:
             self._welcome, reconnector = self._link.welcome, self._link.reconnector
-            url, token, peer = reconnector.dialer.beside(reconnector.socket, *reconnector.place)
+            first = cast("WebSocket | None", reconnector.socket)  # only a server has other sockets
+            url, token, peer = reconnector.dialer.beside(first, *reconnector.place)
             self._socket = connected(url, token, peer, reconnector.address.context(), limit)
             self._held, self._half_sent = b"", False
             self._send(m.encode(m.Hello(m.PROTOCOL, m.package_version())))

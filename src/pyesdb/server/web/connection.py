@@ -43,10 +43,10 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
         # A WebSocket keeps this state, and should not keep this object.
         super().__init__(app_state={**app_state, CONNECTION: weakref.ref(self)}, **options)
         self._exchange: Exchange | None = None
-        self.is_pipelined = False
-        """True if the client has sent a request before the previous response was complete.
+        self.backlog = 0
+        """An upper bound on the received bytes that no request has used. Requests reduce it.
 
-        The next response then closes the connection, because uvicorn would buffer without a limit.
+        uvicorn reads ahead for each request of a client that pipelines, without a limit.
         """
         self._traffic: Traffic | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -65,8 +65,7 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Parse the bytes that have arrived."""
-        if self._exchange is not None and self._exchange.expects_silence:
-            self.is_pipelined = True
+        self.backlog += nbytes
         if not self._is_discarding:
             self.data_received(bytes(self.buffer[:nbytes]))
             if self._is_websocket():

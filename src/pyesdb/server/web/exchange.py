@@ -17,6 +17,8 @@ CONNECTION = "pyesdb.connection"
 _KEY = "pyesdb.exchange"
 PART_BYTES = 64 << 10
 """A response is sent in parts of this size. A client must read one in `CLIENT_READ_MAX_S`."""
+BACKLOG_BYTES_MAX = 128 << 10
+"""A connection is closed once its client has sent this much ahead of the responses."""
 STALLED_S = 2.0
 """How long a client may take to read a part while its token has too many unsent bytes."""
 
@@ -24,7 +26,7 @@ STALLED_S = 2.0
 class Connection(Protocol):
     """The connection of a request. `HttpConnection` documents these members."""
 
-    is_pipelined: bool
+    backlog: int
 
     def admit(self, traffic: Traffic) -> None: ...  # noqa: D102
     def request_began(self, exchange: Exchange) -> None: ...  # noqa: D102
@@ -66,6 +68,7 @@ class Exchange:
         """Let an application answer the request."""
         if self._connection is not None:
             self._connection.request_began(self)
+            self._connection.backlog -= _head_size(self._scope)
             self.cleanup.callback(self._connection.request_ended, self)
         try:
             async with self._limit:
@@ -80,11 +83,6 @@ class Exchange:
             if self._listening is not None:
                 self._listening.cancel()
             self.cleanup.close()
-
-    @property
-    def expects_silence(self) -> bool:
-        """True if the request has arrived whole, and its response is not complete."""
-        return not (self._has_unread_body or self._is_over)
 
     def admit(self, traffic: Traffic) -> None:
         """Count the request's connection for a token. Raises Unavailable if it has too many."""
@@ -115,6 +113,8 @@ class Exchange:
     async def _receive_all(self) -> None:
         while (message := await self._receive())["type"] == "http.request":
             self._has_unread_body = message.get("more_body", False)
+            if self._connection is not None:
+                self._connection.backlog -= len(message.get("body", b""))
             await self._received.put(message)
         self.cancel()
 
@@ -142,7 +142,8 @@ class Exchange:
     def _start(self, message: Message) -> Message:
         """Keep the connection only for a client with a token that has nothing more to send."""
         connection = self._connection
-        still_sends = self._has_unread_body or (connection is not None and connection.is_pipelined)
+        pipelines = connection is not None and connection.backlog > BACKLOG_BYTES_MAX
+        still_sends = self._has_unread_body or pipelines
         if self.traffic is not None and not still_sends:
             return message
         self._lingers = still_sends and connection is not None
@@ -161,3 +162,9 @@ class Exchange:
             self.cancel()
         else:
             self._stalled = self._loop.call_later(STALLED_S, self._check_stalled, since)
+
+
+def _head_size(scope: Scope) -> int:
+    """Return a lower bound on the size of a request's head."""
+    headers = sum(len(name) + len(value) + 2 for name, value in scope["headers"])
+    return len(scope["path"]) + len(scope["query_string"]) + headers
