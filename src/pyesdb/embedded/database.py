@@ -10,6 +10,7 @@ from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.embedded.target import Opened, default_store, open_target
 from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.model import administration as a
+from pyesdb.model import monitoring as m
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import DatabaseClosed, OutcomeUnknown, PyesdbError, RequestError
 from pyesdb.model.results import ServerState, StoreFigures
@@ -69,7 +70,7 @@ class EmbeddedDatabase:
         self._max_stores = opened.max_stores
         self.default = default
         self.identity = opened.node.database
-        self._figures = Figures()
+        self.samples = Figures()
 
     def __str__(self) -> str:
         return "closed" if self._node is None else str(self._node.base)
@@ -115,7 +116,7 @@ class EmbeddedDatabase:
 
     def figures(self, visible: listing.Visible = listing.everything) -> list[StoreFigures]:
         """The figures of the stores that `visible` accepts; nothing is read of the others."""
-        return self._figures.all(self.node, visible)
+        return [sample.figures for sample in self.samples.all(self.node, visible)]
 
     def _answer(self, request: a.Request[Any], on_progress: "OnProgress | None") -> Any:  # noqa: C901, PLR0911, PLR0912 (one case for each request)
         node = self.node
@@ -175,6 +176,12 @@ class EmbeddedDatabase:
                 return listing.audit(node, request)
             case a.ListFigures():
                 return self.figures()
+            case m.ListSamples():
+                return self.samples.all(node, first_reads_s=request.first_reads_s)
+            case m.ListStoreRows() | m.SumUpStores() | m.ListSubscriptionRows() | m.MeasureServer():
+                raise RequestError(
+                    "Only a server samples its stores. Run `pyesdb serve`, and use its address."
+                )
             case a.ListClients():
                 return []
             case a.ListCopies():

@@ -2,7 +2,7 @@
 
 The cost of each is bounded, however large the store and its events are. An answer whose `next` is
 not None is incomplete, even if it is empty: ask again, and pass `next` as `after`. Times in queries
-are microseconds since 1970. `store.browsing` answers the queries and checks their arguments.
+are microseconds since 1970. `store.reading.browsing` checks and answers the queries.
 """
 
 from datetime import datetime, timedelta

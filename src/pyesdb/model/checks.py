@@ -11,8 +11,10 @@ _PLACES = {"after", "before", "as_of", "at_least"}
 """Arguments that take a position. Users pass a Cursor by mistake."""
 
 
-def check_int(value: object, what: str, *, least: int = 0) -> int:
-    """Check an int of at least `least` (a bool is not an int here)."""
+def check_int(value: object, what: str, *, least: int = 0, most: int | None = None) -> int:
+    """Check an int from `least` to `most` (a bool is not an int here)."""
+    if most is not None and (type(value) is not int or not least <= value <= most):
+        raise RequestError(f"{what} must be an int from {least} to {most:,}, not {value!r:.60}")
     if type(value) is not int or not least <= value < POSITION_MAX:
         place = what in _PLACES and isinstance(value, Cursor)
         hint = ": pass its .position" if place else ""

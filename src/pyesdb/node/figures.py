@@ -1,21 +1,25 @@
 """The figures of all stores, for monitoring.
 
-Invariants: asking for them does not count as use, so idle stores are closed. The figures of a store
-are read only when its files have changed, so idle stores cost two calls of `stat`.
+Invariants: asking for them does not count as use, and leaves no store open that was closed. The
+figures of a store are read only when it has changed, so an idle store costs two calls of `stat`.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import replace
+
+from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError
+from pyesdb.model.monitoring import StoreSample, SubscriptionSample
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
 from pyesdb.node.lifecycle.listing import Visible, everything, status_of
 from pyesdb.store.reading import answers
+from pyesdb.store.reading.browsing.deliveries import subscription_state
 
 if TYPE_CHECKING:
     from pyesdb.node.catalog.catalog import Record
@@ -27,12 +31,21 @@ BUDGET_S = 5.0
 SUBSCRIPTIONS_MAX = 100
 """Subscriptions of one store that are described."""
 
+Stamp = tuple[int, ...]
+"""Size and time of the last change, of a store's file and of its log."""
+
 
 class _Known(NamedTuple):
-    figures: StoreFigures
-    stamp: tuple[int, ...]
-    """Sizes and times of the files before they were read."""
-    read: float
+    sample: StoreSample
+    record: Record
+    path: str
+    seen: Stamp = ()
+    """The stamp when the status was last checked."""
+    stamp: Stamp = ()
+    """The stamp before the store was last read."""
+    applied: int = 0
+    """The last entry that this process had applied then. The files change before a commit ends."""
+    read: float = 0.0
 
 
 class Figures:
@@ -40,21 +53,77 @@ class Figures:
 
     def __init__(self) -> None:
         self._mutex = new_lock()
+        """Held while all stores are sampled, so that two callers do not read the same stores."""
         self._known: dict[int, _Known] = {}
         """By incarnation."""
 
-    def all(self, node: Node, visible: Visible = everything) -> list[StoreFigures]:
-        """The figures of all visible stores that are here, by id; 0 if a store was never read."""
+    def all(
+        self, node: Node, visible: Visible = everything, first_reads_s: float | None = None
+    ) -> list[StoreSample]:
+        """Sample all visible stores that are here, in order of their ids.
+
+        A caller that samples periodically passes `first_reads_s`. It limits the time for stores
+        that were never read, and lets an unchanged store keep its status without a new check.
+        """
         node.check()
         with self._mutex:
             records = [r for r in node.catalog.records().values() if r.exists and _is_here(node, r)]
-            former = {r.incarnation: k for r in records if (k := self._known.get(r.incarnation))}
-            shown = [r for r in records if visible(r.store_id)]
-            oldest = sorted(shown, key=lambda r: _read_at(former.get(r.incarnation)))
+            for incarnation in set(self._known).difference([r.incarnation for r in records]):
+                del self._known[incarnation]
+            found = [self._former(node, record) for record in records if visible(record.store_id)]
             end = time.monotonic() + BUDGET_S
-            found = {r.incarnation: _known(node, r, former, end) for r in oldest}
-            self._known = former | found
-            return sorted((k.figures for k in found.values()), key=lambda f: f.store_id)
+            first_reads_left_s = BUDGET_S if first_reads_s is None else first_reads_s
+            samples: list[StoreSample] = []
+            for known in sorted(found, key=_urgency):
+                began = time.monotonic()
+                may_read = began < end and (known.read > 0 or first_reads_left_s > 0)
+                is_periodic = first_reads_s is not None
+                if is_periodic and _is_current(node, known, may_read=may_read):
+                    samples.append(known.sample)
+                    continue
+                samples.append(self._sample(node, known, may_read=may_read))
+                if not known.read:
+                    first_reads_left_s -= time.monotonic() - began
+            return sorted(samples, key=lambda sample: sample.figures.store_id)
+
+    def one(self, node: Node, record: Record) -> StoreSample | None:
+        """Sample one store without waiting for `all`. Returns None if this node has no copy."""
+        known = self._former(node, record)
+        if node.replication is not None and not os.path.exists(known.path):
+            return None
+        return self._sample(node, known, may_read=True)
+
+    def _former(self, node: Node, record: Record) -> _Known:
+        known = self._known.get(record.incarnation)
+        if known is not None and known.record is record:
+            return known
+        path = str(node.layout.file(record.store_id))
+        if known is not None:
+            return known._replace(record=record, path=path, seen=())
+        figures = StoreFigures(record.store_id, StoreStatus.STARTING)
+        return _Known(StoreSample(record.incarnation, figures), record, path)
+
+    def _sample(self, node: Node, known: _Known, *, may_read: bool) -> StoreSample:
+        """Check the status of a store, and read the store again if it has changed."""
+        record, stamp, applied = known.record, _stamp(known.path), _applied(node, known.record)
+        status, reason = status_of(node, record)
+        sample = known.sample
+        has_changed = stamp != known.stamp or applied > known.applied
+        if has_changed and may_read and status is not StoreStatus.STARTING:
+            try:
+                sample = _peek(node, record, status)
+                known = known._replace(stamp=stamp, applied=applied, read=time.monotonic())
+                if status is StoreStatus.FAILED:  # reading has fetched a missing copy
+                    status, reason = status_of(node, record)
+            except PyesdbError:  # the status says why
+                status, reason = status_of(node, record)
+        size = sum(stamp[::2])
+        figures = replace(sample.figures, store_id=record.store_id, status=status, file_bytes=size)
+        sample = replace(sample, incarnation=record.incarnation, figures=figures, reason=reason)
+        if sample == known.sample:  # callers detect a change by identity
+            sample = known.sample
+        self._known[record.incarnation] = known._replace(sample=sample, seen=stamp)
+        return sample
 
 
 def _is_here(node: Node, record: Record) -> bool:
@@ -63,33 +132,27 @@ def _is_here(node: Node, record: Record) -> bool:
     return kept or node.layout.folder(record.store_id).exists()
 
 
-def _read_at(known: _Known | None) -> float:
-    return 0.0 if known is None else known.read
+def _urgency(known: _Known) -> tuple[bool, float, int]:
+    """Sort failed stores last, and otherwise by the age of their figures and their last change."""
+    return bool(known.sample.reason), known.read, -max(known.seen[1::2], default=0)
 
 
-def _known(node: Node, record: Record, former: dict[int, _Known], end: float) -> _Known:
-    """What is known of a store now; read again if it has changed and there is time."""
-    status, _ = status_of(node, record)
-    stamp = _stamp(node.layout.file(record.store_id))
-    known = former.get(record.incarnation) or _Known(StoreFigures(record.store_id, status), (), 0.0)
-    if known.stamp != stamp and status is not StoreStatus.STARTING and time.monotonic() < end:
-        try:
-            runtime = node.runtime(record.store_id, 0.0)
-            found = runtime.peek(lambda reader: _read(reader, record.store_id, status))
-            known = _Known(found, stamp, time.monotonic())
-        except PyesdbError:  # the status says why
-            pass
-    same = known.figures
-    if (same.store_id, same.status, same.file_bytes) != (record.store_id, status, sum(stamp[::2])):
-        same = StoreFigures(
-            record.store_id, status, same.events, same.streams, same.bytes, same.position,
-            sum(stamp[::2]), same.subscriptions,
-        )  # fmt: skip
-    return known._replace(figures=same)
+def _is_current(node: Node, known: _Known, *, may_read: bool) -> bool:
+    """Whether a new sample of a store would show nothing new."""
+    if known.sample.reason or _stamp(known.path) != known.seen:
+        return False
+    running = node.running(known.record.store_id)
+    if running is not None and (running.failure or running.applier.newest > known.applied):
+        return False
+    return known.seen == known.stamp or not may_read
 
 
-def _stamp(path: Path) -> tuple[int, ...]:
-    """Size and time of the last change, of the file and of its log."""
+def _applied(node: Node, record: Record) -> int:
+    running = node.running(record.store_id)
+    return 0 if running is None else running.applier.newest
+
+
+def _stamp(path: str) -> Stamp:
     found: list[int] = []
     for name in (path, f"{path}-wal"):
         try:
@@ -101,19 +164,35 @@ def _stamp(path: Path) -> tuple[int, ...]:
     return tuple(found)
 
 
-def _read(reader: Reader, store_id: str, status: StoreStatus) -> StoreFigures:
+def _peek(node: Node, record: Record, status: StoreStatus) -> StoreSample:
+    """Read a store, and close it again if only this read has opened it."""
+    runtime = node.runtime(record.store_id, 0.0)
+    was_open, used = runtime.open, runtime.used
+    try:
+        return runtime.peek(lambda reader: _read(reader, record.store_id, status))
+    finally:
+        if not was_open and runtime.used == used:
+            node.opened.close(runtime)
+
+
+def _read(reader: Reader, store_id: str, status: StoreStatus) -> StoreSample:
     stats = answers.stats(reader)
-    subscriptions = answers.subscriptions(reader, SUBSCRIPTIONS_MAX) if stats.subscriptions else []
-    return StoreFigures(
-        store_id,
-        status,
-        stats.events,
-        stats.streams,
-        stats.bytes,
-        stats.position,
-        0,
-        tuple(
-            SubscriptionFigures(s.name, s.lag, s.in_flight, s.parked, s.consumers)
-            for s in subscriptions
+    with reader.transaction():
+        names = reader.all("subscriptions_after", "", SUBSCRIPTIONS_MAX)
+        states = [subscription_state(reader, name) for name, _ in names]
+        last = reader.all("created_at", stats.position)
+    subscriptions = [
+        SubscriptionFigures(s.name, s.lag, s.in_flight, s.parked, s.consumers)
+        for s in [state.info for state in states]
+    ]
+    counts = stats.events, stats.streams, stats.bytes, stats.position
+    return StoreSample(
+        incarnation=0,
+        figures=StoreFigures(store_id, status, *counts, 0, tuple(subscriptions)),
+        is_read=True,
+        last_event=to_datetime(last[0][1]) if last else None,
+        subscription_count=stats.subscriptions,
+        subscriptions=tuple(
+            SubscriptionSample(s.info.position, s.waiting_since, s.last_reason) for s in states
         ),
     )

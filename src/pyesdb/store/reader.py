@@ -107,6 +107,8 @@ class NameCache:
     def __init__(self) -> None:
         self.streams: dict[int, str] = {}
         self.types: dict[int, str] = {}
+        self.type_counts: dict[int, tuple[int, int, int]] = {}
+        """By type: the events that were scavenged, a position, and the type's events up to it."""
 
     def load(self, reader: Reader, stream_ids: set[int], type_ids: set[int]) -> None:
         """Load the names of these streams and types, and no others: there may be any number.

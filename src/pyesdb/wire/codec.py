@@ -19,6 +19,7 @@ from msgspec.structs import astuple, replace
 
 from pyesdb.config.settings import checked
 from pyesdb.model import administration as a
+from pyesdb.model import browsing, monitoring
 from pyesdb.model import queries as q
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import PyesdbError, RequestError, error_for
@@ -95,6 +96,10 @@ def _events(rows: list[EventRow], origin: Origin) -> list[RecordedEvent]:
 LOCAL = a.BackUpStore, a.RestoreBackup
 """Requests that name a path. Another process must not open that path, so the file itself is
 transferred (`files`)."""
+
+
+DEFINED_IN = q, browsing, a, monitoring
+"""The modules with queries and requests. They must be imported before a decoder is built."""
 
 
 @cache

@@ -35,6 +35,7 @@ from pyesdb.model.administration import (
 )
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
+from pyesdb.model.monitoring import ListSamples, StoreSample
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import (
     CertificateState,
@@ -129,6 +130,12 @@ class Overview:
                     if visible(each.store_id):
                         found.setdefault(each.store_id, each)
         return [found[store_id] for store_id in sorted(found)]
+
+    def samples(self, first_reads_s: float) -> list[StoreSample]:
+        """Return the samples that the reachable other nodes take of their copies."""
+        wanted = ListSamples(first_reads_s)
+        answers = answers_of(self._peers, self._cluster.others, wanted, COPIES_S)
+        return [sample for answer in answers.values() for sample in answer]
 
     def verify(self, node: str, store_id: str, on_progress: OnProgress | None) -> VerifyResult:
         """Verify the file of a store on a node."""

@@ -90,6 +90,8 @@ class Paths:
         if _may_know(identity):
             return answer
         match answer:
+            case str():
+                return self.text(answer, identity)
             case StoreConfig():
                 return replace(answer, data_dir="")
             case StoreInfo():

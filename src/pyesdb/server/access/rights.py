@@ -7,6 +7,7 @@ from typing import Any, NamedTuple, cast
 
 from pyesdb.model import administration as a
 from pyesdb.model import commands as c
+from pyesdb.model import monitoring as m
 from pyesdb.model import queries as q
 from pyesdb.model.access import RIGHTS, Right, matches
 from pyesdb.model.errors import AccessDenied
@@ -100,6 +101,9 @@ def _of_request(request: a.Request[Any]) -> list[Need]:
             | a.ListTrash()
             | a.ListTemplates()
             | a.ListFigures()
+            | m.ListStoreRows()
+            | m.SumUpStores()
+            | m.ListSubscriptionRows()
             | a.ListClients()
             | a.SummarizeCatalog()
             | a.Audit(store_id=None)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from pyesdb.model import administration as a
 from pyesdb.model import limits
 from pyesdb.model.errors import StoreNotFound, StoreRemoved
+from pyesdb.model.monitoring import MeasureServer
 from pyesdb.model.names import SYSTEM
 from pyesdb.node.replicas import copies
 from pyesdb.server.access.audit import Refusals
@@ -20,7 +21,9 @@ from pyesdb.server.calls.shares import THREADS, Shares
 from pyesdb.server.calls.space import Space
 from pyesdb.server.calls.transfers import Transfers
 from pyesdb.server.calls.workers import Workers
+from pyesdb.server.monitoring.load import measure
 from pyesdb.server.monitoring.metrics import Meter
+from pyesdb.server.monitoring.sampler import Sampler
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
@@ -76,6 +79,8 @@ class Shared:
         self._stores: dict[str, EmbeddedStore] = {}
         self._forget_at = FORGET_AT
         self.meter = Meter(self._stores, options.certificate, options.backups)
+        overview = options.overview
+        self.sampler = Sampler(database, self.meter, overview and overview.samples)
         space = Space(
             database.node.layout.base, options.max_transfer_bytes, options.keep_free_bytes
         )
@@ -156,6 +161,8 @@ class Shared:
         """Answer a request about stores, the cluster or this server."""
         if isinstance(request, a.ListClients):
             return self.meter.clients()
+        if isinstance(request, MeasureServer):
+            return measure(self.sampler, request)
         if isinstance(request, a.DescribeServer):
             return replace(self.database.administer(request), certificate=self.meter.certificate())
         overview, recovery = self.options.overview, self.options.recovery
@@ -173,6 +180,7 @@ class Shared:
     def close(self) -> None:
         """Stop the threads once their queries finish, and delete the transfers' files."""
         self.closed = True
+        self.sampler.close()
         self.pool.close()
         self.refusals.close()
         self.transfers.close()

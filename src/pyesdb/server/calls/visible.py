@@ -7,17 +7,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from pyesdb.model import administration as a
+from pyesdb.model import monitoring as m
 from pyesdb.model.access import RIGHTS
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.errors import LimitExceeded, PyesdbError, StoreNotFound, StoreRemoved
 from pyesdb.node.catalog.catalog import PREFIX
 from pyesdb.node.lifecycle import listing
 from pyesdb.server.access.templates import check_template, hidden_templates
+from pyesdb.server.monitoring.lists import Lists
 
 if TYPE_CHECKING:
     from pyesdb.embedded.database import EmbeddedDatabase
@@ -43,6 +46,9 @@ def administer(
     """Answer a request, limited to the stores that the client may see."""
     if isinstance(request, a.ListFigures) and not identity.speaks_for_others:
         return shared.figures(identity.sees)
+    if isinstance(request, (m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows)):
+        hide_paths = partial(shared.paths.answer, identity=identity)
+        return Lists(shared.sampler, identity, hide_paths).answer(request)
     if "admin" in identity.rights:
         return shared.administer(request, told)
     node = shared.database.node

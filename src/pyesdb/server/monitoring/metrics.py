@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Protocol
 
+from pyesdb.model.monitoring import OperationFigures
 from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
 from pyesdb.server.monitoring.spans import record, tracer
 from pyesdb.wire.messages import package_version
@@ -129,6 +130,17 @@ class Meter:
     def clients(self) -> list[ClientFigures]:
         """From any thread: return the connected clients."""
         return [client.figures() for client in list(self.connected)]
+
+    def operations(self) -> list[OperationFigures]:
+        """From any thread: return the calls of each kind, with their durations."""
+        found: list[OperationFigures] = []
+        for name, calls in sorted(self.calls.copy().items()):
+            counts = list(accumulate(self.latency.get(name, ())))
+            if calls.count and counts:
+                bound = (*_BOUNDS, None)[bisect_left(counts, 0.99 * counts[-1])]
+                mean = calls.seconds / calls.count
+                found.append(OperationFigures(name, calls.count, calls.failed, mean, bound))
+        return found
 
     def forget(self, existing: Collection[str]) -> None:
         """Drop the counts of stores that were removed."""

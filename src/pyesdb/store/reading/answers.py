@@ -1,14 +1,16 @@
 """Answers to queries about a store, each read on one connection."""
 
 from collections.abc import Callable
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
+
+from msgspec.structs import asdict
 
 from pyesdb.log.clock import LogClock
 from pyesdb.machine.control import SEALING
 from pyesdb.machine.erased import MARK
 from pyesdb.machine.state import ACTIVE
-from pyesdb.machine.subscriptions import decode_clauses, decode_rules
+from pyesdb.model import browsing as b
 from pyesdb.model import queries as q
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.encoding import decode_json, unless_equal
@@ -16,21 +18,18 @@ from pyesdb.model.errors import (
     NewerFormat,
     SnapshotNotFound,
     StreamNotFound,
-    SubscriptionNotFound,
 )
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.outcomes import Appended, Refused, decode_outcome
 from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, snapshot_of
-from pyesdb.model.selectors import Selector
 from pyesdb.model.states import StreamVersion
 from pyesdb.model.subscriptions import (
-    Kept,
     ParkedEvent,
-    SubscriptionInfo,
-    SubscriptionSettings,
 )
 from pyesdb.model.versions import version_of
 from pyesdb.store.reader import Reader
+from pyesdb.store.reading.browsing import causes, deliveries, lists, previews
+from pyesdb.store.reading.plan import TOP
 from pyesdb.store.reading.poll import events_at, poll
 from pyesdb.store.reading.progress import applied, head, state
 from pyesdb.store.reading.read import (
@@ -41,10 +40,8 @@ from pyesdb.store.reading.read import (
     next_page,
     position_at,
 )
+from pyesdb.store.reading.subscriptions import subscription, subscription_row, subscriptions
 from pyesdb.telemetry.log import logger
-
-_STATES = ("active", "deleted", "tombstoned")
-_TOP = chr(0x10FFFF) * 129  # sorts after every name with the prefix: names have at most 128 of it
 
 
 def answer(store: Source, clock: LogClock, query: q.Query[Any], reader: Reader) -> Any:
@@ -87,7 +84,7 @@ def streams(
     reader: Reader, prefix: str, after: str, limit: int, *, system: bool
 ) -> tuple[list[str], str]:
     """The next names in order of code points, and the name to continue after ("" at the end)."""
-    rows = [row[0] for row in reader.all("streams_listed", after, prefix, prefix + _TOP, limit)]
+    rows = [row[0] for row in reader.all("streams_listed", after, prefix, prefix + TOP, limit)]
     following = rows[-1] if len(rows) == limit else ""
     names = [name for name in rows if system or name[0] != "$" or name == "$events"]
     return names, following
@@ -98,22 +95,10 @@ def stream_info(reader: Reader, stream: str) -> StreamInfo:
     found = reader.all("stream_info", stream) or reader.erased("stream_info", stream)
     if not found:
         raise StreamNotFound(f"there is no stream {stream!r}: check the name")
-    _, state, first, swept, created, touched, age, count, custom, last, updated = found[0]
-    last = swept - 1 if last is None else last
+    custom = found[0][8]
     decoded: dict[str, Any] = decode_json(custom, "custom") if custom else {}
-    return StreamInfo(
-        stream=stream,
-        version=last,
-        first_version=first,
-        state=_STATES[state],  # type: ignore[arg-type]
-        count=last - first + 1,
-        created=to_datetime(created),
-        updated=to_datetime(max(touched, updated or 0)),
-        max_age=None if age is None else timedelta(microseconds=age),
-        max_count=count,
-        custom=decoded,
-        _custom=unless_equal(custom, decoded),
-    )
+    fields = asdict(lists.stream_row(stream, found[0]))
+    return StreamInfo(**fields, custom=decoded, _custom=unless_equal(custom, decoded))
 
 
 def visible_from(reader: Reader, stream: str) -> int:
@@ -223,64 +208,6 @@ def has_retention(reader: Reader) -> bool:
     return bool(reader.all("has_retention")[0][0])
 
 
-def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
-    """A subscription's row; raises SubscriptionNotFound."""
-    rows = reader.all("subscription", name)
-    if not rows:
-        raise SubscriptionNotFound(
-            f"there is no subscription {name!r}: check the name, or create it with "
-            "save_subscription()"
-        )
-    number, clauses, settings, cursor = rows[0]
-    select = Selector(decode_clauses(clauses))
-    return q.SubscriptionRow(number, select, decode_rules(settings), cursor)
-
-
-def subscription(reader: Reader, name: str) -> SubscriptionInfo:
-    """The settings and figures of a subscription; raises SubscriptionNotFound."""
-    with reader.transaction():
-        number, select, kept, cursor = subscription_row(reader, name)
-        in_flight, consumers, due = reader.all("subscription_holders", number)[0]
-        parked = reader.all("subscription_parked", number)[0][0]
-        queued = reader.all("subscription_queued", number)[0][0]
-        if parked and kept.parks_streams:  # later events of the stream wait for the parked one
-            queued -= reader.all("subscription_barred", number)[0][0]
-        last = head(reader)
-    return SubscriptionInfo(
-        name=name,
-        select=select,
-        settings=settings_of(kept),
-        position=cursor,
-        lag=max(0, last - cursor) + queued,
-        in_flight=in_flight,
-        parked=parked,
-        consumers=consumers,
-        oldest_unacked=None if due is None else to_datetime(due - kept.ack_timeout),
-    )
-
-
-def settings_of(kept: Kept) -> SubscriptionSettings:
-    """The settings in effect."""
-    return SubscriptionSettings(
-        max_retries=kept.max_retries,
-        ack_timeout=timedelta(microseconds=kept.ack_timeout).total_seconds(),
-        window=kept.window,
-        order=kept.order,
-        on_poison="park_stream" if kept.parks_streams else "park_event",
-    )
-
-
-def subscriptions(reader: Reader, limit: int | None = None) -> list[SubscriptionInfo]:
-    """All subscriptions by name, or the first ones, without those that are deleted meanwhile."""
-    found: list[SubscriptionInfo] = []
-    for (name,) in reader.all("subscription_names")[:limit]:
-        try:
-            found.append(subscription(reader, name))
-        except SubscriptionNotFound:
-            continue
-    return found
-
-
 def parked_events(
     reader: Reader, store: Source, name: str, after: int, limit: int
 ) -> list[ParkedEvent]:
@@ -295,6 +222,12 @@ def parked_events(
 
 
 _Answer = Callable[[Reader, Source, LogClock, Any], Any]
+
+
+def _browsing(function: Callable[[Reader, Any], Any]) -> _Answer:
+    return lambda reader, _, __, query: function(reader, query)
+
+
 _ANSWERS: dict[type, _Answer] = {
     q.LastVersion: lambda reader, _, __, query: version(reader, query.stream),
     q.Head: lambda reader, _, __, ___: head(reader),
@@ -326,6 +259,17 @@ _ANSWERS: dict[type, _Answer] = {
         reader, store, query.name, query.after, query.limit
     ),
     q.Poll: poll,
+    b.Previews: _browsing(previews.previews),
+    b.PositionsAt: _browsing(previews.positions_at),
+    b.Related: _browsing(causes.related),
+    b.EventTypes: lambda reader, store, _, query: lists.event_types(reader, store.names, query),
+    b.StreamRows: _browsing(lists.stream_rows),
+    b.SnapshotRows: _browsing(lists.snapshot_rows),
+    b.SubscriptionStates: _browsing(deliveries.subscription_states),
+    b.DeliveriesOf: _browsing(deliveries.deliveries_of),
+    b.ParkedGroups: _browsing(deliveries.parked_groups),
+    b.ParkedPositions: _browsing(deliveries.parked_positions),
+    b.ParkedPreviews: _browsing(deliveries.parked_previews),
 }
 """How each query is answered. A table, because `match` asks the metaclass of structs for each case,
 and a short query took a quarter longer."""

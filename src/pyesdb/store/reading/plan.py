@@ -24,7 +24,7 @@ _STREAMS_MAX = 64
 """Streams that are walked one by one; more are a filter of a scan."""
 _NARROW = 1000
 """A tag with fewer events than this is rare."""
-_TOP = chr(0x10FFFF) * 129  # sorts after every name with the prefix: names have at most 128 of it
+TOP = chr(0x10FFFF) * 129  # sorts after every name with the prefix: names have at most 128 of it
 
 
 class Walk:
@@ -133,7 +133,7 @@ class Plan:
             filters.add("and_payload", *field)
         for _, prefix in ranges:
             if prefix:
-                filters.add("and_stream_prefix", prefix, prefix + _TOP)
+                filters.add("and_stream_prefix", prefix, prefix + TOP)
         self._drive(walks, streams, types, filters, few=few and bool(walks))
 
     def _drive(
@@ -243,7 +243,7 @@ def _resolve(
 ) -> tuple[list[int] | None, list[tuple[str, str]]]:
     """The streams with one of the prefixes, if they are few, and the prefixes that stay filters."""
     for index, (pattern, prefix) in enumerate(ranges):
-        top = prefix + _TOP if "*" in pattern else prefix + "\0"
+        top = prefix + TOP if "*" in pattern else prefix + "\0"
         if prefix:
             found = reader.all("streams_matching", prefix, top, _STREAMS_MAX + 1)
             if len(found) <= _STREAMS_MAX:

@@ -10,7 +10,7 @@ Invariants:
 - A read never advances past a page that its caller did not get.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Any, Protocol
 
@@ -561,7 +561,9 @@ class AllRead(Read):
         if self._hide:
             events = [e for e in events if e.stream[0] != "$" or e.stream == "$events"]
         if self._plan is not None and self._plan.residual and self._selector is not None:
-            events = [event for event in events if _matches(self._selector, event)]
+            events = [
+                e for e in events if selects(self._selector, e.stream, e.type, e.tags, e.data)
+            ]
         return events
 
 
@@ -569,14 +571,16 @@ def _position(row: Row) -> int:
     return row[0]
 
 
-def _matches(selector: Selector, event: RecordedEvent) -> bool:
+def selects(selector: Selector, stream: str, type_: str, tags: Iterable[str], data: bytes) -> bool:
+    """Whether a selector matches an event. Data that is not JSON has no fields."""
+
     def document() -> Any:
         try:
-            return decode_json(event.data, "data")
+            return decode_json(data, "data")
         except InvalidEvent:
             return None
 
-    return selector.matches(event.stream, event.type, event.tags, document)
+    return selector.matches(stream, type_, tags, document)
 
 
 def read_of(source: Source, query: q.ReadStream | q.ReadAll) -> StreamRead | AllRead:

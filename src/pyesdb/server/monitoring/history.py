@@ -1,0 +1,168 @@
+"""The recent values of many series, in memory.
+
+A series is sampled at irregular times. Its ring holds its values at multiples of each period's
+step, interpolated between the samples. A series that has never changed needs no ring.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections import OrderedDict
+from collections.abc import Callable, Hashable, Iterable
+from itertools import pairwise
+from math import ceil
+
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.monitoring import Curve, Period
+
+PERIODS: dict[Period, tuple[int, int]] = {"15m": (15, 60), "1h": (60, 60), "24h": (900, 96)}
+"""The seconds of one step, and the number of steps."""
+RINGS_MAX = 10_000
+"""A ring takes about 2 KiB."""
+KEPT_S = 900.0
+"""A ring that changed this recently is not dropped for a new one.
+
+Otherwise each sample would replace all rings when more than RINGS_MAX series keep changing.
+"""
+
+
+def _step_of(time: float, step: int) -> int:
+    """Return the number of the last multiple of `step` before a time."""
+    return ceil(time / step) - 1
+
+
+class _Ring:
+    """The values of one series up to its last change."""
+
+    __slots__ = ("changed", "since", "values")
+
+    def __init__(self, value: float, changed: float, since: float) -> None:
+        self.changed = changed
+        self.since = since
+        """Its values before this time are not known."""
+        self.values = {name: array("d", [value]) * steps for name, (_, steps) in PERIODS.items()}
+
+    def change(self, old: float, new: float, before: float, now: float) -> None:
+        """Record that the series was `old` up to time `before`, and is `new` now."""
+        slope = (new - old) / (now - before)
+        for name, (step, steps) in PERIODS.items():
+            last = _step_of(now, step)
+            count = min(steps, last - _step_of(self.changed, step))
+            if count:
+                times = range((last - count + 1) * step, last * step + 1, step)
+                added = [old + slope * max(0.0, time - before) for time in times]
+                self.values[name] = self.values[name][count:] + array("d", added)
+        self.changed = now
+
+
+class History:
+    """Series that are sampled together. Times are seconds since 1970. It is not thread-safe."""
+
+    def __init__(self, now: float) -> None:
+        self.began = self.now = self._before = now
+        """The times of the first sample, the last one, and the one before it."""
+        self._rings: OrderedDict[Hashable, _Ring] = OrderedDict()
+        """Ordered by their last change."""
+        self._lost_until = now
+        """A series without a ring has been constant since this time."""
+
+    def advance(self, now: float) -> None:
+        """Begin a sample, which must be later than the last one."""
+        self._before, self.now = self.now, now
+
+    def record(self, key: Hashable, old: float, new: float) -> None:
+        """Record the value of a series in this sample. `old` is its value in the last sample."""
+        if old == new or self.now == self._before:
+            return
+        ring = self._rings.get(key)
+        if ring is None:
+            since = min(self._lost_until, self._before)
+            if not self._make_room():
+                self._lost_until = self.now
+                return
+            ring = self._rings[key] = _Ring(old, self._before, since)
+        ring.change(old, new, self._before, self.now)
+        self._rings.move_to_end(key)
+
+    def per_minute(self, growth: float) -> float | None:
+        """Convert the growth since the last sample into a rate."""
+        return growth * 60 / (self.now - self._before) if self.now > self._before else None
+
+    def _make_room(self) -> bool:
+        if len(self._rings) < RINGS_MAX:
+            return True
+        key, oldest = next(iter(self._rings.items()))
+        if oldest.changed > self.now - KEPT_S:
+            return False
+        del self._rings[key]
+        self._lost_until = max(self._lost_until, oldest.changed)
+        return True
+
+    def trace(
+        self,
+        series: Iterable[tuple[Hashable, float]],
+        period: Period,
+        combine: Callable[[Iterable[float]], float] = sum,
+        since: float = 0.0,
+    ) -> Trace:
+        """Combine series over a period. Each is given by its key and its last value."""
+        step, steps = PERIODS[period]
+        last = _step_of(self.now, step)
+        constants: list[float] = [0.0]
+        changing: list[array[float]] = []
+        since = max(since, self.began)
+        for key, value in series:
+            ring = self._rings.get(key)
+            since = max(since, self._lost_until if ring is None else ring.since)
+            unchanged = steps if ring is None else last - _step_of(ring.changed, step)
+            if ring is None or unchanged >= steps:
+                constants.append(value)
+            else:
+                rest = array("d", [value]) * (unchanged + 1)
+                changing.append(ring.values[period][unchanged:] + rest)
+        changing.append(array("d", [combine(constants)]) * (steps + 1))
+        values = [combine(column) for column in zip(*changing, strict=True)]
+        return Trace((last - steps + 1) * step, step, values, since, self.now)
+
+
+class Trace:
+    """The values of a series at the start of a period, and at the end of each of its steps."""
+
+    def __init__(
+        self, start: int, step: int, values: list[float], since: float, now: float
+    ) -> None:
+        self._start, self._step, self._since = start, step, since
+        self.values = values
+        self._times = [min(now, max(since, start + step * n)) for n in range(len(values))]
+        """The time of each value, within the time for which the series is known."""
+
+    @property
+    def growth(self) -> float:
+        """How much the series has grown in the period."""
+        return self.values[-1] - self.values[0]
+
+    def curve(self, values: list[float | None]) -> Curve:
+        """Return a curve over this period."""
+        return Curve(to_datetime(self._start * 1_000_000), self._step, values)
+
+    def levels(self, offset: float = 0.0) -> Curve:
+        """Return the value at the end of each step."""
+        known = enumerate(self.values[1:], 1)
+        start, step = self._start, self._step
+        return self.curve(
+            [v + offset if start + step * n >= self._since else None for n, v in known]
+        )
+
+    def rates(self) -> Curve:
+        """Return the growth per minute during each step."""
+        return self.curve([self._rate(*step) for step in pairwise(range(len(self.values)))])
+
+    def last_rate(self) -> float | None:
+        """Return the growth per minute over the last four steps, and the one in progress."""
+        return self._rate(-6, -1)
+
+    def _rate(self, first: int, last: int) -> float | None:
+        seconds = self._times[last] - self._times[first]
+        if seconds <= 0:
+            return None
+        return max(0.0, self.values[last] - self.values[first]) * 60 / seconds

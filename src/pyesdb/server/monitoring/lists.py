@@ -1,0 +1,295 @@
+"""The lists of stores and of subscriptions, and their totals, from the sampler's table.
+
+Hidden stores are removed first, so they affect neither an answer nor the time that it takes to
+sample stores again.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections import Counter
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from pyesdb.model import monitoring as m
+from pyesdb.model.checks import check_int
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.results import StoreStatus
+from pyesdb.server.monitoring.history import PERIODS
+from pyesdb.server.monitoring.paging import Key, page_of
+from pyesdb.server.monitoring.sampled import NEARLY_FULL, SampledStore, SampledSubscription
+from pyesdb.server.monitoring.sampler import STORE_SERIES, Sampler, now
+
+if TYPE_CHECKING:
+    from pyesdb.server.access.rights import Identity
+    from pyesdb.server.monitoring.history import Trace
+
+ATTENTION_MAX = 20
+"""The most problems that the totals, or a row, describe."""
+WORDS_MAX = 10
+"""The most words of a search. Each is compared with every row."""
+_WORST_FIRST = ("failed", "nodes", "disk", "parked", "limit", "behind")
+_STATUS_ORDER = (StoreStatus.FAILED, StoreStatus.STARTING, StoreStatus.FROZEN, StoreStatus.RUNNING)
+
+_STORE_FIGURE: dict[m.StoreOrder, Callable[[SampledStore], float]] = {
+    "id": lambda _: 0,
+    "status": lambda store: _STATUS_ORDER.index(store.status),
+    "rate": lambda store: store.rate or 0,
+    "events": lambda store: store.sample.figures.events,
+    "streams": lambda store: store.sample.figures.streams,
+    "size": lambda store: store.sample.figures.file_bytes,
+    "lag": lambda store: store.lag_s,
+    "last_event": lambda store: _last_event(store),  # noqa: PLW0108  (defined below)
+}
+_SUBSCRIPTION_FIGURE: dict[m.SubscriptionOrder, Callable[[SampledSubscription], float]] = {
+    "attention": lambda one: _severity(one.attention[0])[0] if one.attention else len(_WORST_FIRST),
+    "store": lambda _: 0,
+    "name": lambda _: 0,
+    "lag": lambda one: one.figures.lag,
+    "lag_s": lambda one: one.lag_s,
+    "in_flight": lambda one: one.figures.in_flight,
+    "parked": lambda one: one.figures.parked,
+}
+
+
+def _last_event(store: SampledStore) -> float:
+    return store.sample.last_event.timestamp() if store.sample.last_event else 0
+
+
+def _severity(problem: m.Attention) -> tuple[int, int, str, str]:
+    return _WORST_FIRST.index(problem.kind), -problem.value, problem.store_id, problem.subscription
+
+
+def _words(search: str) -> list[str]:
+    words = search.casefold().split()
+    check_int(len(words), "the number of words of a search", most=WORDS_MAX)
+    return words
+
+
+def _has_all(words: list[str], *texts: str) -> bool:
+    text = " ".join(texts).casefold()
+    return all(word in text for word in words)
+
+
+class Lists:
+    """Answers one request of a client. `hide_paths` removes the server's paths from a message."""
+
+    def __init__(
+        self, sampler: Sampler, identity: Identity, hide_paths: Callable[[str], str]
+    ) -> None:
+        self._sampler, self._identity, self._hide_paths = sampler, identity, hide_paths
+
+    def answer(self, request: m.ListStoreRows | m.SumUpStores | m.ListSubscriptionRows) -> object:
+        """Answer a request."""
+        match request:
+            case m.ListStoreRows():
+                return self.stores(request)
+            case m.SumUpStores():
+                return self.totals(request)
+            case m.ListSubscriptionRows():
+                return self.subscriptions(request)
+
+    def _visible(self, store_id: str | None = None) -> list[SampledStore]:
+        sees = self._identity.sees
+        if store_id is None:
+            return self._sampler.stores(bool if self._identity.sees_all else sees)
+        return self._sampler.stores(lambda other: other == store_id and sees(other))
+
+    def _worst(self, problems: Iterable[m.Attention]) -> list[m.Attention]:
+        return [
+            replace(one, detail=self._hide_paths(one.detail)) if one.kind == "failed" else one
+            for one in sorted(problems, key=_severity)[:ATTENTION_MAX]
+        ]
+
+    # -- stores
+
+    def stores(self, request: m.ListStoreRows) -> m.StoreList:
+        """Return a page of stores."""
+        sampler, found = self._sampler, self._visible(request.store_id)
+        if request.prefix:
+            found = [store for store in found if store.record.store_id.startswith(request.prefix)]
+        if tags := set(request.tags):
+            found = [store for store in found if tags.issubset(store.settings.get("tags", ()))]
+        if words := _words(request.search):
+            found = [store for store in found if _has_all(words, *_texts(store))]
+        is_fresh = sampler.refresh(found)
+        with sampler.mutex:
+            found = _shown(found, request)
+            figure = _STORE_FIGURE[request.sort]
+            keyed: list[tuple[Key, SampledStore]] = [
+                ((figure(store), store.record.store_id, ""), store) for store in found
+            ]
+        page, following = page_of(keyed, request)
+        if not is_fresh:
+            sampler.refresh(page)
+        with sampler.mutex:
+            rows = [self._store_row(store, request.period) for store in page]
+        return m.StoreList(rows, len(found), following)
+
+    def _store_row(self, store: SampledStore, period: m.Period | None) -> m.StoreRow:
+        record, sample, figures = store.record, store.sample, store.sample.figures
+        return m.StoreRow(
+            store_id=record.store_id,
+            incarnation=record.incarnation,
+            status=store.status,
+            reason=self._hide_paths(sample.reason),
+            description=store.settings.get("description", ""),
+            tags=tuple(store.settings.get("tags", ())),
+            template=record.template,
+            created=to_datetime(record.created),
+            sampled=sample.is_read,
+            events=figures.events,
+            streams=figures.streams,
+            bytes=figures.bytes,
+            file_bytes=figures.file_bytes,
+            position=figures.position,
+            last_event=sample.last_event,
+            rate=store.rate,
+            subscriptions=sample.subscription_count,
+            parked=sum([one.parked for one in figures.subscriptions]),
+            lag_s=store.lag_s,
+            attention=self._worst(store.attention),
+            rates=period and self._trace(store, ("position",), _position(store), period).rates(),
+        )
+
+    def _trace(
+        self, store: SampledStore, key: tuple[object, ...], value: float | None, period: m.Period
+    ) -> Trace:
+        """Return one series of a store. `value` is None if it has no history yet."""
+        since = float("inf") if value is None else store.since
+        series = [((store.record.incarnation, *key), value or 0)]
+        return self._sampler.history.trace(series, period, since=since)
+
+    # -- totals
+
+    def totals(self, request: m.SumUpStores) -> m.Totals:
+        """Return the totals of the visible stores."""
+        sampler, identity, stores = self._sampler, self._identity, self._visible()
+        node = sampler.database.node
+        trashed = sum([identity.sees(record.store_id) for record in node.catalog.trash()])
+        disk_free, problems = self._of_server() if identity.sees_all else (None, [])
+        sampler.refresh(stores)
+        with sampler.mutex:
+            problems += [problem for store in stores for problem in store.attention]
+            rates = [store.rate for store in stores if store.rate is not None]
+            latest = max(stores, key=lambda store: store.lag_s, default=None)
+            return m.Totals(
+                stores=len(stores),
+                statuses=dict(Counter([store.status for store in stores])),
+                trashed=trashed,
+                unsampled=sum([store.is_unsampled for store in stores]),
+                sampled=to_datetime(int(sampler.sampled * 1e6)) if sampler.sampled else None,
+                events=sum([store.sample.figures.events for store in stores]),
+                file_bytes=sum([store.sample.figures.file_bytes for store in stores]),
+                disk_free=disk_free,
+                rate=sum(rates) if rates else None,
+                lag_s=latest.lag_s if latest else 0.0,
+                lag_store=latest.record.store_id if latest and latest.lag_s else "",
+                subscriptions=sum([store.sample.subscription_count for store in stores]),
+                subscriptions_in_trouble=len(
+                    {(one.store_id, one.subscription) for one in problems if one.subscription}
+                ),
+                attention=self._worst(problems),
+                attention_total=len(problems),
+                curves=request.period and self._total_curves(stores, request.period),
+            )
+
+    def _of_server(self) -> tuple[int, list[m.Attention]]:
+        """Return the free bytes of the disk, and the problems that concern all stores."""
+        disk, found = shutil.disk_usage(self._sampler.database.node.base), list[m.Attention]()
+        if disk.free < (1 - NEARLY_FULL) * (disk.used + disk.free):
+            found.append(m.Attention("disk", value=disk.free, limit=disk.total))
+        if unreachable := self._sampler.meter.unheard:
+            found.append(m.Attention("nodes", value=unreachable))
+        return disk.free, found
+
+    def _total_curves(self, stores: list[SampledStore], period: m.Period) -> m.TotalCurves:
+        sampler = self._sampler
+        known = [(one.record.incarnation, one.recorded) for one in stores if one.recorded]
+        traces: list[Trace] = []
+        levels: list[m.Curve] = []
+        for name in STORE_SERIES:
+            if self._identity.sees_all:
+                trace = sampler.overall_trace(name, period)
+            else:
+                series = [((key, name), getattr(figures, name)) for key, figures in known]
+                trace = sampler.history.trace(series, period, since=sampler.known_since)
+            total = sum([getattr(figures, name) for _, figures in known])
+            traces.append(trace)
+            levels.append(trace.levels(total - trace.values[-1]))
+        if self._identity.sees_all:
+            lag = sampler.overall_trace("lag_s", period)
+        else:
+            lags = [
+                ((store.record.incarnation, name, 1), one.lag_s)
+                for store in stores
+                for name, one in store.recorded_subscriptions.items()
+            ]
+            lag = sampler.history.trace(lags, period, max, since=sampler.known_since)
+        appended = round(traces[0].growth)
+        return m.TotalCurves(traces[0].rates(), levels[1], levels[2], lag.levels(), appended)
+
+    # -- subscriptions
+
+    def subscriptions(self, request: m.ListSubscriptionRows) -> m.SubscriptionList:
+        """Return a page of subscriptions."""
+        sampler, stores = self._sampler, self._visible(request.store_id)
+        words, figure = _words(request.search), _SUBSCRIPTION_FIGURE[request.sort]
+        is_fresh = sampler.refresh(stores)
+        keyed: list[tuple[Key, tuple[SampledStore, str]]] = []
+        with sampler.mutex:
+            for store in stores:
+                store_id = store.record.store_id
+                for name, one in store.subscriptions.items():
+                    if (
+                        request.name in (None, name)
+                        and (request.show == "all" or one.attention)
+                        and (not words or _has_all(words, store_id, name))
+                    ):
+                        names = (name, store_id) if request.sort == "name" else (store_id, name)
+                        keyed.append(((figure(one), *names), (store, name)))
+        page, following = page_of(keyed, request)
+        if not is_fresh:
+            sampler.refresh(list({store: None for store, _ in page}))
+        with sampler.mutex:
+            rows = [
+                self._subscription_row(store, name, request.period)
+                for store, name in page
+                if name in store.subscriptions
+            ]
+        return m.SubscriptionList(rows, len(keyed), following)
+
+    def _subscription_row(
+        self, store: SampledStore, name: str, period: m.Period | None
+    ) -> m.SubscriptionListRow:
+        one, recorded = store.subscriptions[name], store.recorded_subscriptions.get(name)
+        curves = [
+            period and self._trace(store, (name, number), value, period).levels()
+            for number, value in enumerate(recorded.gauges() if recorded else [None] * 4)
+        ]
+        figures = one.figures
+        return m.SubscriptionListRow(
+            store.record.store_id, name, one.position, figures.lag, one.lag_s, figures.in_flight,
+            figures.parked, figures.consumers, one.last_reason, one.attention, *curves,
+        )  # fmt: skip
+
+
+def _position(store: SampledStore) -> int | None:
+    return None if store.recorded is None else store.recorded.position
+
+
+def _texts(store: SampledStore) -> tuple[str, ...]:
+    settings = store.settings
+    return store.record.store_id, settings.get("description", ""), *settings.get("tags", ())
+
+
+def _shown(stores: list[SampledStore], request: m.ListStoreRows) -> list[SampledStore]:
+    if request.show == "all":
+        return stores
+    if request.show == "attention":
+        return [store for store in stores if store.attention]
+    step, steps = PERIODS[request.period or "1h"]
+    since, wanted = now() - step * steps, request.show == "active"
+    return [one for one in stores if one.sample.is_read and (_last_event(one) > since) == wanted]

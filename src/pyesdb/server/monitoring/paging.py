@@ -1,0 +1,60 @@
+"""Sorts a list in memory, and returns the page after a key."""
+
+from __future__ import annotations
+
+import heapq
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from operator import itemgetter
+from typing import TYPE_CHECKING, TypeVar
+
+import msgspec
+
+from pyesdb.model.browsing import ROWS_MAX
+from pyesdb.model.checks import check_int
+from pyesdb.model.errors import RequestError
+
+if TYPE_CHECKING:
+    from pyesdb.model.monitoring import ListStoreRows, ListSubscriptionRows
+
+T = TypeVar("T")
+Key = tuple[float, str, str]
+"""The figure to sort by (0 to sort by name), and two names that make the key unique."""
+
+_BY_NAME = ("id", "store", "name")
+_position = msgspec.json.Decoder(tuple[str, bool, Key])
+
+
+def page_of(
+    keyed: list[tuple[Key, T]], request: ListStoreRows | ListSubscriptionRows
+) -> tuple[list[T], str | None]:
+    """Return the items of a page, and the `after` of the next page.
+
+    Items with equal figures are in the order of their names, in both directions.
+    """
+    limit = check_int(request.limit, "limit", least=1, most=ROWS_MAX)
+    reverse = request.descending and request.sort in _BY_NAME
+    if request.descending and not reverse:
+        keyed = [((-key[0], key[1], key[2]), item) for key, item in keyed]
+    if request.after:
+        after = _decode(request)
+        keyed = [pair for pair in keyed if (pair[0] < after if reverse else pair[0] > after)]
+    page = (heapq.nlargest if reverse else heapq.nsmallest)(limit, keyed, key=itemgetter(0))
+    following = None
+    if len(keyed) > limit:
+        encoded = msgspec.json.encode((request.sort, request.descending, page[-1][0]))
+        following = urlsafe_b64encode(encoded).decode().rstrip("=")
+    return [item for _, item in page], following
+
+
+def _decode(request: ListStoreRows | ListSubscriptionRows) -> Key:
+    try:
+        sort, descending, key = _position.decode(urlsafe_b64decode(request.after + "=="))
+    except (msgspec.MsgspecError, ValueError):
+        pass
+    else:
+        if (sort, descending) == (request.sort, request.descending):
+            return key
+    raise RequestError(
+        f"{request.after!r:.60} does not mark a page of this list in this order. Begin with the "
+        "first page."
+    )

@@ -1,0 +1,123 @@
+"""One store as the sampler knows it: its catalog record, its last sample, and its problems."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.monitoring import Attention, StoreSample
+from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from pyesdb.node.catalog.catalog import Record, Template
+
+BEHIND_S = 60.0
+"""A subscription needs attention when an event has waited this long."""
+NEARLY_FULL = 0.9
+"""A limit, or the disk, needs attention when this part of it is used."""
+_LIMITS = {"max_events": "events", "max_bytes": "bytes", "max_streams": "streams"}
+
+
+class SampledSubscription:
+    """A subscription at the time of a sample."""
+
+    __slots__ = ("attention", "figures", "lag_s", "last_reason", "moved", "position")
+
+    def __init__(
+        self, figures: SubscriptionFigures, position: int, lag_s: float, last_reason: str
+    ) -> None:
+        self.figures = figures
+        self.position = position
+        self.lag_s = lag_s
+        self.last_reason = last_reason
+        self.moved: datetime | None = None
+        """When a sample first showed it at this position."""
+        self.attention: list[Attention] = []
+
+    def gauges(self) -> tuple[float, float, float, float]:
+        """Return the values that have a history: lag, lag in seconds, in flight, parked."""
+        return self.figures.lag, self.lag_s, self.figures.in_flight, self.figures.parked
+
+
+class SampledStore:
+    """A store in the sampler's table."""
+
+    __slots__ = (
+        "attention", "lag_s", "rate", "record", "recorded", "recorded_subscriptions", "sample",
+        "settings", "since", "subscriptions", "template",
+    )  # fmt: skip
+
+    def __init__(self, record: Record, template: Template | None) -> None:
+        self.sample = StoreSample(
+            record.incarnation, StoreFigures(record.store_id, StoreStatus.RUNNING)
+        )
+        self.subscriptions: dict[str, SampledSubscription] = {}
+        self.lag_s = 0.0
+        self.attention: list[Attention] = []
+        self.recorded: StoreFigures | None = None
+        """The figures that the history ends with. `sample` may be newer."""
+        self.recorded_subscriptions = self.subscriptions
+        self.since = 0.0
+        """Its history before this time is not known."""
+        self.rate: float | None = None
+        self.describe(record, template)
+
+    def describe(self, record: Record, template: Template | None) -> None:
+        """Take over the store's record in the catalog."""
+        self.record, self.template = record, template
+        self.settings: dict[str, Any] = (
+            record.server | (template.settings if template else {}) | record.settings
+        )
+
+    @property
+    def status(self) -> StoreStatus:
+        """The status. The catalog knows of a creation or a freeze before the next sample does."""
+        if not self.record.ready:
+            return StoreStatus.STARTING
+        if self.sample.reason:
+            return self.sample.figures.status
+        return StoreStatus.FROZEN if self.record.frozen else StoreStatus.RUNNING
+
+    @property
+    def is_unsampled(self) -> bool:
+        """Whether the store still waits for its first read."""
+        return not self.sample.is_read and self.status is not StoreStatus.FAILED
+
+    def update(self, sample: StoreSample, now: float) -> None:
+        """Take over a sample. Lag grows with time, even if the sample has not changed."""
+        if sample is self.sample and not self.lag_s:
+            return
+        self.sample = sample
+        store_id, figures = self.record.store_id, sample.figures
+        attention: list[Attention] = []
+        if figures.status is StoreStatus.FAILED:
+            attention.append(Attention("failed", store_id, detail=sample.reason))
+        for setting, field in _LIMITS.items():
+            limit, value = self.settings.get(setting), getattr(figures, field)
+            if limit and value >= NEARLY_FULL * limit:
+                attention.append(Attention("limit", store_id, "", value, limit, setting))
+        found: dict[str, SampledSubscription] = {}
+        for own, more in zip(figures.subscriptions, sample.subscriptions, strict=True):
+            lag_s = max(0.001, now - more.waiting_since.timestamp()) if more.waiting_since else 0.0
+            one = found[own.name] = SampledSubscription(own, more.position, lag_s, more.last_reason)
+            before = self.subscriptions.get(own.name)
+            is_still = before is not None and before.position == one.position
+            one.moved = before.moved if before and is_still else to_datetime(int(now * 1e6))
+            one.attention = _problems(store_id, one, now)
+            attention += one.attention
+        self.subscriptions, self.attention = found, attention
+        self.lag_s = max([one.lag_s for one in found.values()], default=0.0)
+
+
+def _problems(store_id: str, one: SampledSubscription, now: float) -> list[Attention]:
+    found: list[Attention] = []
+    name = one.figures.name
+    if one.figures.parked:
+        found.append(Attention("parked", store_id, name, one.figures.parked, 0, one.last_reason))
+    if one.lag_s >= BEHIND_S:
+        is_stuck = one.moved is not None and now - one.moved.timestamp() >= BEHIND_S
+        since = one.moved if is_stuck else None
+        found.append(Attention("behind", store_id, name, int(one.lag_s), since=since))
+    return found

@@ -1,0 +1,249 @@
+"""Samples the figures of all stores and of the server on a thread, and records their history.
+
+Invariants:
+- The table of stores follows the catalog at each request, so it never waits for a sample.
+- No store is read while the mutex is held.
+- Sampling takes at most SHARE of a core, unless a client waits for stores that were never read.
+"""
+
+from __future__ import annotations
+
+import math
+import shutil
+import threading
+import time
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
+
+from pyesdb.model.errors import DatabaseClosed, Ended, Forked
+from pyesdb.model.results import StoreFigures
+from pyesdb.server.monitoring.history import History, Trace
+from pyesdb.server.monitoring.sampled import SampledStore
+from pyesdb.telemetry.clock import now_us
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.embedded.database import EmbeddedDatabase
+    from pyesdb.model.monitoring import Period, StoreSample
+    from pyesdb.node.catalog.catalog import Template
+    from pyesdb.server.monitoring.metrics import Meter
+
+EVERY_S, WATCHED_EVERY_S = 15.0, 3.0
+"""The least time between two samples: normally, and for WATCHED_S after a request."""
+WATCHED_S = 30.0
+SHARE, HURRIED_SHARE = 0.02, 0.3
+"""The part of a core that sampling may take: normally, and while a client waits for first reads."""
+FIRST_READS_S, HURRIED_FIRST_READS_S = 0.15, 0.5
+"""How long one sample may spend on stores that were never read. Each of them must be opened."""
+REFRESH_MAX = 100
+REFRESH_CPU_S, REFRESH_S = 0.04, 0.25
+"""A request samples at most this many stores again, for at most this much CPU time and time."""
+
+STORE_SERIES = ("position", "events", "file_bytes")
+"""The fields of `StoreFigures` that have a history. The growth of `position` is the rate."""
+
+OtherNodes = Callable[[float], Iterable["StoreSample"]]
+"""Returns the samples of the other nodes of a cluster. The argument is `first_reads_s`."""
+
+
+class Sampler:
+    """The last sample of each store, and the history. Hold `mutex` to read its attributes."""
+
+    def __init__(
+        self, database: EmbeddedDatabase, meter: Meter, other_nodes: OtherNodes | None = None
+    ) -> None:
+        self.database, self.meter = database, meter
+        self._other_nodes = other_nodes
+        self.mutex = threading.Lock()
+        self.started = now()
+        self.sampled: float | None = None
+        """When the last sample was taken."""
+        self.history = History(self.started)
+        """The series of stores and subscriptions."""
+        self.overall = History(self.started)
+        """The series of the whole server. They are kept apart, so that they are never dropped."""
+        self._last: dict[str, float] = {}
+        """The last value of each overall series."""
+        self._changes = dict.fromkeys(STORE_SERIES, 0.0)
+        """By how much all stores together have changed. A first read is not a change."""
+        self._stores: dict[int, SampledStore] = {}
+        """By incarnation."""
+        self._catalog_position = -1
+        self._asked = -WATCHED_S
+        self._wake = threading.Event()
+        self._closed = False
+        self._thread = threading.Thread(target=self._run, name="pyesdb-sampler", daemon=True)
+        self._thread.start()
+
+    def close(self) -> None:
+        """End the thread. A sample in progress ends when the database is closed."""
+        self._closed = True
+        self._wake.set()
+        self._thread.join(1.0)
+
+    # -- requests
+
+    def stores(self, visible: Callable[[str], bool]) -> list[SampledStore]:
+        """Return the visible stores that exist now. Marks the sampler as watched."""
+        if time.monotonic() - self._asked > WATCHED_S:
+            self._asked = time.monotonic()
+            self._wake.set()
+        self._asked = time.monotonic()
+        with self.mutex:
+            self._follow_catalog()
+            return [store for store in self._stores.values() if visible(store.record.store_id)]
+
+    def refresh(self, stores: list[SampledStore]) -> bool:
+        """Sample a few stores again, so that a page shows the result of the user's last action.
+
+        Returns False, and does nothing, if there are too many.
+        """
+        if len(stores) > REFRESH_MAX:
+            return False
+        cpu_end, end = time.thread_time() + REFRESH_CPU_S, time.monotonic() + REFRESH_S
+        for store in stores:
+            if time.thread_time() > cpu_end or time.monotonic() > end:
+                break
+            sample = self.database.samples.one(self.database.node, store.record)
+            if sample is not None:
+                with self.mutex:
+                    store.update(sample, now())
+        return True
+
+    @property
+    def known_since(self) -> float:
+        """The time at which the history begins; infinite before the first sample."""
+        return math.inf if self.sampled is None else self.history.began
+
+    def overall_trace(self, name: str, period: Period) -> Trace:
+        """Return a series of the whole server."""
+        series = [(name, self._last.get(name, 0.0))]
+        return self.overall.trace(series, period, since=self.known_since)
+
+    def _follow_catalog(self) -> None:
+        catalog = self.database.node.catalog
+        position = catalog.count()[1]
+        if position == self._catalog_position:
+            return
+        templates: dict[str | None, Template | None] = {None: None}
+        found: dict[int, SampledStore] = {}
+        for record in catalog.records().values():
+            if not record.exists:
+                continue
+            if record.template not in templates:
+                templates[record.template] = catalog.template(record.template or "")
+            template = templates[record.template]
+            store = self._stores.pop(record.incarnation, None) or SampledStore(record, template)
+            if store.record is not record or store.template is not template:
+                store.describe(record, template)
+            found[record.incarnation] = store
+        for removed in self._stores.values():
+            if removed.recorded is not None:
+                self._changes["events"] -= removed.recorded.events
+                self._changes["file_bytes"] -= removed.recorded.file_bytes
+        self._stores, self._catalog_position = found, position
+
+    # -- the thread
+
+    def _run(self) -> None:
+        ended, cost_s, has_backlog = time.monotonic(), 0.0, True
+        while not self._closed:
+            is_watched = time.monotonic() - self._asked < WATCHED_S
+            hurries = is_watched and has_backlog
+            left_s = ended + pause_s(cost_s, is_watched=is_watched, hurries=hurries)
+            left_s -= time.monotonic()
+            if left_s > 0:
+                self._wake.wait(left_s)
+                self._wake.clear()
+                continue
+            began = time.thread_time()
+            try:
+                has_backlog = self.sample(HURRIED_FIRST_READS_S if hurries else FIRST_READS_S)
+            except (DatabaseClosed, Ended, Forked):
+                return
+            except Exception as error:  # noqa: BLE001  (the next sample may succeed)
+                has_backlog = False
+                logger.warning("the figures of the stores could not be sampled: %r", error)
+            ended, cost_s = time.monotonic(), time.thread_time() - began
+
+    def sample(self, first_reads_s: float = FIRST_READS_S) -> bool:
+        """Take a sample. Returns True if it read new stores, and others are still unread."""
+        samples = self.database.samples.all(self.database.node, first_reads_s=first_reads_s)
+        found = {sample.incarnation: sample for sample in samples}
+        if self._other_nodes and len(found) < self.database.node.catalog.count()[0]:
+            others = sorted(self._other_nodes(first_reads_s), key=lambda sample: sample.is_read)
+            found = {sample.incarnation: sample for sample in others} | found
+        disk_free = shutil.disk_usage(self.database.node.base).free
+        with self.mutex:
+            self._follow_catalog()
+            self._advance(now())
+            first_reads = 0
+            for incarnation, store in self._stores.items():
+                store.update(found.get(incarnation, store.sample), self.history.now)
+                if store.sample.is_read:
+                    first_reads += store.recorded is None
+                    self._record(store)
+            self._record_overall(disk_free)
+            return first_reads > 0 and any(store.is_unsampled for store in self._stores.values())
+
+    def _advance(self, time_: float) -> None:
+        """Begin a sample. The history begins again if the clock was set back."""
+        if self.sampled is None or time_ < self.sampled - EVERY_S:
+            self.history, self.overall = History(time_), History(time_)
+        else:
+            time_ = max(time_, self.sampled + 0.001)
+            self.history.advance(time_)
+            self.overall.advance(time_)
+        self.sampled = time_
+
+    def _record(self, store: SampledStore) -> None:
+        history, record, new = self.history, store.record, store.sample.figures
+        old = store.recorded or self._baseline(store)
+        if store.recorded is not new or store.rate != 0:
+            for name in STORE_SERIES:
+                history.record((record.incarnation, name), getattr(old, name), getattr(new, name))
+                self._changes[name] += getattr(new, name) - getattr(old, name)
+            series = [((record.incarnation, "position"), new.position)]
+            store.rate = history.trace(series, "15m", since=store.since).last_rate()
+            if store.rate is None and store.recorded is not None:  # it has no ring
+                store.rate = history.per_minute(new.position - old.position)
+        if store.recorded is not None and store.recorded_subscriptions is not store.subscriptions:
+            for name, one in store.subscriptions.items():
+                before = store.recorded_subscriptions.get(name)
+                pairs = zip(before.gauges() if before else (0, 0, 0, 0), one.gauges(), strict=True)
+                for number, pair in enumerate(pairs):
+                    history.record((record.incarnation, name, number), *pair)
+        store.recorded, store.recorded_subscriptions = new, store.subscriptions
+
+    def _baseline(self, store: SampledStore) -> StoreFigures:
+        """Return the figures of a store before its first sample. A new, empty store had none."""
+        record, figures = store.record, store.sample.figures
+        if record.created / 1e6 > self.history.began and not (record.draft or record.recovered):
+            return StoreFigures(record.store_id, figures.status)
+        store.since = self.history.now
+        return figures
+
+    def _record_overall(self, disk_free: int) -> None:
+        calls = list(self.meter.calls.values())
+        values = self._changes | {
+            "lag_s": max([store.lag_s for store in self._stores.values()], default=0.0),
+            "calls": sum([one.count for one in calls]),
+            "failed": sum([one.failed for one in calls]),
+            "seconds": sum([one.seconds for one in calls]),
+            "disk_free": disk_free,
+        }
+        for name, value in values.items():
+            self.overall.record(name, self._last.get(name, value), value)
+        self._last = values
+
+
+def pause_s(cost_s: float, *, is_watched: bool, hurries: bool) -> float:
+    """Return the time between two samples, if the last one took `cost_s` of CPU time."""
+    if hurries:
+        return cost_s / HURRIED_SHARE - cost_s
+    return max(WATCHED_EVERY_S if is_watched else EVERY_S, cost_s / SHARE)
+
+
+def now() -> float:
+    """Return the time in seconds since 1970."""
+    return now_us() / 1e6

@@ -1,0 +1,82 @@
+-- Statements of `store.reading.browsing`. `length` of a blob reads only the header of its row.
+
+-- name: has_system_streams
+SELECT EXISTS (SELECT 1 FROM stream WHERE name >= '$' AND name < '%' AND name <> '$events');
+
+-- name: event_to_match
+SELECT s.name, t.name, e.tags, iif(?2, e.data, x'')
+FROM event e JOIN stream s ON s.id = e.stream JOIN type t ON t.id = e.type WHERE e.position = ?1;
+
+-- name: preview
+SELECT s.name, e.version, t.name, e.type, e.id, e.created, e.time, e.content_type,
+    iif(?2 AND length(e.data), substr(e.data, 1, ?2), x''), length(e.data),
+    iif(?2 AND length(e.metadata), substr(e.metadata, 1, ?2), x''), length(e.metadata), e.tags
+FROM event e JOIN stream s ON s.id = e.stream JOIN type t ON t.id = e.type WHERE e.position = ?1;
+
+-- name: event_ids
+SELECT position, id, metadata FROM event WHERE position = ?;
+
+-- name: ids_backwards
+-- Also returns every 256th position, so that the caller can check its deadline.
+SELECT position, id = ?3 FROM event
+WHERE position >= ?1 AND position < ?2 AND (id = ?3 OR position % 256 = 0) ORDER BY position DESC;
+
+-- name: mentions
+-- Also returns every 256th position and each large event, so that the caller can check its deadline.
+SELECT position, id, metadata FROM event WHERE position > ?1 AND position <= ?2
+    AND (position % 256 = 0 OR (length(metadata) AND (length(data) + length(metadata) > 16384
+        OR instr(metadata, ?3) OR instr(metadata, ?4))))
+ORDER BY position;
+
+-- name: types_from
+SELECT id, name FROM type WHERE name >= ? ORDER BY name LIMIT ?;
+
+-- name: count_of_type
+SELECT count(*) FROM event WHERE type = ? AND position > ? AND position <= ?;
+
+-- name: streams_from
+SELECT s.name, s.state, s.first, s.swept, s.created, s.touched, s.max_age, s.max_count, NULL,
+    e.version, e.created
+FROM stream s LEFT JOIN event e ON e.stream = s.id
+    AND e.version = (SELECT max(version) FROM event WHERE stream = s.id)
+WHERE s.name >= ? AND s.name < ? ORDER BY s.name;
+
+-- name: snapshots_after
+SELECT stream, source, version, created, length(data), length(metadata) FROM snapshot
+WHERE (stream, source, version) > (?, ?, ?) AND stream <= ? ORDER BY stream, source, version;
+
+-- name: subscriptions_after
+SELECT name, length(clauses) FROM subscription WHERE name > ? ORDER BY name LIMIT ?;
+
+-- name: created_from
+SELECT created FROM event WHERE position >= ? ORDER BY position LIMIT 1;
+
+-- name: first_owed
+SELECT (SELECT min(position) FROM delivery INDEXED BY delivery_in_flight
+        WHERE subscription = ?1 AND state = 1),
+    (SELECT min(position) FROM (SELECT position FROM delivery INDEXED BY delivery_due
+        WHERE subscription = ?1 AND state = 0
+            AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1)
+        ORDER BY due, position LIMIT 10000));
+
+-- name: last_parked_reason
+SELECT reason FROM delivery INDEXED BY delivery_parked WHERE subscription = ? AND state = 2
+ORDER BY position DESC LIMIT 1;
+
+-- name: parked_after
+SELECT position, attempt, reason, due FROM delivery INDEXED BY delivery_parked
+WHERE subscription = ?1 AND state = 2 AND position > ?2
+    AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1)
+ORDER BY position;
+
+-- name: deliveries_at
+SELECT d.position, sub.name, d.state, d.attempt, d.reason, d.due, sub.id, d.stream, sub.settings
+FROM subscription sub CROSS JOIN delivery d
+WHERE EXISTS (SELECT 1 FROM delivery WHERE subscription = sub.id AND position BETWEEN ?2 AND ?3)
+    AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || sub.id)
+    AND d.subscription = sub.id AND d.position IN (SELECT value FROM json_each(?1))
+LIMIT 10000;
+
+-- name: count_blocked
+SELECT count(*) FROM (SELECT 1 FROM delivery INDEXED BY delivery_behind
+    WHERE subscription = ? AND stream = ? AND state <> 1 AND state = 3 AND position > ? LIMIT ?);

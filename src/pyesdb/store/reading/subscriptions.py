@@ -1,0 +1,74 @@
+"""The settings and figures of persistent subscriptions."""
+
+from datetime import timedelta
+
+from pyesdb.machine.subscriptions import decode_clauses, decode_rules
+from pyesdb.model import queries as q
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import SubscriptionNotFound
+from pyesdb.model.selectors import Selector
+from pyesdb.model.subscriptions import Kept, SubscriptionInfo, SubscriptionSettings
+from pyesdb.store.reader import Reader
+from pyesdb.store.reading.progress import head
+
+
+def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
+    """A subscription's row; raises SubscriptionNotFound."""
+    rows = reader.all("subscription", name)
+    if not rows:
+        raise SubscriptionNotFound(
+            f"there is no subscription {name!r}: check the name, or create it with "
+            "save_subscription()"
+        )
+    number, clauses, settings, cursor = rows[0]
+    select = Selector(decode_clauses(clauses))
+    return q.SubscriptionRow(number, select, decode_rules(settings), cursor)
+
+
+def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionInfo:
+    """The settings and figures of a subscription. Call it in the transaction that read the row."""
+    number, select, kept, cursor = row
+    in_flight, consumers, due = reader.all("subscription_holders", number)[0]
+    parked = reader.all("subscription_parked", number)[0][0]
+    queued = reader.all("subscription_queued", number)[0][0]
+    if parked and kept.parks_streams:  # later events of the stream wait for the parked one
+        queued -= reader.all("subscription_barred", number)[0][0]
+    return SubscriptionInfo(
+        name=name,
+        select=select,
+        settings=settings_of(kept),
+        position=cursor,
+        lag=max(0, head(reader) - cursor) + queued,
+        in_flight=in_flight,
+        parked=parked,
+        consumers=consumers,
+        oldest_unacked=None if due is None else to_datetime(due - kept.ack_timeout),
+    )
+
+
+def settings_of(kept: Kept) -> SubscriptionSettings:
+    """The settings in effect."""
+    return SubscriptionSettings(
+        max_retries=kept.max_retries,
+        ack_timeout=timedelta(microseconds=kept.ack_timeout).total_seconds(),
+        window=kept.window,
+        order=kept.order,
+        on_poison="park_stream" if kept.parks_streams else "park_event",
+    )
+
+
+def subscription(reader: Reader, name: str) -> SubscriptionInfo:
+    """The settings and figures of a subscription; raises SubscriptionNotFound."""
+    with reader.transaction():
+        return describe(reader, name, subscription_row(reader, name))
+
+
+def subscriptions(reader: Reader) -> list[SubscriptionInfo]:
+    """All subscriptions by name, without those that are deleted meanwhile."""
+    found: list[SubscriptionInfo] = []
+    for (name,) in reader.all("subscription_names"):
+        try:
+            found.append(subscription(reader, name))
+        except SubscriptionNotFound:
+            continue
+    return found
