@@ -72,11 +72,10 @@ def test_strangers_do_not_displace_a_client_with_a_token(shop: Shop) -> None:
     shop.server.listener.strangers_max = 1
     with shop.request("GET /name") as known, ExitStack() as stack:
         assert answer(known) == (b'"app"', False)
-        known.sendall(b"GET")  # so that the connection is not closed as idle
         place = "127.0.0.1", shop.port
         first, *_ = [stack.enter_context(socket.create_connection(place)) for _ in range(3)]
         assert read_to_end(first) == b""
-        known.sendall(head(" /name", shop.token))
+        known.sendall(head("GET /name", shop.token))
         assert answer(known) == (b'"app"', False)
 
 
@@ -113,7 +112,7 @@ def test_slow_headers_end_a_new_connection(shop: Shop, monkeypatch: pytest.Monke
 
 
 def test_slow_headers_end_a_kept_connection(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "CLIENT_READ_MAX_S", 0.05)
+    monkeypatch.setattr(connection, "KEEP_ALIVE_S", 0.05)
     with shop.request("GET /name") as slow:
         answer(slow)
         with suppress(ConnectionError):

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from pyesdb.model import limits
 from pyesdb.server.web.exchange import CONNECTION, PART_BYTES
 
 if TYPE_CHECKING:
@@ -28,6 +27,11 @@ The parser is written in Python, so a large read of tiny headers or chunks would
 """
 HEAD_S = 10.0
 """How long a new connection may take to send the head of its first request."""
+KEEP_ALIVE_S = 75
+"""How long a connection may take to send the head of its next request.
+
+Load balancers often reuse an idle connection for a minute, and fail a request if it closes first.
+"""
 LINGER_S = 1.0
 """How long a client may continue to send after a response that closes its connection."""
 
@@ -119,7 +123,7 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
         if self._is_websocket():
             self._release()
         elif not self._lost.is_set():
-            self._abort_after(limits.CLIENT_READ_MAX_S)
+            self._abort_after(KEEP_ALIVE_S)
 
     def _abort_after(self, delay_s: float) -> None:
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._wire.abort)
