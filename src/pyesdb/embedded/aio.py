@@ -5,17 +5,16 @@ of threads, so that it never blocks the loop. Long work runs on threads of the l
 """
 
 import asyncio
-import threading
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from pyesdb.concurrency.loops import Loop, on_thread
+from pyesdb.concurrency.loops import Cancellable, Loop, on_thread
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.model.administration import Job, Request
-from pyesdb.model.checks import check_progress
 from pyesdb.model.commands import AppendEvents, Command
-from pyesdb.model.errors import DiskFull, PyesdbError, Unavailable
+from pyesdb.model.errors import DiskFull, PyesdbError
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.queries import Query, ReadAll, ReadStream, Sql
@@ -29,29 +28,6 @@ if TYPE_CHECKING:
     from pyesdb.api.typed import Types
 
 T = TypeVar("T")
-
-
-class Cancellable:
-    """A progress function that ends the work when its call was cancelled."""
-
-    def __init__(self, on_progress: "OnProgress | None") -> None:
-        self._on_progress = on_progress
-        self._ended = threading.Event()
-
-    def __call__(self, done: int, total: int) -> None:
-        """Report progress."""
-        self.check()
-        if self._on_progress is not None:
-            self._on_progress(done, total)
-
-    def check(self) -> None:
-        """Raise Unavailable if the call was cancelled."""
-        if self._ended.is_set():
-            raise Unavailable("the call was cancelled: try again")
-
-    def end(self) -> None:
-        """Nobody waits for the work any more."""
-        self._ended.set()
 
 
 class PooledRead:
@@ -137,8 +113,9 @@ class AsyncEmbeddedStore:
     def ask(self, query: Query[T], timeout_s: float | None = None) -> Awaitable[T]:
         """The answer to a query."""
         if query.__class__ is Sql:  # it may take seconds, and cancelling must end it
-            return self._database.on_own_thread(
-                lambda told: cast(T, self._store.sql(cast(Sql, query), timeout_s, told.check)), None
+            return self._database.run_long(
+                lambda report: cast(T, self._store.sql(cast(Sql, query), timeout_s, report.check)),
+                None,
             )
         return self.in_pool(lambda: self._store.ask(query))
 
@@ -152,8 +129,8 @@ class AsyncEmbeddedStore:
 
     def run(self, job: Job[T], on_progress: "OnProgress | None") -> Awaitable[T]:
         """Do long work; `on_progress` is called on another thread."""
-        return self._database.on_own_thread(
-            lambda told: self._store.run(job, told if on_progress else None, told.check),
+        return self._database.run_long(
+            lambda report: self._store.run(job, report if on_progress else None, report.check),
             on_progress,
         )
 
@@ -182,17 +159,12 @@ class AsyncEmbeddedDatabase:
         """Run a blocking function in the node's pool."""
         return await self.loop.run(self._database.node.pool, function)
 
-    async def on_own_thread(
-        self, function: Callable[[Cancellable], T], on_progress: "OnProgress | None"
+    async def run_long(
+        self, work: Callable[[Cancellable], T], on_progress: "OnProgress | None"
     ) -> T:
-        """Run long work outside the pool, where it would keep other calls waiting for minutes."""
+        """Run long work outside the pool; see `Loop.run_long`."""
         self.check()
-        check_progress(on_progress)
-        told = Cancellable(on_progress)
-        try:
-            return await self.loop.run(None, lambda: function(told))
-        finally:
-            told.end()
+        return await self.loop.run_long(work, on_progress)
 
     async def find(
         self, store_id: str, types: "Types | None", timeout_s: float | None
@@ -205,9 +177,7 @@ class AsyncEmbeddedDatabase:
         """The answer to a request about stores; `on_progress` is called on another thread."""
         if not request.LONG:
             return await self.in_pool(lambda: self._database.administer(request))
-        return await self.on_own_thread(
-            lambda told: self._database.administer(request, told), on_progress
-        )
+        return await self.run_long(partial(self._database.administer, request), on_progress)
 
     async def close(self) -> None:
         """Release the node; its last handle closes it."""
