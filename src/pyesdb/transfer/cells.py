@@ -15,7 +15,7 @@ from uuid import UUID
 import msgspec
 
 import pyesdb
-from pyesdb.transfer.export_format import JSON, decode_metadata
+from pyesdb.transfer.export_format import JSON, decode_metadata, is_json_text
 from pyesdb.transfer.times import moment
 
 _decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
@@ -151,15 +151,6 @@ class Cells:
         if is_json_text(data):
             return data, JSON
         return data, "application/xml" if data.lstrip().startswith(b"<") else None
-
-
-def is_json_text(data: bytes) -> bool:
-    """Whether bytes are a JSON text."""
-    try:
-        _any(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return False
-    return True
 
 
 def json_text(text: str, name: str) -> bytes:

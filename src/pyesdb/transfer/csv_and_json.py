@@ -21,7 +21,6 @@ from pyesdb.transfer.cells import (
     Cells,
     NewId,
     Row,
-    is_json_text,
     json_text,
     lowered,
     plain,
@@ -29,6 +28,7 @@ from pyesdb.transfer.cells import (
     unpacked,
 )
 from pyesdb.transfer.errors import InvalidExport
+from pyesdb.transfer.export_format import is_json_text
 from pyesdb.transfer.other_stores import OTHERS, other
 from pyesdb.transfer.reading import COPIED, Lines
 from pyesdb.transfer.repeats import Item, content_of, id_of, name_of, spellings

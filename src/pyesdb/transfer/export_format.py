@@ -132,6 +132,11 @@ def stands_as_json(data: bytes, content_type: str) -> bool:
         return False
     if not data or data[0] == 0x20 or data[-1] == 0x20 or b"\t" in data:
         return False
+    return is_json_text(data)
+
+
+def is_json_text(data: bytes) -> bool:
+    """Whether bytes are a JSON text."""
     try:
         _decode_json(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):

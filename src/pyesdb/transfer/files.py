@@ -4,7 +4,6 @@ Invariant: an incomplete file never has the final name.
 """
 
 import errno
-import fcntl
 import gzip
 import os
 import sys
@@ -18,6 +17,7 @@ from typing import Any, BinaryIO, cast
 
 import pyesdb
 from pyesdb.config.mistyped_addresses import check_local_file
+from pyesdb.sqlite.flushing import flush
 
 Place = str | PathLike[str] | BinaryIO
 _OWN = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
@@ -53,7 +53,7 @@ def writing(target: Place, *, overwrite: bool) -> Generator[BinaryIO]:
             with _packed(file, path) as packed:
                 yield packed
             file.flush()
-            _flush(file.fileno())
+            flush(file.fileno())
         os.replace(part, path)
         _sync_folder(folder)
     except OSError as error:
@@ -108,19 +108,9 @@ def refuse_own(path: str) -> None:
 def _sync_folder(folder: str) -> None:
     handle = os.open(folder, os.O_RDONLY)
     try:
-        _flush(handle)
+        flush(handle)
     finally:
         os.close(handle)
-
-
-def _flush(handle: int) -> None:
-    """Fsync; on macOS the full flush of the drive, where the file system has it."""
-    full: int | None = getattr(fcntl, "F_FULLFSYNC", None)
-    if full is not None:
-        with suppress(OSError):
-            fcntl.fcntl(handle, full)
-            return
-    os.fsync(handle)
 
 
 def _unlink(path: str, writer: int) -> None:
