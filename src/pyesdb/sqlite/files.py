@@ -81,7 +81,7 @@ def _keep_plans(connection: Connection) -> None:
 
 
 @contextmanager
-def _closed_on_error(connection: Connection) -> Generator[None]:
+def closed_on_error(connection: Connection) -> Generator[None]:
     """Close a connection on an error; otherwise a kept traceback would keep the file open."""
     try:
         yield
@@ -106,7 +106,7 @@ def _writer(path: Path, key: Key | None, durability: str) -> Connection:
             connection = Connection(str(path), flags=flags, vfs=VFS, statementcachesize=STATEMENTS)
         else:
             connection = cipher.connect(path, key, flags=flags, statements=STATEMENTS)
-        with _closed_on_error(connection):
+        with closed_on_error(connection):
             if connection.readonly("main"):  # SQLite falls back to this without write permission
                 raise AccessDenied(f"{path} cannot be written: check its owner and mode")
             _persist_wal(connection)
@@ -232,7 +232,7 @@ def _reader(path: Path, key: Key | None, mode: str, *, checked: bool = True) -> 
             )
         else:
             connection = cipher.connect(path, key, flags=flags, uri=mode)
-        with _closed_on_error(connection):
+        with closed_on_error(connection):
             if not read_only:
                 _persist_wal(connection)
             _keep_plans(connection)

@@ -29,11 +29,6 @@ def statement(name: str) -> str:
     return texts()[name]
 
 
-def names() -> list[str]:
-    """The names of all statements."""
-    return list(texts())
-
-
 @lru_cache(maxsize=1024)
 def rows(name: str, count: int) -> str:
     """A statement whose last brackets, a row of values or `IN (?)`, are repeated `count` times."""

@@ -16,7 +16,7 @@ a cluster that are drained, and `$zone-<name>` their zones (`nodes`).
 """
 
 from collections.abc import Callable, Generator, Iterable, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -24,7 +24,7 @@ import msgspec
 
 from pyesdb.model.commands import Condition, append_events, stream_append
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.errors import Corrupt, OutcomeUnknown, StoreNotFound
+from pyesdb.model.errors import Corrupt, OutcomeUnknown, StoreNotFound, WrongExpectedVersion
 from pyesdb.model.events import NewEvent, RecordedEvent, new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import POSITION_MAX
@@ -143,6 +143,9 @@ class Template(msgspec.Struct, frozen=True):
     revision: int
     settings: dict[str, Any]
     removed: bool
+
+
+R = TypeVar("R", Template, TokenRecord, NodeRecord)
 
 
 def store_stream(store_id: str) -> str:
@@ -340,6 +343,23 @@ def append_to_catalog(
     Raises WrongExpectedVersion (another process was faster).
     """
     return append_together(system, [(stream, version, kind, data)])
+
+
+def append_change(
+    system: StoreRuntime,
+    stream: str,
+    read: Callable[[], R | None],
+    change: Callable[[R | None], tuple[str, dict[str, Any]] | None],
+) -> str:
+    """Append the event that `change` returns for a record; return its type, or "" if none.
+
+    If another process was faster, the record is read again.
+    """
+    while event := change(found := read()):
+        with suppress(WrongExpectedVersion):
+            append_to_catalog(system, stream, -1 if found is None else found.version, *event)
+            return event[0]
+    return ""
 
 
 def append_together(

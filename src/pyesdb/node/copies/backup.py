@@ -124,11 +124,8 @@ def snapshot_of(node: Node, store_id: str) -> FileSnapshot:
     moment = FileSnapshot(
         runtime.path, read_only=node.strictly_read_only, keys=node.keys.of(store_id)
     )
-    try:
+    with files.closed_on_error(moment.connection):
         check_identity(moment.identity, runtime)
-    except BaseException:
-        moment.close()
-        raise
     return moment
 
 

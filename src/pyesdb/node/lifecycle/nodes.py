@@ -2,22 +2,19 @@
 
 from pyesdb.model.errors import WrongExpectedVersion
 from pyesdb.node.catalog import nodes as n
-from pyesdb.node.catalog.catalog import append_to_catalog
+from pyesdb.node.catalog.catalog import append_change, append_to_catalog
 from pyesdb.node.context import Context
 
 
 def set_drained(node: Context, name: str, *, drained: bool) -> None:
     """Record whether the node `name` is to give its stores to the others."""
-    while True:
-        found = node.catalog.nodes().get(name)
+
+    def change(found: n.NodeRecord | None) -> tuple[str, dict[str, object]] | None:
         if (found is not None and found.drained) == drained:
-            return
-        version, kind = -1 if found is None else found.version, n.DRAINED if drained else n.RETURNED
-        try:
-            append_to_catalog(node.system, n.PREFIX + name, version, kind, {})
-        except WrongExpectedVersion:
-            continue
-        return
+            return None
+        return n.DRAINED if drained else n.RETURNED, {}
+
+    append_change(node.system, n.PREFIX + name, lambda: node.catalog.nodes().get(name), change)
 
 
 def set_zone(node: Context, name: str, zone: str) -> None:

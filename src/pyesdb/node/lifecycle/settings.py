@@ -179,15 +179,6 @@ def _change_template(
     change: Callable[[c.Template | None], tuple[str, dict[str, Any]] | None],
 ) -> None:
     """Append the event that `change` returns for the template."""
-    while True:
-        found = node.catalog.template(name)
-        event = change(found)
-        if event is None:
-            return
-        version = -1 if found is None else found.version
-        try:
-            c.append_to_catalog(node.system, c.template_stream(name), version, *event)
-        except WrongExpectedVersion:
-            continue
-        reconcile.hook(f"noted {event[0]}")
-        return
+    stream = c.template_stream(name)
+    if kind := c.append_change(node.system, stream, lambda: node.catalog.template(name), change):
+        reconcile.hook(f"noted {kind}")

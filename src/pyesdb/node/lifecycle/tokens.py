@@ -7,9 +7,9 @@ from pyesdb.model import administration as a
 from pyesdb.model.access import AccessToken, check_grant, check_token_name
 from pyesdb.model.catalog_summary import TokenDigest
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.errors import ConflictError, NotFound, RequestError, WrongExpectedVersion
+from pyesdb.model.errors import ConflictError, NotFound, RequestError
 from pyesdb.node.catalog import tokens as t
-from pyesdb.node.catalog.catalog import append_to_catalog
+from pyesdb.node.catalog.catalog import append_change
 from pyesdb.node.node import Node
 
 _DIGEST_BYTES = 32
@@ -95,14 +95,4 @@ def _change(
     """Append the event that `change` returns for the token."""
     node.writable()
     check_token_name(name)
-    while True:
-        found = node.catalog.token(name)
-        event = change(found)
-        if event is None:
-            return
-        version = -1 if found is None else found.version
-        try:
-            append_to_catalog(node.system, t.token_stream(name), version, *event)
-        except WrongExpectedVersion:
-            continue
-        return
+    append_change(node.system, t.token_stream(name), lambda: node.catalog.token(name), change)

@@ -21,6 +21,7 @@ from pyesdb.model.results import VerifyResult
 from pyesdb.sqlite import files, pages, tail
 from pyesdb.sqlite.cipher import Keys
 from pyesdb.sqlite.errors import FAILURES, translate
+from pyesdb.sqlite.files import closed_on_error
 from pyesdb.sqlite.forking import yield_to_fork
 from pyesdb.store.checking.events import EventCheck, Tally, array_bytes
 from pyesdb.store.checking.problems import COUNTERS, IDENTITY, KEPT, RESTORE, Findings
@@ -58,11 +59,8 @@ def verify_file(
 def _open_checked(path: Path, keys: Keys | None) -> Reader:
     """A connection; raises Corrupt if the log has commits that it cannot read."""
     reader = Reader(path, read_only=False, keys=keys)
-    try:
+    with closed_on_error(reader.connection):
         tail.check(reader.connection, path)
-    except BaseException:
-        reader.connection.close()
-        raise
     return reader
 
 
