@@ -80,7 +80,7 @@ class FileSnapshot:
 
     def _copy(self, target: files.Connection) -> Steps:
         page = self.connection.pragma("page_size")
-        with target.backup("main", self.connection, "main") as copying:
+        with closing(target.backup("main", self.connection, "main")) as copying:
             while not copying.done:
                 copying.step(STEP_PAGES)
                 total = copying.page_count
@@ -159,7 +159,7 @@ def compact(connection: files.Connection, path: Path, *, encrypted: bool) -> Non
     with (
         closing(files.open_raw(dense)) as source,
         closing(_new(path, None)) as target,
-        target.backup("main", source, "main") as copying,
+        closing(target.backup("main", source, "main")) as copying,
     ):
         copying.step()
     discard(dense)

@@ -88,7 +88,7 @@ class Compacting:
                 with (
                     closing(self._open_copy(aside)) as source,
                     in_sqlite(),  # a child that was forked between two steps could not open it
-                    connection.backup("main", source, "main") as copying,
+                    closing(connection.backup("main", source, "main")) as copying,
                 ):
                     while not copying.done:
                         copying.step(STEP_PAGES)

@@ -98,15 +98,8 @@ class Copying:
             if pages >= 0 or self._copy.done:
                 return self._copy.done
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
-    ) -> None:
+    def close(self) -> None:
+        """End the backup."""
         with in_sqlite():
             self._copy.finish()
 

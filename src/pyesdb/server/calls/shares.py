@@ -15,13 +15,14 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited, Unavailable
 
 if TYPE_CHECKING:
     from pyesdb.server.access.rights import Identity
+    from pyesdb.server.calls.workers import Workers
 
 THREADS = 8
 """The size of the thread pool, for all tokens."""
@@ -73,14 +74,6 @@ It polls because a notification would slow every small call.
 """
 
 Work = Callable[[], None]
-
-
-class Pool(Protocol):
-    """A thread pool."""
-
-    def submit(self, work: Work, /) -> object:
-        """Run work on a thread. Raises RuntimeError if no thread can be started."""
-        ...
 
 
 class _Line:
@@ -168,7 +161,7 @@ class Share:
     """Tracks and limits the resource use of one token."""
 
     def __init__(
-        self, pool: Pool, recent: Recent, start_sql: Callable[[Work], object] | None = None
+        self, pool: Workers, recent: Recent, start_sql: Callable[[Work], object] | None = None
     ) -> None:
         self._recent = recent
         self.queries = _Line(self._queries_at_once, pool.submit)
@@ -294,7 +287,7 @@ def _on_thread(work: Work) -> None:
 class Shares:
     """The shares of all tokens."""
 
-    def __init__(self, pool: Pool, connections_max: int) -> None:
+    def __init__(self, pool: Workers, connections_max: int) -> None:
         self._pool = pool
         self._recent = Recent()
         self._sql = _Line(lambda: limits.SQL_PROCESSES_MAX, _on_thread)
