@@ -1,5 +1,6 @@
 """Output of the demo: each step with its figure and its call, or as a line of JSON."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Self
 
@@ -35,6 +36,14 @@ class Reporter:
             click.echo(text)
         else:
             self._console.print(text, style=style, markup=False, soft_wrap=True)
+
+    def steps(self, outcomes: Iterable[Step]) -> int:
+        """Print each step when it is done. Return how many found a mismatch."""
+        wrong = 0
+        for number, outcome in enumerate(outcomes, start=1):
+            self.step(number, outcome)
+            wrong += bool(outcome.wrong)
+        return wrong
 
     def step(self, number: int, step: Step) -> None:
         """Print a finished step."""

@@ -52,19 +52,10 @@ def tell(path: Path | None, *, year: bool, keep: bool, cluster: bool) -> int:
         reporter.say(f"in {data}{', again' if again else ''}")
         airlines = {code: code for code in expected.types} | source.airlines()
         run = Run(db, data, chosen, expected, airlines, reporter, Path(scratch), again)
-        wrong = _run(run)
+        wrong = reporter.steps(step(run) for step in STEPS)
     kept = data if settings.data or keep else None
     _end(reporter, watch.seconds, wrong, kept)
     return exits.FAILED if wrong else exits.OK
-
-
-def _run(run: Run) -> int:
-    wrong = 0
-    for number, step in enumerate(STEPS, start=1):
-        outcome = step(run)
-        run.reporter.step(number, outcome)
-        wrong += bool(outcome.wrong)
-    return wrong
 
 
 def _end(reporter: Reporter, seconds: float, wrong: int, kept: Path | None) -> None:

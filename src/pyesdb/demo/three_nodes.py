@@ -6,7 +6,7 @@ which the loaders are connected. It loses its log server, too, like a machine wi
 
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -86,7 +86,7 @@ def tell(path: Path | None, *, year: bool, keep: bool) -> int:
                 again = claim(db, chosen)
                 airlines = {code: code for code in expected.types} | source.airlines()
                 run = Run(db, data, chosen, expected, airlines, reporter, data, again)
-                wrong = _run(run, cluster, seconds)
+                wrong = reporter.steps(_steps(run, cluster, seconds))
         finally:
             cluster.stop()
     kept = data if settings.data or keep else None
@@ -94,19 +94,11 @@ def tell(path: Path | None, *, year: bool, keep: bool) -> int:
     return exits.FAILED if wrong else exits.OK
 
 
-def _run(run: Run, cluster: LocalCluster, seconds: float) -> int:
-    steps: tuple[Callable[[], Step], ...] = (
-        lambda: _create_stores(run, cluster, seconds),
-        lambda: _load(run, cluster),
-        lambda: _compare(run, cluster),
-        lambda: _count(run, cluster),
-    )
-    wrong = 0
-    for number, step in enumerate(steps, start=1):
-        outcome = step()
-        run.reporter.step(number, outcome)
-        wrong += bool(outcome.wrong)
-    return wrong
+def _steps(run: Run, cluster: LocalCluster, seconds: float) -> Iterator[Step]:
+    yield _create_stores(run, cluster, seconds)
+    yield _load(run, cluster)
+    yield _compare(run, cluster)
+    yield _count(run, cluster)
 
 
 def _create_stores(run: Run, cluster: LocalCluster, seconds: float) -> Step:
