@@ -100,9 +100,9 @@ def back_up(
     def written(done: int, size: int) -> None:
         nonlocal total
         total = size
-        told(done // 2)
+        report(done // 2)
 
-    def told(done: int) -> None:
+    def report(done: int) -> None:
         if on_progress is not None:
             on_progress(done, total)
 
@@ -111,7 +111,9 @@ def back_up(
     try:
         info = ask(files.WriteBackup(transfer, wanted.store_id, str(target)), written)
         total = total or info.bytes
-        _fetch(begin, transfer, info, part, lambda n: told((total + total * n // info.bytes) // 2))
+        _fetch(
+            begin, transfer, info, part, lambda n: report((total + total * n // info.bytes) // 2)
+        )
         new_file.put(part, target)
     finally:
         with typed_errors(target):
@@ -121,7 +123,7 @@ def back_up(
 
 
 def _fetch(
-    begin: Begin, transfer: bytes, info: BackupInfo, part: Path, told: Callable[[int], None]
+    begin: Begin, transfer: bytes, info: BackupInfo, part: Path, report: Callable[[int], None]
 ) -> None:
     """Download the server's file, verify it, and make it durable."""
     hashed, done = sha256(), 0
@@ -135,7 +137,7 @@ def _fetch(
                 file.write(data)
             hashed.update(data)
             done += len(data)
-            told(done)
+            report(done)
         with typed_errors(part):
             file.flush()
             flush(file.fileno())
@@ -150,7 +152,7 @@ def restore(ask: Ask, begin: Begin, wanted: RestoreBackup, on_progress: OnProgre
     if wanted.as_ is not None:
         check_store_id(wanted.as_)
 
-    def told(done: int) -> None:
+    def report(done: int) -> None:
         if on_progress is not None:
             on_progress(done, 2 * manifest.bytes)
 
@@ -162,9 +164,9 @@ def restore(ask: Ask, begin: Begin, wanted: RestoreBackup, on_progress: OnProgre
             size = os.fstat(file.fileno()).st_size
             parts = (files.SendPart(transfer, part, size) for part in _parts(file, source))
             for done in _answers(begin, parts):
-                told(manifest.bytes * done // max(size, done))
+                report(manifest.bytes * done // max(size, done))
         restored = files.RestoreSent(transfer, wanted.as_, str(source))
-        return ask(restored, lambda done, _: told(manifest.bytes + done // 2))
+        return ask(restored, lambda done, _: report(manifest.bytes + done // 2))
     finally:
         _end(ask, transfer)
 

@@ -43,7 +43,7 @@ class AwaitedAnswer:
         self.over = True
         self._waiter.wake()
 
-    def told(self, done: int, total: int) -> None:
+    def progressed(self, done: int, total: int) -> None:
         """Record a progress report. Called on the link's thread."""
         self._steps.append((done, total))
         self._waiter.wake()
@@ -92,9 +92,9 @@ def call(
                 raise late(sent)
             sent = sent._replace(timeout_s=max(left, _BRIEF_S))
     reply = AwaitedAnswer()
-    told = reply.told if on_progress else None
+    report = reply.progressed if on_progress else None
     if ahead is None:
-        cancel = connection.call(sent, reply.done, told, again=again)
+        cancel = connection.call(sent, reply.done, report, again=again)
     else:
         cancel = ahead.call(sent, reply.done)
     try:

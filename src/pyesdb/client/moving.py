@@ -35,7 +35,7 @@ class Moving:
         self._calls = calls
         self._is_home = False
         """Whether the link returns to its first host, because that host is some store's home."""
-        self._unheard = 0
+        self._unreachable = 0
         self._tasks: set[asyncio.Task[None]] = set()
         self._transfers: list[None] = []
         """One item for each backup that is being transferred."""
@@ -53,12 +53,12 @@ class Moving:
         if self._reconnector.task is None:
             self._reconnector.start_further()
         elif self._reconnector.socket is not None:
-            self.note_unheard(self._unheard)
+            self.note_unreachable(self._unreachable)
 
-    def note_unheard(self, count: int) -> None:
+    def note_unreachable(self, count: int) -> None:
         """Record how many nodes the current node cannot reach, and probe for a better node."""
         self.stop()
-        self._unheard = count
+        self._unreachable = count
         hosts, place = self._reconnector.address.hosts, self._reconnector.place
         if count and (others := [one for one in hosts if one != place]):
             self._begin(self._search(count, others))
@@ -70,26 +70,26 @@ class Moving:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _go_home(self, unheard: int, home: Place) -> None:
+    async def _go_home(self, unreachable: int, home: Place) -> None:
         was_well = False
         while True:
             await asyncio.sleep(HOME_S)
             found = await self._welcome_of(home)
-            is_well = found is not None and found.unheard <= unheard
+            is_well = found is not None and found.unheard <= unreachable
             # a request in flight would be executed twice
             is_held = self._transfers or self._calls.kinds_in_flight() & {"job", "request"}
             if was_well and is_well and not is_held and self._reconnector.switch_to(home):
                 return
             was_well = is_well
 
-    async def _search(self, unheard: int, others: Sequence[Place]) -> None:
+    async def _search(self, unreachable: int, others: Sequence[Place]) -> None:
         pause = PAUSE_S
         while True:
             await asyncio.sleep(pause)
             pause = min(PAUSE_MAX_S, 2 * pause)
             for place in others:
                 other = await self._welcome_of(place)
-                if other and other.unheard < unheard and self._go_to(place):
+                if other and other.unheard < unreachable and self._go_to(place):
                     return
 
     def _go_to(self, place: Place) -> bool:

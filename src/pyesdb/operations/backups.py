@@ -38,7 +38,7 @@ class BackedUp:
 
 
 def newest_backups(directory: str | PathLike[str]) -> dict[str, Path]:
-    """The newest backup of each store below a directory, by id, except those of erased stores."""
+    """The newest backup of each store below a directory, by id. Erased stores are omitted."""
     found = {store_id: backups_in(directory, store_id) for store_id in ids_in(directory)}
     newest = {store_id: paths[-1] for store_id, paths in found.items() if paths}
     return {id_: path for id_, path in newest.items() if not erased_backups.is_erased(path)}

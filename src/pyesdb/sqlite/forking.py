@@ -65,7 +65,7 @@ _noticing = new_rlock()
 opened: WeakConnections[Inherited] = WeakConnections()
 """The connections of this process."""
 _below: set[apsw.VFSFile] = set()
-_told: list[Callable[[Forked], None]] = []
+_child_callbacks: list[Callable[[Forked], None]] = []
 _wanted: float | None = None
 """When a thread began to wait for its fork (monotonic seconds); None: no fork waits."""
 _beginning = False
@@ -134,7 +134,7 @@ def in_child(function: Callable[[Forked], None]) -> None:
 
     Its argument is the error that inherited handles raise from then on.
     """
-    _told.append(function)
+    _child_callbacks.append(function)
 
 
 # -- in the parent
@@ -262,7 +262,7 @@ def _begin(why: str, error: Forked) -> None:
         _refusal = f"this process cannot open a database: {why}"
     _locks, _here = set[threading.RLock](), threading.local()
     _joining, _forking, _wanted = new_rlock(), new_rlock(), None
-    for function in _told:
+    for function in _child_callbacks:
         function(error)
     for connection in opened:
         _inherited = True

@@ -53,7 +53,7 @@ def test_every_metric_exists(tmp_path: Path) -> None:
         application.service.shared.find("default")
         meter.count("append", "default", 0.1, "disk_full")
         meter.backups = {"default": 1.0}
-        meter.unheard = 0  # as on a node of a cluster
+        meter.unreachable = 0  # as on a node of a cluster
         meter.certificate = lambda: CertificateState(datetime(2100, 1, 1, tzinfo=UTC))
         _, answer = asyncio.run(get(application, "/metrics"))
         application.close()

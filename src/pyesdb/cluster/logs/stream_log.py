@@ -92,7 +92,7 @@ class StreamLog:
         """
         self._compared = False
         """Whether the stream was verified to match the entries that this node has applied."""
-        self._tell = False
+        self._must_notify = False
         """Whether `deliver` must be called although there is no new entry."""
         self._delivering = False
         self._deliverer = 0
@@ -157,23 +157,23 @@ class StreamLog:
             if state is not None and state.last >= applied:
                 break
             if state is not None and state.last_time > clock:
-                self._stand(State.DIVERGED, _other(self.stream, state.last))
+                self._set_state(State.DIVERGED, _other(self.stream, state.last))
                 return
             if state is None or not state.has_leader:
                 end = time.monotonic() + _OLD_ANSWERS_S
             elif time.monotonic() > end:
-                self._stand(State.SHORT, _lost(self.stream, applied, state.last))
+                self._set_state(State.SHORT, _lost(self.stream, applied, state.last))
             await asyncio.sleep(pause)
             pause = min(_AGAIN_MAX_S, 2 * pause)
         self._last = max(self._last, state.last)
         if state.first > applied + 1:
-            self._stand(State.BEHIND)
+            self._set_state(State.BEHIND)
             return
         if 0 < state.first <= applied and not await self._has(applied, clock):
-            self._stand(State.DIVERGED, _other(self.stream, applied))
+            self._set_state(State.DIVERGED, _other(self.stream, applied))
             return
         self._compared = True
-        self._stand(State.OPEN)
+        self._set_state(State.OPEN)
         self._advance()
         await self._read()
 
@@ -183,9 +183,9 @@ class StreamLog:
             found = await self._info()
         except c.StreamError as error:
             if error.number == c.NO_STREAM:
-                self._stand(State.GONE)
+                self._set_state(State.GONE)
         except Unavailable:
-            self._stand(State.NO_LEADER)
+            self._set_state(State.NO_LEADER)
         else:
             state = found["state"]
             last_time = c.microseconds(state["last_ts"]) if state.get("messages") else 0
@@ -285,7 +285,7 @@ class StreamLog:
             if error.number != c.NO_MESSAGE:
                 return True
             logger.error("the log %s has lost entry %d", self.stream, self._next)
-            self._stand(State.BEHIND)  # another node may have applied it
+            self._set_state(State.BEHIND)  # another node may have applied it
             return False
         except Unavailable:
             return True
@@ -298,9 +298,9 @@ class StreamLog:
     def _call(self) -> None:
         """Deliver the ready entries on a pool thread, unless a delivery is in progress."""
         deliver = self._deliver
-        if self._delivering or deliver is None or not (self._ready or self._tell):
+        if self._delivering or deliver is None or not (self._ready or self._must_notify):
             return
-        found, self._ready, self._tell = self._ready, [], False
+        found, self._ready, self._must_notify = self._ready, [], False
         self._delivering = True
         self._idle.clear()
         try:
@@ -360,7 +360,7 @@ class StreamLog:
         refuses = self.standing.state in (State.NO_LEADER, State.FULL)
         if refuses and self._compared and all(task.done() for task in self._sending.values()):
             self._full_refusals = 0
-            self._stand(State.OPEN)
+            self._set_state(State.OPEN)
 
     def out_of_space(self) -> None:
         """Record that too many of the stream's servers are full.
@@ -368,7 +368,7 @@ class StreamLog:
         Full servers elect no leader, so no leader can report this state.
         """
         self._full_refusals = _FULL_REFUSALS
-        self._stand_refused()
+        self._set_refused()
 
     def elected(self) -> None:
         """Resend the batches in flight to the new leader. The old leader drops them silently."""
@@ -387,12 +387,12 @@ class StreamLog:
                 answer = await self._connection.request(self._subject, body, _ACKNOWLEDGED_S)
                 found = msgspec.json.decode(answer)
             except LeaderUnavailable:
-                self._stand_refused()
+                self._set_refused()
             except Unavailable as error:  # the batch may be stored, but resending is harmless
                 logger.debug("%s: %s", self.stream, error)
             else:
                 if "error" not in found:
-                    self._stand(State.OPEN)
+                    self._set_state(State.OPEN)
                     await asyncio.sleep(_LATE_S)
                     self.seen(found["seq"])
                     return
@@ -400,7 +400,7 @@ class StreamLog:
             await asyncio.sleep(pause)
             pause = min(_AGAIN_MAX_S, 2 * pause)
         self._sending.pop(batch, None)
-        self._tell = True
+        self._must_notify = True
         self._call()
 
     async def _check_replicas(self) -> None:
@@ -423,16 +423,16 @@ class StreamLog:
             self._full_refusals += 1
         else:
             logger.warning("the log %s refuses entries: %s", self.stream, error.get("description"))
-        self._stand_refused()
+        self._set_refused()
 
-    def _stand_refused(self) -> None:
+    def _set_refused(self) -> None:
         """Update the state after a refused batch.
 
         A full log loses its leader after each refusal, but its state must remain FULL.
         """
-        self._stand(State.FULL if self._full_refusals >= _FULL_REFUSALS else State.NO_LEADER)
+        self._set_state(State.FULL if self._full_refusals >= _FULL_REFUSALS else State.NO_LEADER)
 
-    def _stand(self, state: State, error: PyesdbError | None = None) -> None:
+    def _set_state(self, state: State, error: PyesdbError | None = None) -> None:
         """Change the state of the log, and notify the store.
 
         An error or a mismatch with the log (`_MISFITS`) persists until a comparison succeeds.
@@ -443,7 +443,7 @@ class StreamLog:
                 state = known
         if (state, error) != (self.standing.state, self.standing.error):
             self.standing = Standing(state, time.monotonic(), error)
-            self._tell = True
+            self._must_notify = True
             self._call()
 
     def _fail(self, error: PyesdbError, state: State = State.OPEN) -> None:
@@ -452,7 +452,7 @@ class StreamLog:
         self._ready = []
         if self._reading is not None:
             self._reading.cancel()
-        self._stand(state, error)
+        self._set_state(state, error)
 
     def _close(self) -> None:
         self._closed, self._deliver = True, None  # `_start` may have run since `close`

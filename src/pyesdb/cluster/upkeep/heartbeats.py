@@ -37,7 +37,7 @@ class Heartbeats:
         self._connection = connection
         self._own = cluster.node.encode()
         self._missed = {member.name.encode(): MISSED_MAX + 1 for member in cluster.members}
-        self._tell: Callable[[int], None] = lambda _: None
+        self._notify: Callable[[int], None] = lambda _: None
         self.is_clock_wrong = False
         """True if clients should prefer other nodes. A change is reported with the next
         heartbeat."""
@@ -47,14 +47,14 @@ class Heartbeats:
         self._connection.call(self._connection.subscribe(_SUBJECT, self._heard), API_S)
         self._connection.start(self._beat())
 
-    def report_to(self, tell: Callable[[int], None]) -> None:
-        """Call `tell` with the number of unreachable nodes, now and at each heartbeat."""
-        self._tell = tell
+    def report_to(self, notify: Callable[[int], None]) -> None:
+        """Call `notify` with the number of unreachable nodes, now and at each heartbeat."""
+        self._notify = notify
         self._connection.soon(self._report)
 
     def _report(self) -> None:
-        unheard = sum(missed > MISSED_MAX for missed in self._missed.values())
-        self._tell(unheard + self.is_clock_wrong)
+        unreachable = sum(missed > MISSED_MAX for missed in self._missed.values())
+        self._notify(unreachable + self.is_clock_wrong)
 
     async def _heard(self, message: Msg) -> None:
         if message.data in self._missed:

@@ -27,7 +27,7 @@ class Zones:
         self._cluster = cluster
         self._placement = placement
         self._node = node
-        self._said: tuple[str, ...] = ()
+        self._logged: tuple[str, ...] = ()
 
     def record(self) -> None:
         """Record this node's zone in the catalog if it has changed. This requires a majority."""
@@ -44,6 +44,6 @@ class Zones:
         self.record()
         warnings = self._placement.warnings()
         for warning in warnings:
-            if warning not in self._said:
+            if warning not in self._logged:
                 logger.warning("%s", warning)
-        self._said = warnings
+        self._logged = warnings

@@ -184,7 +184,7 @@ class Caller:
             limits.CLIENT_BYTES_MAX,
             shared=shared.database.node.replication is not None,
             caller=identity.name if identity.is_forwarded else "",
-            unheard=shared.meter.unheard or 0,
+            unheard=shared.meter.unreachable or 0,
         )
 
     def figures(self) -> ClientFigures:

@@ -128,7 +128,7 @@ class Service:
 
     def report_unreachable(self, count: int) -> None:
         """From any thread: notify clients of the number of nodes that this node cannot reach."""
-        before, self.shared.meter.unheard = self.shared.meter.unheard or 0, count
+        before, self.shared.meter.unreachable = self.shared.meter.unreachable or 0, count
         if count != before:
             for caller in list(self.callers):
                 caller.client.post(caller.observer.cluster_changed)

@@ -201,7 +201,7 @@ class Lists:
         disk, found = shutil.disk_usage(self._sampler.database.node.base), list[m.Attention]()
         if disk.free < (1 - NEARLY_FULL) * (disk.used + disk.free):
             found.append(m.Attention("disk", value=disk.free, limit=disk.total))
-        if unreachable := self._sampler.meter.unheard:
+        if unreachable := self._sampler.meter.unreachable:
             found.append(m.Attention("nodes", value=unreachable))
         return disk.free, found
 

@@ -84,7 +84,7 @@ class Meter:
         self.calls: dict[str, _Calls] = {}
         self.backups = backups
         """When the newest backup of each store began; None without scheduled backups."""
-        self.unheard: int | None = None
+        self.unreachable: int | None = None
         """The number of unreachable nodes; None outside a cluster."""
         self.certificate = certificate
         """The certificate in use; None if the server does not use TLS."""
@@ -281,9 +281,9 @@ def _of_server(
     yield CounterMetricFamily(
         "pyesdb_connections_opened", "Connections of clients.", meter.connections
     )
-    if meter.unheard is not None:
+    if meter.unreachable is not None:
         about = "Nodes of the cluster that this one does not hear; one more if its clock is wrong."
-        yield GaugeMetricFamily("pyesdb_nodes_unheard", about, meter.unheard)
+        yield GaugeMetricFamily("pyesdb_nodes_unheard", about, meter.unreachable)
     if (certificate := meter.certificate()) is not None:
         yield GaugeMetricFamily(
             "pyesdb_certificate_expiry_timestamp_seconds",

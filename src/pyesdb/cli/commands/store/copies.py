@@ -65,8 +65,8 @@ def backup(
 
     The store stays in use meanwhile. With --all --dir DIRECTORY: every store, into
     DIRECTORY/<store>/, and a record of the templates and access tokens. Old backups are deleted,
-    also those of erased stores. If --data is the directory of a stopped cluster node, the command
-    backs up that node's replica.
+    including backups of erased stores. If --data is the directory of a stopped cluster node, the
+    command backs up that node's replica.
     """
     if everything:
         if store_id is not None or directory is None:
