@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import ssl
 from http import HTTPStatus
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 from weakref import WeakSet
 
 from pyesdb.client.credentials import read_token
@@ -53,13 +53,6 @@ _log_of_websockets = logging.getLogger("pyesdb.websockets")
 _log_of_websockets.setLevel(logging.INFO)  # DEBUG would log the handshake, and the token in it
 
 
-class _Endpoint(NamedTuple):
-    """A host's WebSocket URL, and the token to send to it."""
-
-    url: str
-    token: Secret
-
-
 class Dialer:
     """Connects to the hosts of one address."""
 
@@ -78,14 +71,15 @@ class Dialer:
     async def connect(self, host: str, port: int, connect_s: float) -> WebSocket:
         """Open a connection and complete the WebSocket handshake."""
         for _ in range(_TOKENS_MAX):
-            endpoint = self._endpoint(host, port)
-            found = await self._handshake(endpoint, host, port, connect_s)
+            url, token = self._endpoint(host, port)
+            found = await self._handshake(url, token, host, port, connect_s)
             if not isinstance(found, PyesdbError):
                 return found
             if isinstance(found, Unauthenticated):
-                if endpoint.token and not self._token:
-                    self._left_over = endpoint.token
-                if self._endpoint(host, port).token != endpoint.token:
+                if token and not self._token:
+                    self._left_over = token
+                _, next_token = self._endpoint(host, port)
+                if next_token != token:
                     continue
                 if self._file_problem:  # the new token may be written in a moment
                     raise ConnectionLost(f"the token was refused, and {self._file_problem}")
@@ -113,7 +107,7 @@ class Dialer:
             text += ". Check the address, and that `pyesdb serve` runs there"
         return ConnectionLost(text)
 
-    def _endpoint(self, host: str, port: int) -> _Endpoint:
+    def _endpoint(self, host: str, port: int) -> tuple[str, Secret]:
         """Return a host's URL and token. Each call rereads the token file or the local token."""
         if (path := self._address.token_file) is not None:
             try:
@@ -123,10 +117,10 @@ class Dialer:
             except InvalidTarget as error:
                 self._file_problem = str(error)
         url, token = self._address._replace(token=self._token).door(host, port)
-        return _Endpoint(url, Secret("") if token == self._left_over else token)
+        return url, Secret("") if token == self._left_over else token
 
     async def _handshake(
-        self, endpoint: _Endpoint, host: str, port: int, connect_s: float
+        self, url: str, token: Secret, host: str, port: int, connect_s: float
     ) -> WebSocket | PyesdbError:
         """Try the handshake once.
 
@@ -137,7 +131,7 @@ class Dialer:
 
         from pyesdb.client.websocket import WebSocket
 
-        address, (url, token) = self._address, endpoint
+        address = self._address
         proxied = not address.between_nodes and await uses_proxy(host, port, tls=address.tls)
         try:
             socket = await connect(

@@ -85,9 +85,10 @@ def cluster_of(
     _check_name("cluster", name)
     _check_name("node", node)
     checked = check_members(members)
-    if node not in [member.name for member in checked]:
+    names = [member.name for member in checked]
+    if node not in names:
         raise RequestError(
-            f"{node!r} is not one of the nodes of this cluster: {_names(checked)}. Use one of "
+            f"{node!r} is not one of the nodes of this cluster: {', '.join(names)}. Use one of "
             "these names, or add this node to the list on every node"
         )
     _check_reachable(checked)
@@ -289,7 +290,3 @@ def _check_reachable(members: tuple[Member, ...]) -> None:
             f"{here[0].host} can be reached only from the same machine, and other nodes are on "
             f"other machines: specify the address at which they can reach {here[0].name}"
         )
-
-
-def _names(members: tuple[Member, ...]) -> str:
-    return ", ".join([member.name for member in members])
