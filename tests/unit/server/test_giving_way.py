@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +14,7 @@ from pyesdb import NewEvent, operations
 from pyesdb.model import limits
 from pyesdb.server.calls import shares
 from pyesdb.server.calls.shares import Recent, Share
+from pyesdb.server.calls.workers import Workers
 from tests.support.server.tools import Serving
 
 
@@ -45,7 +45,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 @pytest.fixture
 def tokens(clock: Clock) -> tuple[Share, Share]:
     """One that has sent megabytes, and one whose small call is in flight."""
-    pool, recent = ThreadPoolExecutor(1), Recent()
+    pool, recent = Workers(1), Recent()
     noisy, quiet = Share(pool, recent), Share(pool, recent)
     for share, sizes in ((noisy, [30_000] * 50), (quiet, [300])):
         for size in sizes:
@@ -80,7 +80,7 @@ def test_a_step_does_not_wait_for_long(clock: Clock, tokens: tuple[Share, Share]
 
 
 def test_equal_tokens_do_not_wait_for_each_other(clock: Clock) -> None:
-    pool, recent = ThreadPoolExecutor(1), Recent()
+    pool, recent = Workers(1), Recent()
     pair = Share(pool, recent), Share(pool, recent)
     for _ in range(1000):
         for share in pair:
