@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from starlette.routing import BaseRoute, Router
 
+from pyesdb.server.console.app import Console
 from pyesdb.server.web.cors import allowing
 from pyesdb.server.web.handles import Handles
 
@@ -20,7 +21,7 @@ class Site:
     def __init__(self, service: Service, origins: frozenset[str]) -> None:
         self.handles = Handles(service)
         mounts: list[BaseRoute] = []
-        self._router = Router(mounts, redirect_slashes=False)
+        self._router = Router(mounts, redirect_slashes=False, default=Console(self.handles))
         self._with_cors = allowing(origins, self._router)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

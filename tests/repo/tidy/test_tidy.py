@@ -108,12 +108,14 @@ def test_every_room_has_a_design_note() -> None:
 def test_a_room_s_design_note_names_its_files() -> None:
     """Who looks for something reads there in which file it is; a new file is named with its day."""
     missing = []
-    for note in sorted(SRC.glob("*/DESIGN.md")):
+    notes = sorted(SRC.rglob("DESIGN.md"))
+    for note in notes:
+        inner = {other.parent for other in notes if note.parent in other.parent.parents}
         named = {word.removesuffix(".py") for word in re.findall(r"`(\w[\w.]*)`", note.read_text())}
         files = {
             ".".join(path.relative_to(note.parent).with_suffix("").parts)
             for path in note.parent.rglob("*.py")
-            if path.stem not in {"__init__", "__main__"}
+            if path.stem not in {"__init__", "__main__"} and inner.isdisjoint(path.parents)
         }
         missing += [f"{note.parent.name}: {name}" for name in sorted(files - named)]
     assert missing == []

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 from collections.abc import Generator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
@@ -14,6 +15,7 @@ from click.core import ParameterSource
 
 import pyesdb
 from pyesdb.cli import exits
+from pyesdb.cli.commands.console import title_of
 from pyesdb.cli.options.cluster import cluster_given, cluster_options
 from pyesdb.cli.options.settings import current, directory_here, directory_options
 from pyesdb.cli.output import show
@@ -81,13 +83,15 @@ def serve(
     """Offer the stores of a directory to other processes and machines.
 
     Clients open pyesdb://HOST:PORT. On 127.0.0.1 programs of the same user need no token; others
-    need one (`pyesdb access add`), and other addresses need TLS, too. Other programs may use the
-    directory at the same time. SIGHUP reads the certificate again. The command runs until SIGTERM
-    or Ctrl-C, and then finishes the calls in flight.
+    need one (`pyesdb access add`), and other addresses need TLS, too. Browsers open the console at
+    http://HOST:PORT/. Other programs may use the directory at the same time. SIGHUP reads the
+    certificate again. The command runs until SIGTERM or Ctrl-C, and then finishes the calls in
+    flight.
     """
     if find_spec("uvicorn") is None:
         raise click.UsageError('pyesdb serve needs more packages: pip install "pyesdb[server]"')
     from pyesdb import operations
+    from pyesdb.server.access.login_link import LoginLink
     from pyesdb.server.access.origins import checked_origins
     from pyesdb.server.calls.shared import ServiceOptions
     from pyesdb.server.listening import listen, raise_descriptors
@@ -113,12 +117,7 @@ def serve(
             )
         listener = stack.enter_context(listen(host, port))
         address, port = listener.getsockname()[:2]
-        local = ""
-        if here and not insecure:
-            try:
-                local = stack.enter_context(local_token(address, port))
-            except (OSError, RuntimeError) as error:
-                logger.warning("every client needs an access token: %s", error)
+        local = _local_token(stack, address, port) if here and not insecure else ""
         access: Access = {
             "local": local,
             "open_to_all": insecure and unguarded,
@@ -126,12 +125,15 @@ def serve(
             "origins": allowed,
         }
         schedule = _backup_schedule(db, settings)
+        link = LoginLink() if local and _may_print_link(form) else None
         options = ServiceOptions(
             access=access | _access_of(cluster, insecure=insecure),
             connections_max=clients_max,
             max_transfer_bytes=settings.process("max_transfer_bytes"),
             keep_free_bytes=settings.process("keep_free_bytes"),
             backups=None if schedule is None else schedule.newest,
+            title=title_of(directory_here()) if cluster is None else cluster.name,
+            login_link=link,
         )
         server = stack.enter_context(closing(Server(db, listener, options, certificate, joined)))
 
@@ -143,6 +145,9 @@ def serve(
                 # scripts add a store or options to the address, so it has none and comes last
                 tls = "" if certificate is None else " with TLS (add ?tls=on to the address)"
                 show.say(f"serving {db}{tls} at {url}", Serving(url=url))
+            if link is not None:
+                page = url.replace("pyesdb", "http" if certificate is None else "https", 1)
+                click.echo(f"console (one login, within 5 minutes): {link.issue(page + '/')}")
             notify("READY=1")
 
         if schedule is not None:
@@ -150,6 +155,21 @@ def serve(
         server.run(ready)
         logger.info("stopped")
     return exits.OK
+
+
+def _may_print_link(form: "Form") -> bool:
+    """True if there is a console, and a person reads the output. A pipe may lead to a log."""
+    is_watched = sys.stdout.isatty() and form == "text" and not current().json
+    return is_watched and all(map(find_spec, ("starlette", "jinja2")))
+
+
+def _local_token(stack: ExitStack, address: str, port: int) -> str:
+    """Keep a local token until the stack closes. Returns "" if its file cannot be written."""
+    try:
+        return stack.enter_context(local_token(address, port))
+    except (OSError, RuntimeError) as error:
+        logger.warning("every client needs an access token: %s", error)
+        return ""
 
 
 def _certificate(

@@ -5,7 +5,6 @@ Invariant: programs never have to parse this text. They read JSON, which `show` 
 
 import json
 import os
-import re
 from datetime import datetime
 from typing import Any
 
@@ -15,11 +14,8 @@ import msgspec
 from pyesdb.config import text
 from pyesdb.config.sample import spelled
 from pyesdb.model.encoding import decode_exactly
-
-_HARMFUL = re.compile(
-    "[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
-)
-"""Control characters, line ends, surrogates, and characters that change the text direction."""
+from pyesdb.model.wording import counted as counted  # noqa: PLC0414
+from pyesdb.model.wording import visible as visible  # noqa: PLC0414
 
 _STYLES = {
     "ok": "green", "running": "green", "yes": "green", "active": "green",
@@ -28,11 +24,6 @@ _STYLES = {
     "problem": "bold red", "failed": "bold red", "tombstoned": "red",
 }  # fmt: skip
 """The colour of a word that is a whole cell."""
-
-
-def visible(words: str) -> str:
-    """Escape every character that could control a terminal."""
-    return _HARMFUL.sub(lambda found: f"\\u{ord(found[0]):04x}", words)
 
 
 def one_line(stored: bytes) -> str:
@@ -47,11 +38,6 @@ def readable(stored: bytes) -> str:
     if b"\\u" in stored:
         stored = msgspec.json.encode(decode_exactly(stored, "data"))
     return visible(msgspec.json.format(stored, indent=0).decode())
-
-
-def counted(number: int, thing: str) -> str:
-    """Format a number of things: "1 event", "2,000 events"."""
-    return f"{number:,} {thing}{'' if number == 1 else 's'}"
 
 
 def when(moment: datetime) -> str:

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.embedded.store import EmbeddedStore
     from pyesdb.model.results import CertificateState, StoreFigures
+    from pyesdb.server.access.login_link import LoginLink
     from pyesdb.server.access.tokens import Access
 
 Authenticate = Callable[[Scope], Identity | None]
@@ -64,6 +65,12 @@ class ServiceOptions(NamedTuple):
 
     The store's home node comes first.
     """
+    title: str = ""
+    """The name of the database in the console."""
+    login_link: LoginLink | None = None
+    """Accepts the link that logs a browser in with the local token."""
+    read_only: bool = False
+    """True if the database was opened read-only, so that the console offers no changes."""
 
 
 class Shared:

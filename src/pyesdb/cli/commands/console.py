@@ -1,0 +1,90 @@
+"""`pyesdb console`: shows a directory in a browser."""
+
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from importlib.util import find_spec
+from pathlib import Path
+
+import click
+
+import pyesdb
+from pyesdb.cli import exits
+from pyesdb.cli.options.completing import directories
+from pyesdb.cli.options.settings import current, directory_here, directory_options
+from pyesdb.cli.output import show
+from pyesdb.cli.output.documents import Serving
+from pyesdb.model.access import new_secret
+from pyesdb.opening import target_of
+
+_HOST = "127.0.0.1"
+
+
+@click.command()
+@click.argument("directory", metavar="[DIR]", required=False, shell_complete=directories)
+@click.option("--write", is_flag=True, help="Allow changes. By default the console only reads.")
+@click.option(
+    "--port",
+    type=click.IntRange(0, 65535),
+    default=2114,
+    show_default=True,
+    help="The port; 0 takes a free one.",
+)
+@directory_options
+def console(directory: str | None, port: int, *, write: bool) -> int:
+    """Look at the stores of a directory in a browser.
+
+    The command prints a login link, which works once and for five minutes. Only this machine can
+    reach the console, and other programs may use the directory at the same time. DIR defaults to
+    --data, then to PYESDB_DATA_DIR. The command runs until Ctrl-C. A server needs no such command:
+    its console is on the port of `pyesdb serve`.
+    """
+    if not all(map(find_spec, ("uvicorn", "starlette", "jinja2"))):
+        raise click.UsageError('pyesdb console needs more packages: pip install "pyesdb[server]"')
+    if directory is not None and current().data is not None:
+        raise click.UsageError("use DIR or --data, not both")
+    target = directory_here(directory)
+    with pyesdb.open(target, create=False, read_only=not write, config=current().config) as db:
+
+        def ready(link: str) -> None:
+            mode = "" if write else ", read-only (--write allows changes),"
+            show.say(f"the console of {db}{mode} is at {link}", Serving(url=link))
+
+        serve_console(db, port, ready, title=title_of(target), read_only=not write)
+    return exits.OK
+
+
+def title_of(directory: str | None) -> str:
+    """Return the name that the console shows for a directory; None: the environment names it."""
+    return Path(target_of(directory)).resolve().name
+
+
+def serve_console(
+    db: pyesdb.Database,
+    port: int,
+    on_ready: Callable[[str], None],
+    *,
+    title: str,
+    read_only: bool = False,
+) -> None:
+    """Serve a database on loopback until a signal arrives. `on_ready` gets the login link."""
+    from pyesdb.server.access.login_link import LoginLink
+    from pyesdb.server.calls.shared import ServiceOptions
+    from pyesdb.server.listening import listen
+    from pyesdb.server.monitoring.logs import logging_to_stderr
+    from pyesdb.server.running import Server
+    from pyesdb.wire.local import local_token
+
+    with ExitStack() as stack:
+        stack.enter_context(logging_to_stderr("text"))
+        listener = stack.enter_context(listen(_HOST, port))
+        port = listener.getsockname()[1]
+        try:
+            local = stack.enter_context(local_token(_HOST, port))
+        except (OSError, RuntimeError):  # the link works without the token's file
+            local = new_secret()
+        link = LoginLink()
+        options = ServiceOptions(
+            {"local": local, "names": ()}, title=title, login_link=link, read_only=read_only
+        )
+        server = stack.enter_context(closing(Server(db, listener, options, None, None)))
+        server.run(lambda: on_ready(link.issue(f"http://{_HOST}:{port}/")))

@@ -1,0 +1,18 @@
+"""Formats text for people, in terminals and on web pages."""
+
+import re
+
+_HARMFUL = re.compile(
+    "[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
+)
+"""Control characters, line ends, surrogates, and characters that change the text direction."""
+
+
+def visible(words: str) -> str:
+    """Escape every character that could control a terminal or reorder the text around it."""
+    return _HARMFUL.sub(lambda found: f"\\u{ord(found[0]):04x}", words)
+
+
+def counted(number: int, thing: str) -> str:
+    """Format a number of things: "1 event", "2,000 events"."""
+    return f"{number:,} {thing}{'' if number == 1 else 's'}"

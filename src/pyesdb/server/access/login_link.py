@@ -1,0 +1,33 @@
+"""The link with which the user of a terminal logs in to the console."""
+
+from __future__ import annotations
+
+import hmac
+import secrets
+import time
+
+from pyesdb.model.access import digest_of
+
+VALID_S = 300.0
+
+
+class LoginLink:
+    """Issues codes that stand for the local token. Only the newest code works, and only once."""
+
+    def __init__(self) -> None:
+        self._digest, self._expires = b"", 0.0
+
+    def issue(self, console: str) -> str:
+        """Return a new link for the console at an address, which ends with a slash."""
+        code = secrets.token_urlsafe(18)
+        self._digest, self._expires = digest_of(code), time.monotonic() + VALID_S
+        return f"{console}login?code={code}"
+
+    def redeem(self, code: str) -> bool:
+        """Return True if the code is valid, and invalidate it."""
+        if time.monotonic() > self._expires or not hmac.compare_digest(
+            digest_of(code), self._digest
+        ):
+            return False
+        self._digest = b""
+        return True

@@ -1,0 +1,1 @@
+"""The console: web pages for people, on the port of `pyesdb serve`. See DESIGN.md."""

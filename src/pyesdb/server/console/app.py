@@ -1,0 +1,208 @@
+"""The console's ASGI application: applies the rules that all pages and actions share."""
+
+from __future__ import annotations
+
+import pkgutil
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from starlette.requests import Request
+from starlette.responses import RedirectResponse, Response
+from starlette.routing import Match, Route
+
+from pyesdb.model import errors as e
+from pyesdb.model.versions import Token
+from pyesdb.server.console import forms, frame, live, login, pages
+from pyesdb.server.console.cookies import YEAR_S, Cookies, signing_key
+from pyesdb.server.console.rendering import render, static_files
+from pyesdb.server.console.routes import ACTIONS, PAGES, Action, Done, Form, Page, View
+from pyesdb.server.console.visit import THEMES, Visit, zone_named
+from pyesdb.server.web.bodies import read_body
+
+if TYPE_CHECKING:
+    from pyesdb.model.access import Right
+    from pyesdb.server.asgi import Receive, Scope, Send
+    from pyesdb.server.web.handles import Handles
+
+POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+    "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+)
+_HEADERS = {
+    "content-security-policy": POLICY,
+    "referrer-policy": "same-origin",
+    "x-content-type-options": "nosniff",
+    "cross-origin-resource-policy": "same-origin",
+    "cache-control": "no-store",
+}
+_MEDIA_TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+_STATUSES = (
+    (e.RequestError, 400), (e.AccessDenied, 403), (e.NotFound, 404), (e.ConflictError, 409),
+    (e.StoreFrozen, 409), (e.Ended, 410), (e.RateLimited, 429), (e.Unavailable, 503),
+    (e.OutcomeUnknown, 504),
+)  # fmt: skip
+_AT_LEAST_S = 2.0
+Handler = Callable[[Visit], Awaitable[Response]]
+
+
+class Console:
+    """Answers the requests of browsers."""
+
+    def __init__(self, handles: Handles) -> None:
+        for module in pkgutil.iter_modules(pages.__path__):
+            import_module(f"{pages.__name__}.{module.name}")
+        self._handles = handles
+        self._key = signing_key(handles.options.access.get("cluster"))
+        self._submissions = forms.Submissions()
+        table: list[tuple[str, list[str], Handler]] = [
+            ("/static/{digest}/{name}", ["GET"], _static_file),
+            ("/login", ["GET", "POST"], partial(login.log_in, handles)),
+            ("/logout", ["POST"], login.log_out),
+            ("/preferences", ["POST"], _save_preferences),
+        ]
+        table += [(path, ["GET"], partial(self._page, page)) for path, page in PAGES.items()]
+        table += [
+            (path, ["GET", "POST"], partial(self._action, *action))
+            for path, action in ACTIONS.items()
+        ]
+        self._routes = [(Route(path, run, methods=methods), run) for path, methods, run in table]
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """See the ASGI specification."""
+        handler: Handler = _not_found
+        for route, run in self._routes:
+            match, parameters = route.matches(scope)
+            if match is Match.FULL:
+                handler, scope = run, {**scope, **parameters}
+                break
+        request = Request(scope)
+        visit = Visit(request, Cookies(request, self._key), self._handles.options)
+        try:
+            if request.method == "POST":
+                forms.check_origin(visit)
+            response = await handler(visit)
+        except e.Unauthenticated:
+            response = login.ask_to_log_in(visit)
+        except e.PyesdbError as error:
+            response = await _error_page(visit, error)
+        for name, value in _HEADERS.items():
+            response.headers.setdefault(name, value)
+        visit.cookies.write(response)
+        await response(scope, receive, send)
+
+    async def _page(self, page: Page, visit: Visit) -> Response:
+        await login.authenticate(self._handles, visit)
+
+        async def build() -> Response:
+            if visit.is_poll:
+                await live.wait_for_news(visit)
+            await _catch_up(visit)
+            began = time.monotonic()
+            result = await page(visit)
+            response = await _show(visit, result) if isinstance(result, View) else result
+            response.headers["console-took-ms"] = f"{(time.monotonic() - began) * 1000:.0f}"
+            return response
+
+        return await visit.handle.run(build)
+
+    async def _action(self, action: Action, needs: Right, visit: Visit) -> Response:
+        await login.authenticate(self._handles, visit)
+        if visit.options.read_only:
+            raise e.AccessDenied("This console is read-only. Start it again with --write.")
+        if visit.request.method != "POST":
+            if not visit.may(needs):
+                raise e.AccessDenied(f"This action needs a token with the right {needs!r}.")
+            return await _ask(visit, action)
+        form = await forms.read_form(visit)
+        submit = partial(visit.handle.run, partial(_submit, visit, action, form))
+        try:
+            result = await self._submissions.once(form.key, submit)
+        except e.Unauthenticated:
+            raise
+        except e.PyesdbError as error:
+            return await _ask(visit, action, form, error)
+        if isinstance(result, View):
+            return await _show(visit, result)
+        frame.leave_message(visit, result)
+        return RedirectResponse(result.url, 303)
+
+
+async def _show(visit: Visit, view: View, status: int = 200) -> Response:
+    return await render(visit, view, status, frame=await frame.frame_of(visit))
+
+
+async def _ask(
+    visit: Visit, action: Action, form: Form | None = None, error: e.PyesdbError | None = None
+) -> Response:
+    """Show the question of an action. After an error, it has the values that the user entered."""
+    question = await visit.handle.run(partial(action, visit))
+    view = View("question.html", question=question, form=form, error=error)
+    return await _show(visit, view, 200 if error is None else _status(error))
+
+
+async def _submit(visit: Visit, action: Action, form: Form) -> Done | View:
+    question = await action(visit)
+    if question.name_to_type and form.text("typed_name") != question.name_to_type:
+        raise e.RequestError(f"Nothing was changed. To confirm, type {question.name_to_type!r}.")
+    result = await question.submit(form)
+    in_this_store = visit.store_id and visit.url("/stores/{store}")
+    if isinstance(result, Done) and in_this_store and visit.options.nodes is not None:
+        # A load balancer may send the next request to a node that does not have the change yet.
+        path, mark, _ = result.url.partition("?")
+        if f"{path}/".startswith(f"{in_this_store}/"):
+            with suppress(e.PyesdbError):
+                token = (await visit.handle.backend(visit.store_id)).token()
+                return result._replace(url=f"{result.url}{'&' if mark else '?'}at_least={token}")
+    return result
+
+
+async def _catch_up(visit: Visit) -> None:
+    """Wait briefly until this node has the change that the user has just made."""
+    if visit.store_id and visit.text("at_least"):
+        with suppress(e.Unavailable, e.HistoryChanged):
+            token = Token.parse(visit.text("at_least"))
+            await visit.store.read_all(limit=0, at_least=token, timeout=_AT_LEAST_S).to_list()
+
+
+def _status(error: e.PyesdbError) -> int:
+    return next((status for kind, status in _STATUSES if isinstance(error, kind)), 500)
+
+
+async def _error_page(visit: Visit, error: e.PyesdbError) -> Response:
+    if isinstance(error, e.StoreNotFound):
+        frame.remember_store(visit, exists=False)
+    view = View("error.html", error=error)
+    if hasattr(visit, "handle"):
+        with suppress(e.PyesdbError):
+            return await _show(visit, view, _status(error))
+    return await render(visit, view, _status(error), frame=None)
+
+
+async def _not_found(visit: Visit) -> Response:
+    raise e.NotFound("The console has no such page. Check the address.")
+
+
+async def _static_file(visit: Visit) -> Response:
+    digest, contents = static_files()
+    wanted = visit.request.path_params
+    media_type = _MEDIA_TYPES.get(wanted["name"].rpartition(".")[2])
+    if wanted["name"] not in contents or media_type is None:
+        return await _not_found(visit)
+    # During an upgrade, another node's page may ask for its version, which must not be cached.
+    lifetime = f"max-age={YEAR_S}, immutable" if wanted["digest"] == digest else "no-store"
+    return Response(contents[wanted["name"]], 200, {"cache-control": lifetime}, media_type)
+
+
+async def _save_preferences(visit: Visit) -> Response:
+    fields = forms.decode(await read_body(visit.request.scope, forms.SMALL_FORM_BYTES))
+    if fields.get("theme") in THEMES:
+        visit.cookies.set("theme", [fields["theme"]], YEAR_S)
+    if zone := fields.get("zone"):
+        if zone_named(zone) is None:
+            raise e.RequestError(f"The server does not know the time zone {zone!r:.60}. Use UTC.")
+        visit.cookies.set("zone", [zone], YEAR_S)
+    return RedirectResponse(visit.local(fields.get("next", "")), 303)

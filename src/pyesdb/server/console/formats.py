@@ -1,0 +1,121 @@
+"""Formats names, numbers, sizes, durations and times for the pages."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta, tzinfo
+
+from markupsafe import Markup, escape
+
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.wording import visible
+from pyesdb.telemetry import clock
+
+_SIZES = ("KiB", "MiB", "GiB", "TiB")
+_UNITS = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))
+
+
+def shown(value: object) -> object:
+    """Replace control and direction characters by escapes. Templates apply this to every value."""
+    if isinstance(value, Markup) or not isinstance(value, (str, Exception)):
+        return value
+    text = str(value)
+    return text if text.isprintable() else "\n".join(map(visible, text.split("\n")))
+
+
+def bdi(text: object) -> Markup:
+    """Return a user's text in an element that keeps its direction from affecting its neighbours."""
+    return Markup("<bdi>{}</bdi>").format(shown(str(text)))
+
+
+def verbatim(text: object) -> Markup:
+    """Escape only markup. For the value of an input, which must be sent back unchanged."""
+    return escape(str(text))
+
+
+def sentence(error: object) -> str:
+    """Return the message of an error with a capital letter and a full stop."""
+    text = str(error)
+    if text.partition(" ")[0].isalpha():  # the name of a setting keeps its spelling
+        text = text[0].upper() + text[1:]
+    return text if text.endswith((".", "?")) else f"{text}."
+
+
+def number(value: float) -> str:
+    """Format a number with separators. Only a small fraction gets a decimal."""
+    return f"{value:.1f}".removesuffix(".0") if 0 < value < 10 else f"{value:,.0f}"
+
+
+def size(count: float) -> str:
+    """Format a number of bytes: "76 bytes", "924 KiB", "3.7 MiB"."""
+    if count < 1024:
+        return "1 byte" if count == 1 else f"{count:,.0f} bytes"
+    power = min((int(count).bit_length() - 1) // 10, len(_SIZES))
+    scaled = count / 1024**power
+    return f"{scaled:,.{1 if scaled < 100 else 0}f} {_SIZES[power - 1]}"
+
+
+def duration(length: float | timedelta, units: int = 1) -> str:
+    """Format seconds or a timedelta with its largest units: "14 min", or "2 h 54 min" with two."""
+    left = length.total_seconds() if isinstance(length, timedelta) else length
+    if 0 < left < 1:
+        return f"{left * 1000:.0f} ms" if left >= 0.001 else "<1 ms"
+    parts: list[str] = []
+    for seconds, unit in [each for each in _UNITS if each[0] <= left][:units]:
+        count, left = divmod(left, seconds)
+        if count:
+            parts.append(f"{count:,.0f} {unit}")
+    return " ".join(parts) or "0 s"
+
+
+def now() -> datetime:
+    """Return the server's time."""
+    return to_datetime(clock.now_us())
+
+
+def age_s(moment: datetime | None) -> float:
+    """Return the seconds since a time. Returns 0 for None and for a time in the future."""
+    return 0.0 if moment is None else max(0.0, (now() - moment).total_seconds())
+
+
+def ago(moment: datetime | None) -> str:
+    """Format the time since a moment: "2 s ago", or "never" for None."""
+    if moment is None:
+        return "never"
+    seconds = age_s(moment)
+    return "just now" if seconds < 1 else f"{duration(seconds)} ago"
+
+
+def in_zone(moment: datetime, zone: tzinfo) -> datetime:
+    """Convert a time to a zone. A time that would leave the years 1 to 9999 stays in UTC."""
+    try:
+        return moment.astimezone(zone)
+    except OverflowError:
+        return moment.astimezone(UTC)
+
+
+def date(moment: datetime, zone: tzinfo) -> str:
+    """Format a date: "27 Jan 2013"."""
+    local = in_zone(moment, zone)
+    return f"{local.day} {local:%b} {local.year}"
+
+
+def time(moment: datetime, zone: tzinfo) -> str:
+    """Format a time briefly: "14:32:41" today, "3 Jan 14:32" this year, and else the date."""
+    local, today = in_zone(moment, zone), in_zone(now(), zone)
+    if local.date() == today.date():
+        return f"{local:%H:%M:%S}"
+    if local.year == today.year:
+        return f"{local.day} {local:%b %H:%M}"
+    return date(moment, zone)
+
+
+def moment(when: datetime, zone: tzinfo, *, exact: bool = False) -> str:
+    """Format a time in full: "20 Jan 2013, 00:55:00 UTC". `exact` adds any microseconds."""
+    local = in_zone(when, zone)
+    fraction = f".{local:%f}" if exact and local.microsecond else ""
+    return f"{date(when, zone)}, {local:%H:%M:%S}{fraction} {local:%Z}"
+
+
+def colour(type_number: int) -> str:
+    """Return the CSS class of an event type, by the type's number in its store."""
+    return f"t{(type_number - 1) % 8}"

@@ -1,0 +1,91 @@
+"""Receives forms: checks their origin, reads their fields, and runs each submission once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from hashlib import sha256
+from typing import TYPE_CHECKING
+from urllib.parse import parse_qsl
+from uuid import UUID
+
+from pyesdb.model.errors import AccessDenied, RequestError
+from pyesdb.server.access.tokens import check_browser
+from pyesdb.server.console.routes import Done, Form, View
+from pyesdb.server.web.bodies import read_body
+
+if TYPE_CHECKING:
+    from pyesdb.server.console.visit import Visit
+
+SMALL_FORM_BYTES = 16 << 10
+"""The limit for forms that need no login."""
+FIELDS_MAX = 200
+REMEMBERED_S, REMEMBERED_MAX = 60.0, 1_000
+KEY = "idempotency_key"
+
+
+def check_origin(visit: Visit) -> None:
+    """Raise AccessDenied unless a page of this server has sent the request.
+
+    The cookie alone does not prove this, because a browser also sends it for other ports' pages.
+    """
+    headers = dict(visit.request.scope["headers"])
+    if b"origin" not in headers:
+        raise AccessDenied(
+            "The request has no Origin header, so nothing was changed. Send the form from the "
+            "console in a browser. Programs use the HTTP API."
+        )
+    check_browser(headers, None)
+
+
+def decode(body: bytes) -> dict[str, str]:
+    """Return the fields of a form. Browsers send each line break as CR LF, which is undone."""
+    try:
+        pairs = parse_qsl(
+            body.decode(), keep_blank_values=True, errors="strict", max_num_fields=FIELDS_MAX
+        )
+    except ValueError:
+        raise RequestError(
+            "The form cannot be read, so nothing was changed. Reload the page, and try again."
+        ) from None
+    return {name: value.replace("\r\n", "\n") for name, value in pairs}
+
+
+async def read_form(visit: Visit) -> Form:
+    """Read the form of an authenticated user."""
+    body = await read_body(visit.request.scope)
+    values = await visit.handle.decode(body, decode)
+    if not values.get(KEY):
+        raise RequestError(
+            "The form has no idempotency key, so nothing was changed. Reload the page."
+        )
+    # A user who goes back and edits the form makes a new submission, so the values count, too.
+    sender = repr((visit.handle.identity.name, visit.handle.identity.digest, visit.here()))
+    key = UUID(bytes=sha256(sender.encode() + body).digest()[:16], version=4)
+    return Form(values, visit.zone, key)
+
+
+class Submissions:
+    """Gives a repeated submission the result of the first one, as after a double click."""
+
+    def __init__(self) -> None:
+        self._known: dict[UUID, asyncio.Future[Done | View]] = {}
+
+    async def once(self, key: UUID, submit: Callable[[], Awaitable[Done | View]]) -> Done | View:
+        """Run a submission, unless it is running or has just succeeded.
+
+        It continues if its request is cancelled, because a second click cancels the first request.
+        """
+        running = self._known.get(key)
+        if running is None:
+            running = self._known[key] = asyncio.ensure_future(submit())
+            running.add_done_callback(lambda done: self._finished(key, done))
+            if len(self._known) > REMEMBERED_MAX:
+                del self._known[next(iter(self._known))]
+        return await asyncio.shield(running)
+
+    def _finished(self, key: UUID, done: asyncio.Future[Done | View]) -> None:
+        if done.cancelled() or done.exception() is not None:
+            self._known.pop(key, None)
+        else:
+            asyncio.get_running_loop().call_later(REMEMBERED_S, self._known.pop, key, None)

@@ -1,0 +1,68 @@
+"""Collects what surrounds a page: the navigation, a pending message, and the heading of a store."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, NamedTuple
+
+from pyesdb.model import administration as a
+from pyesdb.model import monitoring as m
+from pyesdb.model.errors import PyesdbError
+from pyesdb.server.console.cookies import SESSION_S
+from pyesdb.server.console.routes import Done, View
+from pyesdb.server.console.visit import attempt
+
+if TYPE_CHECKING:
+    from pyesdb.server.console.visit import Visit
+
+RECENT_MAX = 5
+_MESSAGE_S, _MESSAGE_CHARACTERS_MAX = 60, 400
+
+
+class Frame(NamedTuple):
+    """The values of `layout.html`. A count is 0 if it is unknown."""
+
+    recent: list[str]
+    message: list[str]
+    stores: int = 0
+    troubled: int = 0
+    """The number of subscriptions that need attention."""
+    trashed: int = 0
+
+
+def leave_message(visit: Visit, done: Done) -> None:
+    """Keep the message of an action for the next page."""
+    message = [done.message[:_MESSAGE_CHARACTERS_MAX], *(done.offer or ())]
+    visit.cookies.set("message", message, _MESSAGE_S)
+
+
+async def frame_of(visit: Visit) -> Frame:
+    """Return the frame of a page. A live update does not replace the frame, so it gets none."""
+    if visit.is_poll:
+        return Frame([], [])
+    message = visit.cookies.get("message")
+    if message:
+        visit.cookies.delete("message")
+    recent = [store_id for store_id in visit.cookies.get("recent") if visit.may("read", store_id)]
+    totals = await attempt(visit.handle.administer(m.SumUpStores()))
+    if isinstance(totals, PyesdbError):
+        return Frame(recent, message)
+    return Frame(recent, message, totals.stores, totals.subscriptions_in_trouble, totals.trashed)
+
+
+def remember_store(visit: Visit, *, exists: bool = True) -> None:
+    """Add the current store to the recent stores, or remove it. Known stores keep their order."""
+    before = visit.cookies.get("recent")
+    if exists != (visit.store_id in before):
+        others = [store_id for store_id in before if store_id != visit.store_id]
+        recent = [visit.store_id, *others] if exists else others
+        visit.cookies.set("recent", recent[:RECENT_MAX], 60 * SESSION_S)
+
+
+async def store_view(visit: Visit, template: str, /, **values: object) -> View:
+    """Return the view of a template that extends `store.html`, with the store's heading."""
+    info, stats = await asyncio.gather(
+        visit.handle.administer(a.DescribeStore(visit.store_id)), attempt(visit.store.stats())
+    )
+    remember_store(visit)
+    return View(template, info=info, stats=stats, **values)

@@ -1,0 +1,37 @@
+"""Delays the update of a live page until there is something new to show."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from pyesdb.concurrency.signals import AsyncWaiter
+from pyesdb.model import queries as q
+from pyesdb.server.console.visit import whole_number
+
+if TYPE_CHECKING:
+    from pyesdb.server.console.visit import Visit
+
+REFRESH_S = 5.0
+"""The longest wait. Figures such as lag and age change without a new event."""
+
+
+async def wait_for_news(visit: Visit) -> None:
+    """Wait until the store has an event after the position in the header `Console-Seen`.
+
+    An empty header waits for `REFRESH_S`, and a header that is not a position does not wait.
+    """
+    seen = visit.request.headers["console-seen"]
+    position = whole_number(seen)
+    if not seen:
+        await asyncio.wait([visit.handle.ended], timeout=REFRESH_S)
+    elif position is not None and visit.store_id:
+        head = (await visit.handle.backend(visit.store_id)).changes.head
+        waiter = AsyncWaiter(asyncio.get_running_loop())
+        head.seen(await visit.ask(q.Head()))
+        head.add(waiter)
+        try:
+            if head.position <= position:
+                await waiter.wait(REFRESH_S)
+        finally:
+            head.discard(waiter)

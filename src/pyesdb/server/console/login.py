@@ -1,0 +1,77 @@
+"""Authenticates browsers: the login form, the one-time link, the session cookie, and logout."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from starlette.responses import RedirectResponse, Response
+
+from pyesdb.model.access import digest_of
+from pyesdb.model.errors import AccessDenied, PyesdbError, Unauthenticated
+from pyesdb.server.console import forms
+from pyesdb.server.console.cookies import SESSION_S
+from pyesdb.server.console.rendering import render
+from pyesdb.server.console.routes import View
+from pyesdb.server.web.bodies import read_body
+
+if TYPE_CHECKING:
+    from pyesdb.server.console.visit import Visit
+    from pyesdb.server.web.handles import Handles
+
+
+async def authenticate(handles: Handles, visit: Visit) -> None:
+    """Give a visit its database handle. Raises Unauthenticated if the user must log in."""
+    options, session = visit.options, visit.cookies.get("session")
+    needs_no_cookie = options.authenticate or options.access.get("open_to_all")
+    if not (session or needs_no_cookie or "authorization" in visit.request.headers):
+        raise Unauthenticated  # a first visit is not a refusal for the audit
+    digest = bytes.fromhex(session[0]) if session else None
+    # Pages read this node's replicas, so they also work without a majority.
+    visit.handle = await handles.of(visit.request.scope, digest, linearizable=False)
+
+
+def ask_to_log_in(visit: Visit) -> Response:
+    """Redirect to the login form, which leads back to this page."""
+    if visit.cookies.get("session"):
+        visit.cookies.delete("session")
+    wanted = visit.here() if visit.request.method != "POST" else None
+    return RedirectResponse(
+        visit.url("/login", next=None if wanted == visit.url("/") else wanted), 303
+    )
+
+
+async def log_in(handles: Handles, visit: Visit) -> Response:
+    """Show the login form, or begin a session for its token or for a link's code."""
+    try:
+        digest = await _digest_sent(visit)
+        if digest is None:
+            return await render(visit, View("login.html", error=None))
+        identity = await handles.identify(visit.request.scope, digest)
+        if identity.speaks_for_others:
+            raise AccessDenied("This token is reserved for the nodes. Use an access token.")
+    except PyesdbError as error:
+        return await render(visit, View("login.html", error=error), 403)
+    visit.cookies.set("session", [digest.hex()], SESSION_S)
+    return RedirectResponse(visit.local(visit.text("next")), 303)
+
+
+async def _digest_sent(visit: Visit) -> bytes | None:
+    if visit.request.method == "POST":
+        fields = forms.decode(await read_body(visit.request.scope, forms.SMALL_FORM_BYTES))
+        return digest_of(fields.get("token", "").strip())
+    if visit.request.method != "GET" or not visit.text("code"):
+        return None
+    link = visit.options.login_link
+    if link is None or not link.redeem(visit.text("code")):
+        raise Unauthenticated(
+            "This link has been used, or is older than five minutes. Log in with a token, or "
+            "restart the server for a new link."
+        )
+    return digest_of(visit.options.access.get("local", ""))
+
+
+async def log_out(visit: Visit) -> Response:
+    """Delete the session's cookies."""
+    visit.cookies.delete("session")
+    visit.cookies.delete("recent")
+    return RedirectResponse(visit.url("/login"), 303)

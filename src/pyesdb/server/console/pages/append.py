@@ -1,0 +1,98 @@
+"""The form that appends an event. It stores the text of the data unchanged."""
+
+from __future__ import annotations
+
+from uuid import uuid5
+
+import msgspec
+
+from pyesdb.model.encoding import JSON, is_json, not_json
+from pyesdb.model.errors import InvalidEvent, RequestError
+from pyesdb.model.events import NewEvent
+from pyesdb.model.names import EVENTS
+from pyesdb.model.states import ExpectedVersion, StreamState
+from pyesdb.server.console import payloads
+from pyesdb.server.console.panel import event_at
+from pyesdb.server.console.routes import Done, Field, Form, Question, action
+from pyesdb.server.console.visit import Visit, whole_number
+
+_STATES = {"": StreamState.ANY, "none": StreamState.NO_STREAM, "exists": StreamState.EXISTS}
+
+
+@action("/stores/{store}/append", needs="write")
+async def append(visit: Visit) -> Question:
+    """Append one event. `stream` and `like`, the position of another event, fill in the form."""
+    position = visit.number("like")
+    like = None if position is None else await event_at(visit, position)
+    stream = like.stream if like else visit.text("stream")
+
+    def page_of(name: str) -> str:
+        is_on_stream = stream and name
+        return visit.url("/stores/{store}/stream", name=name) if is_on_stream else events
+
+    async def submit(form: Form) -> Done:
+        name, event, expected = form.text("stream"), _event(form), _expected(form)
+        result = await visit.store.append(
+            name or None, event, expected=expected, command_id=form.key
+        )
+        message = f"Appended {event.type} at position {result.position:,}."
+        return Done(message, page_of(name) if visit.may("read") else visit.url("/"))
+
+    events = visit.url("/stores/{store}")
+    data = (payloads.as_text(like.data) or "") if like else "{\n  \n}"
+    fields = [
+        Field(
+            "stream", "Stream", "" if stream == EVENTS else stream, placeholder="order-1",
+            is_half=True,
+        ),
+        Field(
+            "type", "Type", like.type if like else "", required=True, placeholder="OrderPlaced",
+            is_half=True,
+        ),
+        Field("data", "Data", data, kind="area"),
+        Field(
+            "tags", "Tags", "\n".join(like.tags) if like else "", kind="area", rows=2,
+            placeholder="One on each line", is_half=True,
+        ),
+        Field("metadata", "Metadata", kind="area", rows=2, placeholder="{}", is_half=True),
+        Field(
+            "expected", "Expected version", placeholder="any", is_half=True,
+            hint="The stream's last version, none for a new stream, or exists.",
+        ),
+        Field("content_type", "Content type", like.content_type if like else JSON, is_half=True),
+    ]  # fmt: skip
+    title, about = f"Append to {visit.store_id}", "An event cannot be changed once it is stored."
+    return Question(title, about, "Append", submit, page_of(stream), fields, is_wide=True)
+
+
+def _event(form: Form) -> NewEvent:
+    content_type, data = form.text("content_type").strip() or JSON, form.text("data").encode()
+    if is_json(content_type):
+        data = data if data.strip() else b"{}"
+        if why := not_json(data):
+            raise InvalidEvent(f"The data is not JSON, so nothing was stored. {why}.")
+    try:
+        text = form.text("metadata").strip() or "{}"
+        metadata = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise InvalidEvent(
+            f"The metadata is not a JSON object, so nothing was stored. {error}."
+        ) from None
+    return NewEvent(
+        form.required("type"),
+        data,
+        content_type=content_type,
+        metadata=metadata,
+        tags=[line.strip() for line in form.text("tags").split("\n") if line.strip()],
+        id=uuid5(form.key, "event"),  # a repeated command must have the same content
+    )
+
+
+def _expected(form: Form) -> ExpectedVersion:
+    text = form.text("expected").strip().lower()
+    found = _STATES.get("" if text == "any" else text, whole_number(text))
+    if found is None:
+        raise RequestError(
+            f"The expected version must be a number, any, none or exists, not {text!r:.60}."
+        )
+    return found

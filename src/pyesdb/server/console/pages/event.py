@@ -1,0 +1,46 @@
+"""One event as a page, its chain of causes, and its data as a file."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from pyesdb.model import browsing as b
+from pyesdb.model.encoding import is_json
+from pyesdb.model.errors import RequestError
+from pyesdb.server.console import payloads
+from pyesdb.server.console.panel import event_at, panel_at
+from pyesdb.server.console.routes import View, page
+from pyesdb.server.console.visit import Visit, attempt, whole_number
+
+
+def _position(visit: Visit) -> int:
+    position = visit.number("position")
+    if position is None:
+        raise RequestError("The address has no position. Open the event from a list.")
+    return position
+
+
+@page("/stores/{store}/event")
+async def event(visit: Visit) -> View:
+    """Show an event with its causes. The panels of other pages load the chain from here."""
+    position = _position(visit)
+    panel = await panel_at(visit, position)
+    known = [whole_number(word) for word in visit.text("known").split("-")]
+    related = b.Related(
+        position, visit.number("low"), visit.number("high"), tuple(filter(None, known))
+    )
+    return View("event.html", shown=panel, chain=await attempt(visit.ask(related)))
+
+
+@page("/stores/{store}/event/data")
+async def data(visit: Visit) -> Response:
+    """Send the data byte for byte, and never with its own content type, which could be HTML."""
+    found = await event_at(visit, _position(visit))
+    is_text = payloads.as_text(found.data) is not None
+    headers = {"content-security-policy": "sandbox; default-src 'none'"}
+    if is_text and visit.text("as") == "text":
+        return Response(found.data, 200, headers, "text/plain")
+    suffix = "json" if is_json(found.content_type) else "txt" if is_text else "bin"
+    name = f"{found.store}-{found.position}.{suffix}"
+    headers["content-disposition"] = f'attachment; filename="{name}"'
+    return Response(found.data, 200, headers, "application/octet-stream")

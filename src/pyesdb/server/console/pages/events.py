@@ -1,0 +1,129 @@
+"""The events of a store: the chart, the list with its filter, subscriptions and types."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import datetime, timedelta
+from itertools import pairwise
+from typing import NamedTuple
+
+from pyesdb.model import browsing as b
+from pyesdb.model import monitoring as m
+from pyesdb.model.durations import to_datetime, to_us
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.wording import counted
+from pyesdb.server.console import filter_line, formats, panel, snippets
+from pyesdb.server.console.charts import Column
+from pyesdb.server.console.frame import store_view
+from pyesdb.server.console.routes import View, page
+from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
+
+SUBSCRIPTIONS_SHOWN, TYPES_SHOWN = 6, 20
+_US = 1_000_000
+
+
+class Period(NamedTuple):
+    """The columns of a chart. Every `labelled`-th column has a label."""
+
+    words: str
+    columns: int
+    step_s: int
+    labelled: int
+
+
+PERIODS = {
+    "1h": Period("hour", 60, 60, 10),
+    "24h": Period("24 hours", 96, 900, 16),
+    "30d": Period("30 days", 60, 43_200, 10),
+}
+
+
+class Histogram(NamedTuple):
+    """The events of a period. `rate` counts its last minute. `end` is None for the present."""
+
+    period: str
+    columns: list[Column]
+    total: int
+    rate: int
+    end: datetime | None
+
+
+@page("/stores/{store}")
+async def events(visit: Visit) -> View:
+    """Show the newest events that match the filter."""
+    found, histogram, types, subscriptions, curves = await asyncio.gather(
+        attempt(_search(visit)),
+        attempt(_histogram(visit)),
+        attempt(visit.ask(b.EventTypes(limit=b.ROWS_MAX))),
+        attempt(visit.ask(b.SubscriptionStates(limit=100))),
+        attempt(
+            visit.handle.administer(m.ListSubscriptionRows(store_id=visit.store_id, period="1h"))
+        ),
+    )
+    positions = [] if isinstance(found, PyesdbError) else [e.position for e in found.events]
+    sampled = [] if isinstance(curves, PyesdbError) else curves.subscriptions
+    return await store_view(
+        visit,
+        "events.html",
+        found=found,
+        histogram=histogram,
+        periods=PERIODS,
+        types=types,
+        types_shown=b.ROWS_MAX if visit.text("types") == "all" else TYPES_SHOWN,
+        subscriptions=subscriptions,
+        subscriptions_shown=SUBSCRIPTIONS_SHOWN,
+        sampled={row.name: row for row in sampled},
+        parked=await panel.parked_among(visit, positions),
+        panel=await panel.opened(visit, positions),
+        first_steps=snippets.first_event(visit),
+    )
+
+
+async def _search(visit: Visit) -> b.PreviewPage:
+    """`top` keeps the list in place while an event is open, and `before` is the key of a page."""
+    as_of, top = visit.position_or_time("as_of"), visit.number("top")
+    ends = [visit.number("before"), *[last + 1 for last in (as_of, top) if isinstance(last, int)]]
+    query = b.Previews(
+        filter_line.selector(filter_line.parse(visit.text("q"))),
+        before=min([end for end in ends if end is not None], default=None),
+        until_time=to_us(as_of) if isinstance(as_of, datetime) else None,
+        limit=PAGE_ROWS,
+    )
+    return await visit.ask(query)
+
+
+async def _histogram(visit: Visit) -> Histogram:
+    """Without a chosen period, use the shortest period that has events."""
+    as_of = visit.position_or_time("as_of")
+    now = formats.now()
+    end = as_of if isinstance(as_of, datetime) and to_datetime(0) < as_of < now else None
+    name = visit.choice("period", *PERIODS)
+    if not visit.text("period"):
+        lengths = [0, *[period.columns * period.step_s * _US for period in PERIODS.values()]]
+        times = tuple(to_us(end or now) - length for length in lengths)
+        head, *starts = await visit.ask(b.PositionsAt(times))
+        name = next((key for key, start in zip(PERIODS, starts, strict=True) if start < head), name)
+    period, last = PERIODS[name], to_us(end or now)
+    step = period.step_s * _US
+    offset = (formats.in_zone(end or now, visit.zone).utcoffset() or timedelta()).total_seconds()
+    local_us = int(offset) * _US
+    first = last - (last + local_us) % step - (period.columns - 1) * step
+    edges = range(first, last + 1, step)
+    times = (*[edge - 1 for edge in edges], last, last - 60 * _US)
+    *positions, minute_ago = await visit.ask(b.PositionsAt(times))
+    columns: list[Column] = []
+    for edge, (before, after) in zip(edges, pairwise(positions), strict=True):
+        start = formats.in_zone(to_datetime(edge), visit.zone)
+        day = f"{start.day} {start:%b}"
+        is_labelled = (edge + local_us) // step % period.labelled == 0
+        label = (day if name == "30d" else f"{start:%H:%M}") if is_labelled else ""
+        title = f"{day} {start:%H:%M}: {counted(after - before, 'event')}"
+        url = visit.here(as_of=after, period=name, before=None, event=None, top=None)
+        columns.append(Column(after - before, title, url, label))
+    return Histogram(name, columns, positions[-1] - positions[0], positions[-1] - minute_ago, end)
+
+
+@page("/stores/{store}/code")
+async def code(visit: Visit) -> View:
+    """Show the read of a list of events as code."""
+    return View("code.html", snippets=snippets.read(visit))

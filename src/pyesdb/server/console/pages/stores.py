@@ -1,0 +1,91 @@
+"""The start page with all stores, and the form that creates a store."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any, get_args
+
+from pyesdb.config import text
+from pyesdb.model import monitoring as m
+from pyesdb.model.errors import PyesdbError
+from pyesdb.server.console import formats
+from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
+from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
+
+_ASCENDING = ("id", "status")
+"""The columns whose first click sorts in ascending order."""
+
+
+@page("/")
+async def stores(visit: Visit) -> View:
+    """Show the totals, what needs attention, and one page of stores."""
+    period: Any = visit.choice("period", "1h", "15m", "24h")
+    show: Any = visit.choice("show", "all", "attention", "active", "idle")
+    sort: Any = visit.choice("sort", *dict.fromkeys(("events", *get_args(m.StoreOrder))))
+    is_reversed = visit.choice("order", "usual", "reversed") == "reversed"
+    descending = (sort in _ASCENDING) == is_reversed
+    wanted = m.ListStoreRows(
+        search=visit.text("q"),
+        show=show,
+        sort=sort,
+        descending=descending,
+        after=visit.text("after"),
+        limit=PAGE_ROWS,
+        period=period,
+    )
+    totals, listed = await asyncio.gather(
+        visit.handle.administer(m.SumUpStores(period)), attempt(visit.handle.administer(wanted))
+    )
+    rows = [] if isinstance(listed, PyesdbError) else listed.stores
+    rates = [value or 0 for row in rows if row.rates for value in row.rates.values]
+
+    def titles(curve: m.Curve, spell: Callable[[float], str]) -> list[str]:
+        step = timedelta(seconds=curve.step_s)
+        return [
+            f"{formats.time(curve.start + index * step, visit.zone)}: {spell(value)}"
+            if value is not None
+            else ""
+            for index, value in enumerate(curve.values)
+        ]
+
+    return View(
+        "stores.html",
+        totals=totals,
+        listed=listed,
+        wanted=wanted,
+        top_rate=max(rates, default=0),
+        titles=titles,
+        formats=formats,
+    )
+
+
+@action("/new-store", needs="manage")
+async def create_store(visit: Visit) -> Question:
+    """Create a store. Its other settings are on its page of settings."""
+
+    async def submit(form: Form) -> Done:
+        store_id = form.required("id").strip()
+        settings: Any = {
+            name: text.parse(name, given)
+            for name in ("description", "tags")
+            if (given := form.text(name).strip())
+        }
+        await visit.db.create_store(store_id, template=form.text("template") or None, **settings)
+        return Done(f"Created the store {store_id}.", visit.url("/stores/{store}", store=store_id))
+
+    patterns = visit.handle.identity.stores
+    hint = "Lowercase letters, digits, - and _. It begins with a letter."
+    if "*" not in patterns:
+        hint += f" Your token allows {', '.join(patterns)}."
+    fields = [
+        Field("id", "Id", hint=hint, required=True, placeholder="orders"),
+        Field("description", "Description"),
+        Field("tags", "Tags", hint="Separated by commas."),
+    ]
+    if templates := await visit.db.templates():
+        choices = {"": "None"} | {name: name for name in templates}
+        fields.append(Field("template", "Template", choices=choices))
+    about = "A store has its own events, subscriptions and settings."
+    return Question("New store", about, "Create store", submit, visit.url("/"), fields)

@@ -1,0 +1,163 @@
+"""One stream: its lanes and its time line."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import datetime, timedelta, tzinfo
+from itertools import groupby
+from typing import NamedTuple
+
+from pyesdb.model import administration as a
+from pyesdb.model import browsing as b
+from pyesdb.model.durations import to_datetime, to_us
+from pyesdb.model.errors import PyesdbError
+from pyesdb.server.console import charts, filter_line, formats, panel
+from pyesdb.server.console.frame import remember_store
+from pyesdb.server.console.routes import View, page
+from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt, whole_number
+
+LANES_MAX, TICKS_MAX = 8, 7
+_DAY_S = 86_400
+_TICK_STEPS_S = (1, 2, 5, 15, 30, 60, 120, 300, 900, 1800, 3600, 7200, 21_600, 43_200)
+
+
+class Entry(NamedTuple):
+    """A row of the time line. `gap` is the time since the event below it."""
+
+    event: b.Preview
+    when: datetime
+    gap: str
+    url: str
+
+
+class Lanes(NamedTuple):
+    """The chart of a page: the label and colour of each lane, the events, and the time axis."""
+
+    labels: list[tuple[str, str]]
+    dots: list[charts.Dot]
+    ticks: list[tuple[float, str]]
+
+
+@page("/stores/{store}/stream")
+async def stream(visit: Visit) -> View:
+    """Show the newest events of a stream, or those up to a version."""
+    name, clock = visit.required("name"), visit.choice("time", "happened", "recorded")
+    info = await visit.store.stream_info(name)
+    version = whole_number(visit.text("q").strip().removeprefix("v"))
+    last = visit.number("to") if version is None else version
+    line = visit.text("q") if version is None else ""
+    store, found, oldest, newest = await asyncio.gather(
+        visit.handle.administer(a.DescribeStore(visit.store_id)),
+        attempt(_search(visit, name, line, last)),
+        attempt(visit.ask(b.Previews(stream=name, limit=1, backwards=False))),
+        attempt(visit.ask(b.Previews(stream=name, limit=1))),
+    )
+    remember_store(visit)
+
+    def when(event: b.Preview) -> datetime:
+        return formats.in_zone(event.time if clock == "happened" else event.created, visit.zone)
+
+    events = [] if isinstance(found, PyesdbError) else found.events
+    is_newest = not visit.text("before") and (last is None or last >= info.version)
+    top = events[0].position if events and is_newest else None
+    entries: list[Entry] = []
+    for event, older in zip(events[:PAGE_ROWS], [*events[1:], None], strict=False):
+        first = "first" if event.version == info.first_version else ""
+        gap = first if older is None else _gap(when(event) - when(older))
+        is_open = event.position == visit.number("event")
+        url = (
+            visit.here(event=None, top=None)
+            if is_open
+            else visit.here(event=event.position, top=top)
+        )
+        entries.append(Entry(event, when(event), gap, url))
+    positions = [entry.event.position for entry in entries]
+    following = None if isinstance(found, PyesdbError) else found.next
+    ends = [when(e) for p in (oldest, newest) if not isinstance(p, PyesdbError) for e in p.events]
+    return View(
+        "stream.html",
+        store=store,
+        info=info,
+        found=found,
+        following=positions[-1] if len(events) > PAGE_ROWS else following,
+        is_newest=is_newest,
+        days=[list(day) for _, day in groupby(entries, lambda entry: entry.when.date())],
+        lanes=_lanes(entries, visit.number("event"), visit.zone) if len(entries) > 1 else None,
+        span=_span(sorted(ends), visit.zone),
+        clock=clock,
+        code=visit.url(
+            "/stores/{store}/code", name=name, q=line, to=last, before=visit.text("before")
+        ),
+        parked=await panel.parked_among(visit, positions),
+        panel=await panel.opened(visit, positions),
+    )
+
+
+async def _search(visit: Visit, name: str, line: str, last: int | None) -> b.PreviewPage:
+    """Read one event more than a page shows, for the gap of the last row."""
+    top = visit.number("top")
+    query = b.Previews(
+        filter_line.selector(filter_line.parse(line)),
+        before=visit.number("before") if top is None else top + 1,
+        limit=PAGE_ROWS + 1,
+        stream=name,
+        last=last,
+    )
+    return await visit.ask(query)
+
+
+def _gap(length: timedelta) -> str:
+    sign = "+" if length > timedelta() else "\N{MINUS SIGN}"
+    return sign + formats.duration(abs(length), 2) if length else "same time"
+
+
+def _span(ends: list[datetime], zone: tzinfo) -> str:
+    """Format the dates of the first and the last event: "3 to 27 Jan 2013"."""
+    if not ends:
+        return ""
+    first, last = (formats.date(end, zone).split() for end in (ends[0], ends[-1]))
+    while first and first[-1] == last[len(first) - 1]:
+        first.pop()
+    return " ".join([*first, "to", *last] if first else last)
+
+
+def _lanes(entries: list[Entry], opened: int | None, zone: tzinfo) -> Lanes:
+    times = [to_us(entry.when) for entry in entries]
+    start, length = min(times), max(times) - min(times)
+    types = dict(sorted({(entry.event.type_number, entry.event.type) for entry in entries}))
+    lane_of = {number: min(lane, LANES_MAX - 1) for lane, number in enumerate(types)}
+    labels = [(name, formats.colour(number)) for number, name in types.items()]
+    if len(labels) > LANES_MAX:
+        labels[LANES_MAX - 1 :] = [(f"{len(labels) - LANES_MAX + 1} other types", "")]
+    dots = [
+        charts.Dot(
+            (time - start) / length if length else 0.5,
+            lane_of[event.type_number],
+            formats.colour(event.type_number),
+            f"{event.type}, version {event.version:,}, {formats.moment(when, zone)}",
+            url,
+            event.position == opened,
+        )
+        for (event, when, _, url), time in zip(entries, times, strict=True)
+    ]
+    return Lanes(labels, dots, _ticks(start, length, zone))
+
+
+def _ticks(start: int, length: int, zone: tzinfo) -> list[tuple[float, str]]:
+    """Return round times within a period that is given in microseconds, and their labels."""
+    least_s = length / 1e6 / TICKS_MAX
+    days = int(least_s // _DAY_S) + 1
+    step_s = next((step for step in _TICK_STEPS_S if step >= least_s), days * _DAY_S)
+    step, begin = step_s * 1_000_000, formats.in_zone(to_datetime(start), zone)
+    offset = (begin.utcoffset() or timedelta()) // timedelta(microseconds=1)
+    ticks: list[tuple[float, str]] = []
+    for time in range(start + -(start + offset) % step, start + length, step):
+        at = formats.in_zone(to_datetime(time), zone)
+        if step_s >= 60 * _DAY_S:
+            label = f"{at:%b} {at.year}"
+        elif step_s >= _DAY_S or (step_s >= 3600 and at.hour == 0):
+            label = f"{at.day} {at:%b}"
+        else:
+            label = f"{at:%H:%M}" if step_s >= 60 else f"{at:%H:%M:%S}"
+        ticks.append(((time - start) / length, label))
+    return ticks or [(0.5, formats.time(begin, zone))]

@@ -1,0 +1,73 @@
+"""Loads the opened event, which `panel.html` shows beside a list or as a page."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from pyesdb.model import browsing as b
+from pyesdb.model import queries as q
+from pyesdb.model.errors import NotFound, PyesdbError
+from pyesdb.model.events import raw_metadata
+from pyesdb.server.console import payloads
+from pyesdb.server.console.visit import attempt
+
+if TYPE_CHECKING:
+    from pyesdb.model.events import RecordedEvent
+    from pyesdb.server.console.visit import Visit
+
+
+class Panel(NamedTuple):
+    """An opened event. `previous` and `next` are the positions above and below it in its list."""
+
+    event: RecordedEvent
+    type_number: int
+    metadata: bytes
+    parked: list[b.Delivery] | PyesdbError
+    previous: int | None
+    next: int | None
+
+    @property
+    def is_text(self) -> bool:
+        """True if the data can be copied, and edited in a form."""
+        return payloads.as_text(self.event.data) is not None
+
+
+async def event_at(visit: Visit, position: int) -> RecordedEvent:
+    """Return an event of the current store. Raises NotFound."""
+    found = await visit.ask(q.EventsAt([position]))
+    if not found:
+        raise NotFound(
+            f"There is no event at position {position:,}. It has not been appended yet, or a "
+            "scavenge has removed it."
+        )
+    return found[0]
+
+
+async def panel_at(visit: Visit, position: int, listed: Sequence[int] = ()) -> Panel:
+    """Load an event. `listed` are the positions of the list around it. Raises NotFound."""
+    event = await event_at(visit, position)
+    itself = b.Previews(after=position - 1, before=position + 1, limit=1, system=True)
+    previews, deliveries = await asyncio.gather(
+        visit.ask(itself), attempt(visit.ask(b.DeliveriesOf((position,))))
+    )
+    if not isinstance(deliveries, PyesdbError):
+        deliveries = [delivery for delivery in deliveries if delivery.state == "parked"]
+    rows = [None, *listed, None]
+    index = rows.index(position) if position in listed else None
+    around = (None, None) if index is None else (rows[index - 1], rows[index + 1])
+    type_number = previews.events[0].type_number if previews.events else 1
+    return Panel(event, type_number, raw_metadata(event), deliveries, *around)
+
+
+async def opened(visit: Visit, listed: Sequence[int]) -> Panel | PyesdbError | None:
+    """Load the event that the parameter `event` names, if there is one."""
+    position = visit.number("event")
+    return None if position is None else await attempt(panel_at(visit, position, listed))
+
+
+async def parked_among(visit: Visit, positions: Sequence[int]) -> set[int]:
+    """Return the positions of the events that a subscription has parked."""
+    found = await visit.ask(b.DeliveriesOf(tuple(positions))) if positions else []
+    return {delivery.position for delivery in found if delivery.state == "parked"}

@@ -1,0 +1,126 @@
+"""Formats the data of events. JSON is split into tokens, not decoded, so numbers keep their digits.
+
+Every function accepts data that was cut off, and data that only claims to be JSON.
+"""
+
+from __future__ import annotations
+
+import codecs
+import json
+import re
+from collections.abc import Iterator
+from typing import Literal, NamedTuple
+
+from markupsafe import Markup, escape
+
+from pyesdb.model.encoding import is_json
+from pyesdb.model.wording import visible
+
+FORMATTED_BYTES_MAX = 32 << 10
+"""Formatting runs on the event loop, and a whole MiB would take half a second."""
+_HEX_BYTES_MAX = _LISTED_BYTES_MAX = 2 << 10
+_INDENT_MAX = 16
+"""Deeper levels are not indented further. Otherwise the output would grow quadratically."""
+_FIELDS_MAX, _VALUE_CHARACTERS_MAX = 8, 60
+_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+(?:"|\\?\Z)|[{}\[\],:]|[^\s{}\[\],:"]++', re.DOTALL)
+_BINARY = re.compile("[\x00-\x08\x0e-\x1a]")
+
+
+class Formatted(NamedTuple):
+    """Data as HTML for a `<pre>` element, and how many of its bytes that shows."""
+
+    kind: Literal["JSON", "Text", "Binary"]
+    html: Markup
+    shown: int
+
+
+def as_text(data: bytes, *, is_whole: bool = True) -> str | None:
+    """Decode UTF-8 text. Returns None for other data."""
+    try:
+        text = codecs.getincrementaldecoder("utf-8")().decode(data, final=is_whole)
+    except UnicodeDecodeError:
+        return None
+    return None if _BINARY.search(text) else text
+
+
+def formatted(data: bytes, content_type: str, *, raw: bool = False) -> Formatted:
+    """Format the beginning of data: JSON indented and coloured, text as it is, the rest as hex."""
+    start = data[:FORMATTED_BYTES_MAX]
+    text = as_text(start, is_whole=len(start) == len(data))
+    if text is None:
+        start = data[:_HEX_BYTES_MAX]
+        lines = [f"{at:04x}  {start[at : at + 12].hex(' ')}" for at in range(0, len(start), 12)]
+        return Formatted("Binary", escape("\n".join(lines)), len(start))
+    has_json = is_json(content_type)
+    if has_json and not raw:
+        return Formatted("JSON", Markup("".join(_indented(_TOKEN.findall(text)))), len(start))
+    lines = [visible(line.expandtabs(4)) for line in text.replace("\r\n", "\n").split("\n")]
+    return Formatted("JSON" if has_json else "Text", escape("\n".join(lines)), len(start))
+
+
+def _indented(tokens: list[str]) -> Iterator[str]:
+    depth, before = 0, ""
+    for token, after in zip(tokens, [*tokens[1:], ""], strict=False):
+        opens, closes = before in ("{", "["), token in ("}", "]")
+        depth = max(0, depth + opens - closes)
+        if opens != closes or before == ",":
+            yield "\n" + "  " * min(depth, _INDENT_MAX)
+        if token in "{}[],:":
+            yield ": " if token == ":" else token
+        elif token[0] == '"':
+            text = json.dumps(_string(token), ensure_ascii=False) if "\\u" in token else token
+            yield f'<span class="{"k" if after == ":" else "s"}">{escape(visible(text))}</span>'
+        else:
+            yield f'<span class="v">{escape(visible(token))}</span>'
+        before = token
+
+
+def _string(token: str) -> str:
+    """Decode a JSON string. A string that is invalid or cut off is returned as it is."""
+    try:
+        return json.loads(token) if "\\" in token else token[1:].removesuffix('"')
+    except ValueError:
+        return token[1:]
+
+
+def fields(start: bytes, content_type: str, size: int) -> list[tuple[str, str]]:
+    """Return the first fields of data for a preview. `start` is the beginning of `size` bytes.
+
+    A value is shown whole or not at all, because a part of a number looks like another number.
+    """
+    is_whole = len(start) >= size
+    text = as_text(start, is_whole=is_whole)
+    if text is not None and is_json(content_type) and text.lstrip().startswith("{"):
+        found = [
+            (name, value)
+            for name, value in members(text)
+            if len(name) + len(value) <= _VALUE_CHARACTERS_MAX
+        ]
+        return found[:_FIELDS_MAX]
+    if text is not None and is_whole and len(text) <= _VALUE_CHARACTERS_MAX:
+        return [("", visible(text))]
+    return []
+
+
+def members(text: str) -> Iterator[tuple[str, str]]:
+    """Yield the complete members of a JSON object. Nested values stay JSON, strings are decoded."""
+    depth = 0
+    member: list[str] = []
+    for token in _TOKEN.findall(text):
+        depth -= token in ("}", "]")
+        if depth == 0 or (depth == 1 and token == ","):
+            if len(member) == 3 and member[2][0] == '"':
+                yield visible(_string(member[0])), visible(_string(member[2])) or '""'
+            elif len(member) >= 3:
+                yield visible(_string(member[0])), visible("".join(member[2:]))
+            member = []
+        else:
+            member.append(token)
+        depth += token in ("{", "[")
+
+
+def metadata_fields(metadata: bytes) -> list[tuple[str, str]] | None:
+    """Return the members of metadata, or None if it is too large for a list."""
+    if len(metadata) > _LISTED_BYTES_MAX:
+        return None
+    return list(members(metadata.decode(errors="replace")))

@@ -1,0 +1,86 @@
+"""The Jinja environment, the static files, and the rendering of a page."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import cache, partial
+from hashlib import sha256
+from importlib.resources import files
+from typing import TYPE_CHECKING, Any
+from uuid import uuid4
+
+import jinja2
+from starlette.responses import HTMLResponse
+
+from pyesdb.model import wording
+from pyesdb.model.errors import PyesdbError
+from pyesdb.server.console import charts, filter_line, formats, payloads
+
+if TYPE_CHECKING:
+    from pyesdb.server.console.routes import View
+    from pyesdb.server.console.visit import Visit
+
+_PACKAGE = "pyesdb.server.console"
+
+
+@cache
+def static_files() -> tuple[str, dict[str, bytes]]:
+    """Return the digest of all static files, and their contents by name.
+
+    The modules import each other by relative addresses, so they share one digest.
+    """
+    folder = files(_PACKAGE) / "static"
+    contents = {file.name: file.read_bytes() for file in folder.iterdir() if file.is_file()}
+    return sha256(repr(sorted(contents.items())).encode()).hexdigest()[:12], contents
+
+
+@cache
+def environment() -> jinja2.Environment:
+    """Return the environment of all templates."""
+    found = jinja2.Environment(
+        loader=jinja2.PackageLoader(_PACKAGE),
+        autoescape=True,
+        finalize=formats.shown,
+        undefined=jinja2.StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        auto_reload=False,
+    )
+    filters = (
+        formats.bdi, formats.verbatim, formats.sentence, formats.number, formats.size,
+        formats.duration, formats.ago, formats.age_s, formats.colour, wording.counted,
+    )  # fmt: skip
+    tables: Any = found
+    tables.filters |= {function.__name__: function for function in filters}
+    tables.tests["failed"] = _is_failed
+    tables.globals |= {
+        "charts": charts,
+        "payloads": payloads,
+        "term": filter_line.spelled,
+        "new_key": uuid4,
+    }
+    return found
+
+
+def _is_failed(value: object) -> bool:
+    return isinstance(value, PyesdbError)
+
+
+async def render(visit: Visit, view: View, status: int = 200, **more: object) -> HTMLResponse:
+    """Render a view on a thread, so that the event loop keeps answering other clients."""
+    return HTMLResponse(await asyncio.to_thread(_render, visit, view, more), status)
+
+
+def _render(visit: Visit, view: View, more: dict[str, object]) -> str:
+    shared: dict[str, object] = {
+        "visit": visit,
+        "url": visit.url,
+        "here": visit.here,
+        "static": visit.url(f"/static/{static_files()[0]}"),
+        "date": partial(formats.date, zone=visit.zone),
+        "time": partial(formats.time, zone=visit.zone),
+        "moment": partial(formats.moment, zone=visit.zone),
+        "local": partial(formats.in_zone, zone=visit.zone),
+    }
+    parts = environment().get_template("parts.html").make_module(shared)
+    return environment().get_template(view.template).render(shared | more | view.values, ui=parts)

@@ -1,0 +1,107 @@
+"""The table of routes, and the values that a page or an action returns."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import tzinfo
+from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar
+from uuid import UUID
+
+from pyesdb.server.console.visit import Values, Visit
+
+if TYPE_CHECKING:
+    from starlette.responses import Response
+
+    from pyesdb.model.access import Right
+
+
+class View:
+    """A template, and the values that it shows."""
+
+    def __init__(self, template: str, /, **values: object) -> None:
+        self.template, self.values = template, values
+
+
+class Form(Values):
+    """The fields of a submitted form."""
+
+    def __init__(self, values: Mapping[str, str], zone: tzinfo, key: UUID) -> None:
+        super().__init__(values, zone)
+        self.key = key
+        """The idempotency key. It is the same each time this form is sent with these values."""
+
+
+class Done(NamedTuple):
+    """The result of an action: the page to show next, and a message for it."""
+
+    message: str
+    url: str
+    offer: tuple[str, str] | None = None
+    """The label and the address of an action that the message offers, such as "Recover"."""
+
+
+class Field(NamedTuple):
+    """An input of a form. `choices` are values with their labels."""
+
+    name: str
+    label: str
+    value: object = ""
+    hint: str = ""
+    kind: Literal["text", "area", "checkbox", "hidden"] = "text"
+    required: bool = False
+    placeholder: str = ""
+    choices: Mapping[str, str] | None = None
+    is_half: bool = False
+    """True if the input takes half of a row."""
+    rows: int = 8
+
+
+@dataclass(frozen=True)
+class Question:
+    """A form that confirms an action or collects its values. It is a page, or a dialog."""
+
+    title: str
+    text: str
+    """The consequence of the action."""
+    button: str
+    submit: Callable[[Form], Awaitable[Done | View]]
+    back: str
+    """The address that "Cancel" leads to."""
+    fields: Sequence[Field] = ()
+    is_dangerous: bool = False
+    name_to_type: str = ""
+    """If set, the user must type this name to confirm."""
+    is_wide: bool = False
+
+
+Page = Callable[[Visit], Awaitable["View | Response"]]
+Action = Callable[[Visit], Awaitable[Question]]
+P = TypeVar("P", bound=Page)
+A = TypeVar("A", bound=Action)
+
+PAGES: dict[str, Page] = {}
+ACTIONS: dict[str, tuple[Action, Right]] = {}
+
+
+def page(path: str) -> Callable[[P], P]:
+    """Register the handler of a GET request. It must not change anything."""
+
+    def register(handler: P) -> P:
+        PAGES[path] = handler
+        return handler
+
+    return register
+
+
+def action(path: str, needs: Right) -> Callable[[A], A]:
+    """Register an action. GET shows the handler's question, and POST runs its `submit`.
+
+    A user without the right `needs` does not get the form. The server's guard refuses the POST.
+    """
+
+    def register(handler: A) -> A:
+        ACTIONS[path] = handler, needs
+        return handler
+
+    return register

@@ -1,0 +1,158 @@
+"""Writes what a page shows as Python, as a `pyesdb` command and as a curl command."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from pyesdb.server.console import filter_line
+from pyesdb.server.console.visit import PAGE_ROWS
+
+if TYPE_CHECKING:
+    from pyesdb.server.console.filter_line import Term
+    from pyesdb.server.console.visit import Visit
+
+Options = list[tuple[str, str]]
+_BEARER = '-H "Authorization: Bearer $PYESDB_TOKEN"'
+_NEXT_LINE = " \\\n  "
+_FUNCTIONS = {"type": "event_type", "stream": "stream", "tag": "tags"}
+
+
+def _addresses(visit: Visit) -> tuple[str, str]:
+    """Return the server's address for Python clients, and the store's address in the HTTP API."""
+    headers = visit.request.headers
+    has_tls = "https" in (visit.request.scope["scheme"], headers.get("x-forwarded-proto"))
+    host = headers.get("host", "")
+    port = "" if host.rpartition(":")[2].isdigit() else ":443" if has_tls else ":80"
+    options = [f"path={visit.root}"] if visit.root else []
+    if has_tls == host.startswith(("localhost", "127.0.0.1", "[::1]")):  # not the default
+        options.append(f"tls={'on' if has_tls else 'off'}")
+    native = f"pyesdb://{host}{port}{'?' if options else ''}{'&'.join(options)}"
+    api = f"{'https' if has_tls else 'http'}://{host}{visit.url('/api/v1/stores/{store}')}"
+    return native, api
+
+
+def _python(visit: Visit, imports: str, body: str) -> str:
+    opening = f"with pyesdb.open({_literal(_addresses(visit)[0])}) as db:"
+    store = f"    store = db.store({_literal(visit.store_id)})"
+    return f"{imports}\n\n{opening}\n{store}\n{body}"
+
+
+def _command(visit: Visit, words: str) -> str:
+    target = shlex.join(["--url", _addresses(visit)[0], "--store", visit.store_id])
+    return f"pyesdb {words}{_NEXT_LINE}{target}"
+
+
+def _literal(value: object) -> str:
+    if isinstance(value, datetime):
+        return f'datetime.fromisoformat("{value.isoformat()}")'
+    is_plain = isinstance(value, str) and value.isprintable()
+    return json.dumps(value, ensure_ascii=False) if is_plain else repr(value)
+
+
+def first_event(visit: Visit) -> dict[str, str]:
+    """Return three ways to append an event."""
+    event = 'pyesdb.NewEvent("OrderPlaced", {"total": 42})'
+    body = '{"events": [{"type": "OrderPlaced", "data": {"total": 42}}]}'
+    address = shlex.quote(f"{_addresses(visit)[1]}/stream/events?stream=order-1")
+    return {
+        "Python": _python(visit, "import pyesdb", f'    store.append("order-1", {event})'),
+        "Command line": _command(visit, """append order-1 OrderPlaced '{"total": 42}'"""),
+        "curl": _NEXT_LINE.join([f"curl {address}", _BEARER, f"--json {shlex.quote(body)}"]),
+    }
+
+
+def read(visit: Visit) -> dict[str, str]:
+    """Return the read that the parameters of a list of events describe. `name` is a stream."""
+    terms, stream = filter_line.parse(visit.text("q")), visit.text("name")
+    given = {
+        "before": visit.number("before"),
+        "to": visit.number("to"),
+        "as_of": visit.position_or_time("as_of"),
+        "limit": PAGE_ROWS,
+    }
+    if stream and (terms or given["before"] is not None):  # only `read_all` can do this
+        terms, stream = [filter_line.Term("stream", stream), *terms], ""
+    given.pop("before" if stream else "to")
+    bounds = {name: value for name, value in given.items() if value is not None}
+    spelled = [
+        (name, value.isoformat() if isinstance(value, datetime) else str(value))
+        for name, value in bounds.items()
+    ]
+    options = _options(terms)
+    found = {"Python": _read_in_python(visit, stream, terms, bounds)}
+    if options is not None:
+        words = [f"--{n.replace('_', '-')}={shlex.quote(v)}" for n, v in [*options, *spelled]]
+        source = "--all" if not stream else shlex.quote(stream)
+        command = _command(visit, " ".join(["read", source, "--backwards", *words]))
+        if stream.startswith("-"):
+            command = command.replace(f"read {source}", "read", 1) + f" -- {source}"
+        found["Command line"] = command
+    found["curl"] = _read_by_curl(visit, stream, terms, options, spelled)
+    return found
+
+
+def _read_in_python(visit: Visit, stream: str, terms: list[Term], bounds: dict[str, object]) -> str:
+    imports = "import pyesdb\nfrom pyesdb import select" if terms else "import pyesdb"
+    if any(isinstance(value, datetime) for value in bounds.values()):
+        imports = f"from datetime import datetime\n\n{imports}"
+    groups = [" | ".join(map(_selector, group)) for group in filter_line.groups(terms)]
+    lines = [f"    selector {'&=' if index else '='} {group}" for index, group in enumerate(groups)]
+    arguments = [_literal(stream)] if stream else ["select=selector"] if terms else []
+    arguments += [
+        f"{'to_version' if name == 'to' else name}={_literal(value)}"
+        for name, value in {**bounds, "backwards": True}.items()
+    ]
+    lines.append(
+        f"    for event in store.{'read' if stream else 'read_all'}({', '.join(arguments)}):"
+    )
+    lines.append("        print(event.position, event.type, event.data)")
+    return _python(visit, imports, "\n".join(lines))
+
+
+def _selector(term: Term) -> str:
+    value = _literal(term.value)
+    if term.kind == "data":
+        return f"select.payload({{{_literal(term.path)}: {value}}})"
+    if term.is_pattern:
+        return f"select.pattern({term.kind}={value})"
+    return f"select.{_FUNCTIONS[term.kind]}({value})"
+
+
+def _options(terms: list[Term]) -> Options | None:
+    """Return a filter as options of the command line and the API. None if they cannot say it."""
+    options: Options = []
+    for term in terms:
+        if term.kind == "data" and "=" not in term.path:
+            options.append(("payload", f"{term.path}={json.dumps(term.value, ensure_ascii=False)}"))
+        elif term.kind != "data" and not term.is_pattern:
+            options.append((term.kind, term.value))
+        elif term.kind == "stream" and 0 < term.value.index("*") == len(term.value) - 1:
+            options.append(("prefix", term.value[:-1]))
+        else:
+            return None
+    # These two options must both match, whereas the filter line needs only one of them.
+    return None if {"stream", "prefix"} <= dict(options).keys() else options
+
+
+def _read_by_curl(
+    visit: Visit, stream: str, terms: list[Term], options: Options | None, bounds: Options
+) -> str:
+    api = _addresses(visit)[1]
+    parameters = [*bounds, ("backwards", "true")]
+    if options is None:
+        selector = filter_line.selector(terms)
+        body = msgspec.json.encode({"select": selector.clauses if selector else []}).decode()
+        query = "&".join(f"{name}={value.replace('+', '%2B')}" for name, value in parameters)
+        words = [f"curl {shlex.quote(f'{api}/read?{query}')}", f"--json {shlex.quote(body)}"]
+    else:
+        words = [f"curl -G {shlex.quote(api + ('/stream/events' if stream else '/events'))}"]
+        words += [
+            f"--data-urlencode {shlex.quote(f'{name}={value}')}"
+            for name, value in [*([("stream", stream)] if stream else options), *parameters]
+        ]
+    return _NEXT_LINE.join([words[0], _BEARER, *words[1:]])

@@ -1,0 +1,64 @@
+// Shows the form of another page in a dialog, and sends it. Without scripts, the link opens that page.
+
+import { actionOf, addressOf, all, around, fetchPage, fieldsOf, isPlain, one } from "./dom.js";
+import { scrollToTop, show } from "./swap.js";
+
+const dialog = document.body.appendChild(document.createElement("dialog"));
+dialog.setAttribute("aria-labelledby", "sheet-title");
+dialog.addEventListener("close", () => dialog.open || dialog.replaceChildren());
+
+/** @param {HTMLElement} sheet */
+function open(sheet) {
+  for (const menu of all("[popover]:popover-open")) menu.hidePopover();
+  dialog.replaceChildren(sheet);
+  if (!dialog.open) dialog.showModal();
+  one("[autofocus]", sheet)?.focus();
+}
+
+document.addEventListener("click", async (event) => {
+  if (around(event, "dialog [data-close]")) {
+    event.preventDefault();
+    dialog.close();
+    return;
+  }
+  const link = around(event, "a[data-dialog]");
+  if (!link || !isPlain(event) || one("main .sheet")) return;
+  event.preventDefault();
+  const fetched = await fetchPage(addressOf(link)).catch(() => null);
+  const sheet = fetched && one(".app .sheet", fetched.page);
+  if (sheet) open(sheet);
+  else location.assign(addressOf(link));
+});
+
+// A click beside a dialog closes it, unless it has a form whose input would be lost.
+dialog.addEventListener("mousedown", (event) => {
+  if (event.target === dialog && !one("form[method]", dialog)) dialog.close();
+});
+
+dialog.addEventListener("submit", async (event) => {
+  const form = event.target;
+  if (!(form instanceof HTMLFormElement) || !form.getAttribute("method")) return;
+  event.preventDefault();
+  if (form.ariaBusy) return;
+  form.ariaBusy = "true";
+  try {
+    const body = fieldsOf(form, event.submitter);
+    const { page, response } = await fetchPage(actionOf(form), { method: "POST", body });
+    const sheet = one(".app .sheet", page);
+    if (sheet) {
+      open(sheet);
+      return;
+    }
+    if (!one(".app", page) && !response.redirected) {
+      location.reload(); // the session has ended
+      return;
+    }
+    dialog.close();
+    show(page, response.url);
+    scrollToTop();
+  } catch {
+    one("[data-unanswered]", form)?.removeAttribute("hidden");
+  } finally {
+    form.ariaBusy = null;
+  }
+});

@@ -1,0 +1,177 @@
+"""`Visit`: one request of a browser, with its parameters, addresses, rights and database handle."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Mapping
+from datetime import UTC, datetime, tzinfo
+from functools import cached_property
+from typing import TYPE_CHECKING, TypeVar
+from urllib.parse import quote, urlencode
+from zoneinfo import ZoneInfo
+
+from pyesdb.model import limits
+from pyesdb.model.errors import PyesdbError, RequestError, StoreRemoved, Unauthenticated
+from pyesdb.model.names import SYSTEM
+
+if TYPE_CHECKING:
+    from starlette.requests import Request
+
+    from pyesdb.api.aio.database import AsyncDatabase
+    from pyesdb.api.aio.store import AsyncStore
+    from pyesdb.model.access import Right
+    from pyesdb.model.queries import Query
+    from pyesdb.server.calls.shared import ServiceOptions
+    from pyesdb.server.console.cookies import Cookies
+    from pyesdb.server.web.handles import Handle
+
+T = TypeVar("T")
+PAGE_ROWS = 50
+THEMES = ("system", "light", "dark")
+_NUMBER = re.compile(r"[0-9][0-9,]{0,24}")
+
+
+class Values:
+    """Reads the parameters of an address, or the fields of a form. Raises RequestError."""
+
+    def __init__(self, values: Mapping[str, str], zone: tzinfo) -> None:
+        self.values, self.zone = values, zone
+
+    def text(self, name: str, default: str = "") -> str:
+        """Return a value as it was sent."""
+        return self.values.get(name, default)
+
+    def required(self, name: str) -> str:
+        """Return a value that must not be empty."""
+        if not self.text(name):
+            raise RequestError(f"The value of {name!r} is missing. Provide it, and try again.")
+        return self.text(name)
+
+    def number(self, name: str) -> int | None:
+        """Return a whole number, or None if the value is empty."""
+        text = self.text(name).strip()
+        found = whole_number(text)
+        if text and found is None:
+            raise RequestError(f"The value of {name!r} must be a whole number, not {text!r:.60}.")
+        return found
+
+    def choice(self, name: str, *allowed: str) -> str:
+        """Return one of the allowed words. The first word is the default."""
+        text = self.text(name) or allowed[0]
+        if text not in allowed:
+            raise RequestError(
+                f"The value of {name!r} must be one of {', '.join(allowed)}, not {text!r:.60}."
+            )
+        return text
+
+    def position_or_time(self, name: str) -> int | datetime | None:
+        """Return a position or a time, or None. A time without a zone is in the user's zone."""
+        text = self.text(name).strip()
+        if not text or whole_number(text) is not None:
+            return whole_number(text)
+        try:
+            moment = datetime.fromisoformat(text)
+            return moment.replace(tzinfo=moment.tzinfo or self.zone).astimezone(UTC)
+        except (ValueError, OverflowError):
+            raise RequestError(
+                f"{text!r:.60} is neither a position nor a time. Write a time as 2013-01-31 12:00."
+            ) from None
+
+
+def whole_number(text: str) -> int | None:
+    """Parse a position or a count, also with the separators that pages show. None: it is none."""
+    found = int(text.replace(",", "")) if _NUMBER.fullmatch(text) else None
+    return found if found is not None and found < limits.POSITION_MAX - 1 else None
+
+
+def zone_named(name: str) -> tzinfo | None:
+    """Return the time zone with an IANA name, or None if this machine does not know it."""
+    try:
+        return UTC if name == "UTC" else ZoneInfo(name)
+    except (KeyError, ValueError, OSError):
+        return None
+
+
+async def attempt(call: Awaitable[T]) -> T | PyesdbError:
+    """Return a call's result or its error, so that a page can show the error in place of a part."""
+    try:
+        return await call
+    except (StoreRemoved, Unauthenticated):
+        raise  # these concern the whole page
+    except PyesdbError as error:
+        return error
+
+
+class Visit(Values):
+    """One request. The methods of `Values` read its query parameters."""
+
+    handle: Handle
+    """Set once the user is authenticated, so only the login page lacks it."""
+
+    def __init__(self, request: Request, cookies: Cookies, options: ServiceOptions) -> None:
+        zone = zone_named("".join(cookies.get("zone")) or "UTC")
+        super().__init__(dict(request.query_params), zone or UTC)
+        self.request, self.cookies, self.options = request, cookies, options
+        self.root = quote(request.scope.get("root_path", ""))
+        self.store_id: str = request.path_params.get("store", "")
+        """The store in the path, or "" for a page about the whole database."""
+        self.is_poll = "console-seen" in request.headers
+        """True if a live page asks for its update."""
+
+    @cached_property
+    def theme(self) -> str:
+        """The colour scheme that the user chose."""
+        chosen = "".join(self.cookies.get("theme"))
+        return chosen if chosen in THEMES else THEMES[0]
+
+    @cached_property
+    def path(self) -> str:
+        """The path of this page below the root."""
+        return quote(self.request.scope["path"]).removeprefix(self.root) or "/"
+
+    def url(self, path: str, /, **parameters: object) -> str:
+        """Return the address of a page. Parameters that are None or empty are left out.
+
+        `{store}` in the path stands for the parameter `store`, by default the current store.
+        """
+        if "{store}" in path:
+            store_id = str(parameters.pop("store", self.store_id))
+            path = path.replace("{store}", quote(store_id, safe=""))
+        given = {name: value for name, value in parameters.items() if value not in (None, "")}
+        return f"{self.root}{path}?{urlencode(given, safe=':*')}" if given else self.root + path
+
+    def here(self, **changes: object) -> str:
+        """Return the address of this page, with some parameters changed."""
+        return self.url(self.path, **{**self.values, "at_least": None, **changes})
+
+    def local(self, address: str) -> str:
+        """Return an address that a browser sent if it is inside the console, and else the start."""
+        inside = re.fullmatch(rf"{re.escape(self.root)}/(?![/\\])[!-~]*", address)
+        return address if inside else self.url("/")
+
+    def may(self, right: Right, store_id: str | None = None) -> bool:
+        """True if the user has a right on a store, by default the current one.
+
+        On a page without a store, it is True if the user has the right on any store.
+        """
+        identity, store_id = self.handle.identity, store_id or self.store_id
+        return identity.may(right, store_id) if store_id else right in identity.rights
+
+    def can_change(self, right: Right, store_id: str | None = None) -> bool:
+        """Like `may`, but False in a read-only console and for the catalog."""
+        is_writable = not self.options.read_only and (store_id or self.store_id) != SYSTEM
+        return is_writable and self.may(right, store_id)
+
+    @property
+    def db(self) -> AsyncDatabase:
+        """The database, as the user's token sees it."""
+        return self.handle.db
+
+    @property
+    def store(self) -> AsyncStore:
+        """The current store."""
+        return self.handle.store(self.store_id)
+
+    async def ask(self, query: Query[T]) -> T:
+        """Run a query on the current store."""
+        return await self.handle.ask(self.store_id, query)
