@@ -164,7 +164,7 @@ class Shared:
             )
         return found
 
-    def administer(self, request: a.Request[Any], told: OnProgress | None) -> Any:
+    def administer(self, request: a.Request[Any], on_progress: OnProgress | None) -> Any:
         """Answer a request about stores, the cluster or this server."""
         if isinstance(request, a.ListClients):
             return self.meter.clients()
@@ -174,10 +174,10 @@ class Shared:
             return replace(self.database.administer(request), certificate=self.meter.certificate())
         overview, recovery = self.options.overview, self.options.recovery
         if overview is not None and isinstance(request, _OF_CLUSTER):
-            return overview.answer(request, told)
+            return overview.answer(request, on_progress)
         if recovery is not None and isinstance(request, _OF_RECOVERY):
             return recovery.answer(request)
-        return self.database.administer(request, told)
+        return self.database.administer(request, on_progress)
 
     def figures(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
         """Return statistics from all nodes for the stores that `visible` accepts."""
