@@ -22,10 +22,12 @@ from pyesdb.cli.commands.config import config
 from pyesdb.cli.commands.demo import demo
 from pyesdb.cli.commands.doctor import doctor
 from pyesdb.cli.commands.key import key, rekey
+from pyesdb.cli.commands.mcp import mcp
 from pyesdb.cli.commands.read import read, streams
 from pyesdb.cli.commands.schema import schema
 from pyesdb.cli.commands.serve import serve
 from pyesdb.cli.commands.snapshot import snapshot
+from pyesdb.cli.commands.sql import sql
 from pyesdb.cli.commands.store import copies, lifecycle
 from pyesdb.cli.commands.store.stats import stats
 from pyesdb.cli.commands.store.stores import store
@@ -33,6 +35,7 @@ from pyesdb.cli.commands.store.template import template
 from pyesdb.cli.commands.store.verify import verify
 from pyesdb.cli.commands.stream import stream
 from pyesdb.cli.commands.sub import sub
+from pyesdb.cli.commands.sub_push import push
 from pyesdb.cli.commands.tail import tail
 from pyesdb.cli.commands.top import top
 from pyesdb.cli.commands.transfer import export, import_
@@ -148,8 +151,9 @@ def version() -> None:
 
 for _command in (*lifecycle.COMMANDS, *copies.COMMANDS, stats, template, verify, rekey):
     store.add_command(_command)
+sub.add_command(push)
 for _command in (
     demo, store, append, read, tail, streams, stream, sub, snapshot, export, import_, audit, config,
-    doctor, bench, key, schema, completion, serve, cluster, access, top,
+    doctor, bench, key, schema, completion, serve, cluster, access, top, sql, mcp,
 ):  # fmt: skip
     main.add_command(_command)

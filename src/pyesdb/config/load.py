@@ -29,6 +29,7 @@ PLACES = {
     "PYESDB_STORE_ID": 'the id of the default store ("default")',
     "PYESDB_CONFIG": "the TOML file that is read when open() gets no config",
     "PYESDB_CLUSTER_SECRET_FILE": "the file with the secret that the nodes of a cluster share",
+    "PYESDB_WEBHOOK_SECRET": "the secret with which `pyesdb sub push` signs its requests",
     "PYESDB_NATS_SERVER": "the program nats-server, which each node of a cluster runs",
 }
 """Variables that are not settings."""

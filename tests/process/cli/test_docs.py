@@ -79,7 +79,7 @@ def test_every_command_is_shown(tmp_path: Path) -> None:
     shown = "\n".join(block for block, _ in PAIR.findall(SESSION.read_text("utf-8")))
     names = [name for name, _ in commands(main)]
     missing = [name for name in names if not re.search(rf"pyesdb {name}\b", shown)]
-    # each has a page of its own; one takes a minute, two have no end, and the others need a cluster
+    # each has a page of its own; one takes a minute, some have no end, and the others need a cluster
     of_clusters = [
         "cluster drain",
         "cluster recover",
@@ -88,4 +88,4 @@ def test_every_command_is_shown(tmp_path: Path) -> None:
         "cluster verify",
         "cluster dev",
     ]
-    assert missing == ["demo", "serve", *of_clusters]
+    assert set(missing) == {"demo", "serve", "sub push", "mcp", *of_clusters}

@@ -66,6 +66,7 @@ LINES: dict[str, list[str]] = {
     "stream info": ["stream info s --store a"],
     "stream metadata": ["stream metadata s --max-age 30d --max-count 9 --custom {} --store a"],
     "stream truncate": ["stream truncate s --before 1 --store a"],
+    "sql": ["sql SELECT(1) --store a"],
     "streams": ["streams --store a"],
     "sub create": ["sub create all --store a", "sub create late --after end --store a"],
     "sub list": ["sub list --store a"],
@@ -103,7 +104,7 @@ OF_A_CLUSTER = {
 
 def test_every_command_with_json_has_a_type_and_a_line() -> None:
     found = {name for name, command in commands(main) if has_json(command)}
-    elsewhere = WITH_CIPHERS | ENDLESS | OF_A_CLUSTER | {"version"}
+    elsewhere = WITH_CIPHERS | ENDLESS | OF_A_CLUSTER | {"sub push", "version"}
     assert found - WITHOUT == set(ANSWERS) == set(LINES) | elsewhere
 
 

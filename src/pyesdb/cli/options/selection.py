@@ -1,7 +1,7 @@
 """The options --stream, --prefix, --type, --tag and --payload, combined into one selector."""
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import reduce
 from typing import Any, TypeVar
 
@@ -54,7 +54,11 @@ def selected() -> dict[str, Sequence[str]]:
 
 def selection() -> pyesdb.Selector | None:
     """The selector of this command line: an event must match all options. None: everything."""
-    given: dict[str, Sequence[str]] = click.get_current_context().meta.get(_GIVEN, {})
+    return selector_of(click.get_current_context().meta.get(_GIVEN, {}))
+
+
+def selector_of(given: Mapping[str, Sequence[str]]) -> pyesdb.Selector | None:
+    """The selector for the values of these options, by their names without dashes."""
     parts: list[pyesdb.Selector] = []
     if names := given.get("stream"):
         parts.append(reduce(pyesdb.Selector.__or__, map(select.stream, names)))

@@ -458,6 +458,23 @@ class Parked(Document):
     parked: datetime
 
 
+class Pushing(Document):
+    """The subscription whose events are being posted, and the endpoint's host."""
+
+    store: str
+    subscription: str
+    host: str
+
+
+class SqlRows(Document):
+    """The result of a statement. Bytes are `{"base64": ...}`."""
+
+    columns: tuple[str, ...]
+    rows: list[list[Any]]
+    truncated: bool
+    head: int
+
+
 class Unparked(Document):
     """How many parked events are delivered again, or discarded."""
 

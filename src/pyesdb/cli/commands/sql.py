@@ -1,0 +1,80 @@
+"""`pyesdb sql`: runs one read-only SQL statement on a store."""
+
+import json
+import sys
+import warnings
+from typing import Any
+
+import click
+
+import pyesdb
+from pyesdb.cli.options.settings import common_options, current, database
+from pyesdb.cli.output import show, text
+from pyesdb.cli.output.documents import SqlRows
+from pyesdb.model.limits import SQL_TEXT_BYTES_MAX
+from pyesdb.model.sql import VIEWS, csv_lines, json_rows
+
+_COLUMNS = "\n\n".join(f"{view}: {', '.join(columns)}" for view, columns in VIEWS.items())
+
+
+@click.command(epilog=_COLUMNS)
+@click.argument("statement")
+@click.option(
+    "--param",
+    "pairs",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="The value for :NAME: a number, null, or text (repeatable).",
+)
+@click.option("--csv", "as_csv", is_flag=True, help="Print CSV that is safe for a spreadsheet.")
+@common_options
+def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
+    """Run one SELECT on the views `events` and `streams`.
+
+    With - as STATEMENT, it is read from stdin. Deleted events are not visible. The result has at
+    most 1,000 rows. On a server, the token needs the right `manage`.
+    """
+    settings = current()
+    if as_csv and settings.json:
+        raise click.UsageError("use --csv or --json, not both")
+    parameters = dict(map(_parameter, pairs))
+    if statement == "-":
+        read = sys.stdin.buffer.read(SQL_TEXT_BYTES_MAX + 1)
+        statement = read.decode("utf-8-sig", "surrogateescape")
+    with database(read_only=True) as db:
+        result = db.store(settings.store).sql(statement, parameters or ())
+    if settings.json:
+        show.line(SqlRows.of(result, rows=json_rows(result)))
+        return
+    if as_csv:
+        _print_csv(result)
+    else:
+        headers = [text.visible(name) for name in result.columns]
+        show.table(headers, ([_cell(value) for value in row] for row in result.rows))
+    if result.truncated:
+        warnings.warn(
+            f"only the first {text.counted(len(result.rows), 'row')} fit in a result: aggregate, "
+            "or continue with a condition on `position`",
+            stacklevel=1,
+        )
+
+
+def _parameter(pair: str) -> tuple[str, Any]:
+    name, equals, value = pair.partition("=")
+    if not equals or not name:
+        raise click.UsageError(f"--param {pair!r} is not NAME=VALUE, like type=OrderPlaced")
+    try:
+        found = json.loads(value, parse_constant=str)
+    except (ValueError, RecursionError):
+        return name, value
+    return name, value if isinstance(found, (list, dict)) else found
+
+
+def _cell(value: object) -> object:
+    return f"<{text.counted(len(value), 'byte')}>" if isinstance(value, bytes) else value
+
+
+def _print_csv(result: pyesdb.SqlResult) -> None:
+    """Print CSV. A file or a pipe gets the text unchanged, and a terminal gets it escaped."""
+    for line in csv_lines(result.columns, result.rows):
+        click.echo(text.visible(line) if sys.stdout.isatty() else line.encode())

@@ -1,0 +1,113 @@
+"""`pyesdb sub push`: a consumer that posts the events of a subscription to an HTTP endpoint."""
+
+import logging
+import os
+import signal
+from collections.abc import Generator
+from contextlib import closing, contextmanager, suppress
+
+import click
+
+import pyesdb
+from pyesdb.cli import failures
+from pyesdb.cli.commands.sub import name_argument
+from pyesdb.cli.options.settings import common_options, current, database
+from pyesdb.cli.options.values import DURATION
+from pyesdb.cli.output import show
+from pyesdb.cli.output.documents import Pushing
+
+SECRET = "PYESDB_WEBHOOK_SECRET"
+_SECRET_FILE_BYTES = 64 << 10
+
+
+@click.command()
+@name_argument
+@click.argument("endpoint_url", metavar="URL")
+@click.option(
+    "--secret-file",
+    type=click.Path(allow_dash=True),
+    metavar="FILE",
+    help=f"A file with the secret that signs the requests. Default: the secret in {SECRET}.",
+)
+@click.option(
+    "--timeout",
+    type=DURATION,
+    default=15.0,
+    help="The time for one request. Keep it below the subscription's --ack-timeout. [default: 15s]",
+)
+@click.option(
+    "--workers",
+    type=click.IntRange(1, 100),
+    default=1,
+    metavar="N",
+    help="Requests at a time, for different streams. [default: 1]",
+)
+@common_options
+def push(
+    name: str, endpoint_url: str, secret_file: str | None, timeout: float, workers: int
+) -> None:
+    """Post each event of a subscription to URL, until Ctrl-C.
+
+    A request has one CloudEvent, and is signed by the Standard Webhooks scheme. A 2xx status
+    acknowledges the event. Otherwise the subscription retries the event, and parks it in the end.
+    """
+    from pyesdb.operations.webhooks import Endpoint, parse_secrets
+
+    endpoint = Endpoint(endpoint_url, parse_secrets(*_secret(secret_file)), timeout)
+    with closing(endpoint), database() as db:
+        store = db.store(current().store)
+        with store.consume(name) as consumer, _stopped_by_signals(consumer), _warnings_printed():
+            started = Pushing(store=store.id, subscription=name, host=endpoint.name)
+            show.say(f"posting the events of {name} to {endpoint.name}; Ctrl-C ends it", started)
+            consumer.run(
+                lambda event: endpoint.post(event, str(event.effect_id(name))), workers=workers
+            )
+
+
+def _secret(path: str | None) -> tuple[str, str]:
+    """Return the secret's text, and where it comes from."""
+    if path is None:
+        if SECRET not in os.environ:
+            raise click.UsageError(f"set {SECRET}, or name a file with --secret-file")
+        return os.environ[SECRET], SECRET
+    try:
+        with click.open_file(path, "rb") as file:
+            return file.read(_SECRET_FILE_BYTES).decode("utf-8-sig", "replace"), "--secret-file"
+    except OSError as error:  # not with the path, which may be the secret itself by mistake
+        raise click.UsageError(f"--secret-file cannot be read: {error.strerror}") from None
+
+
+@contextmanager
+def _stopped_by_signals(consumer: pyesdb.Consumer) -> Generator[None]:
+    """Let Ctrl-C and SIGTERM end the consumer after its requests in flight."""
+    numbers = signal.SIGINT, signal.SIGTERM
+    before = [signal.signal(number, lambda *_: consumer.stop()) for number in numbers]
+    try:
+        yield
+    finally:
+        for number, handler in zip(numbers, before, strict=True):
+            signal.signal(number, handler)
+
+
+class _WarningPrinter(logging.Handler):
+    """Prints a log record like a warning of any command: on one line, without a traceback."""
+
+    def __init__(self, *, as_json: bool) -> None:
+        super().__init__(logging.WARNING)
+        self._as_json = as_json
+
+    def emit(self, record: logging.LogRecord) -> None:
+        cause = f": {record.exc_info[1]}" if record.exc_info else ""
+        with suppress(OSError):  # a closed stderr must not stop the deliveries
+            message = f"{record.getMessage()}{cause}"
+            failures.report_warning(message, RuntimeWarning, as_json=self._as_json)
+
+
+@contextmanager
+def _warnings_printed() -> Generator[None]:
+    logger, printer = logging.getLogger("pyesdb"), _WarningPrinter(as_json=current().json)
+    logger.addHandler(printer)
+    try:
+        yield
+    finally:
+        logger.removeHandler(printer)

@@ -1,0 +1,254 @@
+"""`pyesdb sub push`, against a receiver of the test's own on loopback."""
+
+from __future__ import annotations
+
+import hmac
+import json
+import os
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+import threading
+import time
+from base64 import b64encode
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.api.handler_outage import is_outage
+from pyesdb.operations.webhooks import Endpoint, EndpointDown, EventRefused
+from tests.support.cli.fixtures import Shell
+from tests.support.server.serve_command import make_certificate
+from tests.support.waiting import until
+
+KEYS = b"a" * 32, b"b" * 24
+SECRETS = " ".join(f"whsec_{b64encode(key).decode()}" for key in KEYS)
+
+
+class Request(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    server: Any
+
+    def do_POST(self) -> None:
+        self.body = self.rfile.read(int(self.headers["content-length"]))
+        self.server.received.append((self.path, self.headers, self.body, self.client_address))
+        with suppress(OSError):  # the sender has given up
+            self.server.answer(self)
+
+    def reply(self, status: int, body: bytes = b"", headers: str = "") -> None:
+        head = f"HTTP/1.1 {status} X\r\n{headers}content-length: {len(body)}\r\n\r\n"
+        self.wfile.write(head.encode() + body)
+
+
+class Receiver(ThreadingHTTPServer):
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Request)
+        self.received: list[Any] = []
+        self.answer: Callable[[Request], None] = lambda request: request.reply(204)
+        self.url = f"http://127.0.0.1:{self.server_port}/hook?key=PRIVATE"
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """The sender closes connections whose answers it does not read."""
+
+
+@contextmanager
+def running(receiver: Receiver) -> Iterator[Receiver]:
+    thread = threading.Thread(target=receiver.serve_forever, args=(0.01,))
+    thread.start()
+    try:
+        yield receiver
+    finally:
+        receiver.shutdown()
+        thread.join()
+        receiver.server_close()
+
+
+@pytest.fixture
+def receiver() -> Iterator[Receiver]:
+    with running(Receiver()) as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def event() -> pyesdb.RecordedEvent:
+    with pyesdb.open(":memory:") as db:
+        db.store().append("s", NewEvent("E", {"n": 1}))
+        return db.store().read("s").to_list()[0]
+
+
+@pytest.fixture
+def endpoint(receiver: Receiver) -> Iterator[Endpoint]:
+    with closing(Endpoint(receiver.url, KEYS, 60)) as found:
+        yield found
+
+
+def test_the_command_posts_signed_events_and_parks_a_refused_one(
+    receiver: Receiver, tmp_path: Path
+) -> None:
+    exact = b'{"price":1.10,"big":12345678901234567890123}'
+    receiver.answer = lambda r: r.reply(*((422, b"no\x1b[2J") if b"Bad" in r.body else (200, b"")))
+    with pyesdb.open(tmp_path / "data", durability="os") as db:
+        store = db.store()
+        store.append("a", [NewEvent("Paid", exact, content_type="application/json")])
+        store.append("a", NewEvent("Scanned", b"\xff"))
+        store.append("b", NewEvent("Bad"))
+        store.save_subscription("hook", pyesdb.select.everything, max_retries=1)
+        words = "sub", "push", "hook", receiver.url, "--data", tmp_path / "data", "--json"
+        with subprocess.Popen(
+            [sys.executable, "-W", "error", "-m", "pyesdb.cli", *words, "--workers", "2"],
+            env={**os.environ, "PYESDB_WEBHOOK_SECRET": SECRETS},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        ) as process:
+            try:
+                until(lambda: process.poll() is not None or store.subscription_info("hook").parked)
+                until(lambda: process.poll() is not None or len(receiver.received) == 4)
+            finally:
+                process.send_signal(signal.SIGTERM)
+            out, err = process.communicate()
+        assert process.returncode == 0, err
+        info, (parked,) = store.subscription_info("hook"), store.parked("hook")
+    assert (info.lag, info.in_flight, parked.event.type) == (0, 0, "Bad")
+    assert "answered 422: no" in parked.reason
+    assert json.loads(out)["subscription"] == "hook"
+    assert ["answered 422" in json.loads(line)["message"] for line in err.splitlines()] == [
+        True
+    ] * 2
+    assert "PRIVATE" not in out + err + parked.reason
+    ids: dict[str, set[str]] = {}
+    for path, headers, body, _ in receiver.received:
+        content = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
+        wanted = [f"v1,{b64encode(hmac.digest(key, content, 'sha256')).decode()}" for key in KEYS]
+        assert headers["webhook-signature"].split() == wanted
+        assert abs(int(headers["webhook-timestamp"]) - time.time()) < 300
+        assert (path, headers["content-type"]) == (
+            "/hook?key=PRIVATE",
+            "application/cloudevents+json",
+        )
+        ids.setdefault(json.loads(body)["type"], set()).add(headers["webhook-id"])
+    assert len({id_ for same in ids.values() for id_ in same}) == len(ids) == 3
+    paid, scanned = (body for _, _, body, _ in receiver.received if b"Bad" not in body)
+    assert exact in paid
+    assert json.loads(scanned)["data_base64"] == "/w=="
+
+
+@pytest.mark.parametrize(
+    ("status", "down"), [(307, False), (400, False), (500, False), (429, True), (503, True)]
+)
+def test_a_status_concerns_the_event_or_the_endpoint(
+    receiver: Receiver, endpoint: Endpoint, event: Any, status: int, down: bool
+) -> None:
+    receiver.answer = lambda request: request.reply(status, headers="location: /other\r\n")
+    with pytest.raises((EndpointDown, EventRefused), match=f"answered {status}") as raised:
+        endpoint.post(event, "id")
+    assert (is_outage(raised.value), len(receiver.received)) == (down, 1)
+
+
+def test_an_endpoint_that_is_down_parks_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pyesdb.api.sync.consumer.retry_after_s", lambda _: 0.0)
+    with socket.socket() as deaf, pyesdb.open(":memory:") as db:
+        deaf.bind(("127.0.0.1", 0))
+        endpoint = Endpoint(f"http://127.0.0.1:{deaf.getsockname()[1]}", KEYS, 60)
+        store = db.store()
+        store.append("s", NewEvent("E"))
+        store.save_subscription("hook", pyesdb.select.everything)
+        with store.consume("hook") as consumer:
+            for _ in range(15):
+                assert store.subscription_info("hook").parked == 0
+                with consumer.handling(next(consumer)) as delivered:
+                    endpoint.post(delivered, "id")
+                consumer.flush()
+    assert "did not answer" in delivered.last_reason
+
+
+def test_an_answer_that_trickles_ends_at_the_timeout(receiver: Receiver, event: Any) -> None:
+    def trickle(request: Request) -> None:
+        for _ in range(1000):
+            request.wfile.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+            time.sleep(0.01)
+        request.reply(200)
+
+    receiver.answer = trickle
+    with pytest.raises(EndpointDown, match=r"did not answer within 0\.2 s"):
+        Endpoint(receiver.url, KEYS, 0.2).post(event, "id")
+
+
+def test_a_long_answer_is_not_read(receiver: Receiver, endpoint: Endpoint, event: Any) -> None:
+    ended: list[str] = []
+
+    def flood(request: Request) -> None:
+        try:
+            request.reply(200, bytes(64 << 20))
+            ended.append("sent")
+        except OSError:
+            ended.append("cut")
+
+    receiver.answer = flood
+    endpoint.post(event, "id")
+    until(lambda: ended)
+    assert ended == ["cut"]
+
+
+def test_a_connection_is_reused_until_the_endpoint_closes_it(
+    receiver: Receiver, endpoint: Endpoint, event: Any
+) -> None:
+    def answer(request: Request) -> None:
+        request.reply(200, b"ok")
+        request.close_connection = len(receiver.received) == 2
+
+    receiver.answer = answer
+    for _ in range(3):
+        endpoint.post(event, "id")
+    first, second, third = (address for *_, address in receiver.received)
+    assert first == second != third
+
+
+def test_https_needs_a_trusted_certificate(
+    event: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    certificate, key = make_certificate(tmp_path, "receiver")
+    context, receiver = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), Receiver()
+    context.load_cert_chain(certificate, key)
+    receiver.socket = context.wrap_socket(receiver.socket, server_side=True)
+    url = f"https://127.0.0.1:{receiver.server_port}"
+    with running(receiver):
+        with pytest.raises(EndpointDown, match="CERTIFICATE_VERIFY_FAILED"):
+            Endpoint(url, KEYS, 60).post(event, "id")
+        monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
+        with closing(Endpoint(url, KEYS, 60)) as endpoint:
+            endpoint.post(event, "id")
+    assert len(receiver.received) == 1
+
+
+@pytest.mark.parametrize(
+    ("url", "secret", "said"),
+    [
+        ("http://127.0.0.1", None, "set PYESDB_WEBHOOK_SECRET"),
+        ("http://127.0.0.1", "", "must be whsec_"),
+        ("http://127.0.0.1", "whsec_PRIVATE=", "must be whsec_"),
+        ("http://127.0.0.1", "PRIVATE!é" * 9, "must be whsec_"),
+        ("http://me:PRIVATE@127.0.0.1", SECRETS, "contains credentials"),
+        ("127.0.0.1/PRIVATE", SECRETS, "must look like"),
+        ("ftp://127.0.0.1", SECRETS, "must look like"),
+        ("http://127.0.0.1:99999", SECRETS, "must look like"),
+        ("http://127.0.0.1/a\r\nb: c", SECRETS, "must look like"),
+        ("http://[", SECRETS, "must look like"),
+    ],
+)
+def test_bad_input_is_refused_before_the_database_is_opened(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, url: str, secret: str | None, said: str
+) -> None:
+    monkeypatch.delenv("PYESDB_WEBHOOK_SECRET", raising=False)
+    file = () if secret is None else ("--secret-file", "-")
+    answer = Shell(tmp_path / "none")("sub", "push", "a", url, *file, stdin=secret or "", code=2)
+    assert said in answer.err
+    assert "PRIVATE" not in answer.err
