@@ -79,7 +79,7 @@ def test_every_command_is_shown(tmp_path: Path) -> None:
     shown = "\n".join(block for block, _ in PAIR.findall(SESSION.read_text("utf-8")))
     names = [name for name, _ in commands(main)]
     missing = [name for name in names if not re.search(rf"pyesdb {name}\b", shown)]
-    # each has a page of its own; one takes a minute, some have no end, and the others need a cluster
+    # each has a page of its own; one takes a minute, some have no end, the others need a cluster
     of_clusters = [
         "cluster drain",
         "cluster recover",
