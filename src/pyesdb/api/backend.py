@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from pyesdb.api.typed import Types
 from pyesdb.concurrency.changes import Changes
+from pyesdb.concurrency.signals import Signal
 from pyesdb.model.administration import Job, Request
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import PyesdbError
@@ -241,4 +242,21 @@ class AsyncDatabaseBackend(OpenDatabase, Protocol):
 
     def close(self) -> Awaitable[None]:
         """See `DatabaseBackend.close`."""
+        ...
+
+
+class WatchedDatabase(Protocol):
+    """What a worker needs of a database backend. Asynchronous backends return awaitables."""
+
+    @property
+    def stores_changed(self) -> Signal:
+        """Notified when `ChangedStores` may have a new answer, or the database has ended."""
+        ...
+
+    def administer(self, request: Request[T]) -> T | Awaitable[T]:
+        """See `DatabaseBackend.administer`."""
+        ...
+
+    def close_files(self, store_id: str) -> Awaitable[None] | None:
+        """Close the files that this process has open for a store, unless they are in use."""
         ...

@@ -16,6 +16,7 @@ from pyesdb.client.homes import Homes
 from pyesdb.client.link import Link, OutgoingCall, PendingCall
 from pyesdb.concurrency.changes import Changes
 from pyesdb.concurrency.groups import close_members
+from pyesdb.concurrency.signals import Signal
 from pyesdb.model.errors import AccessDenied, HistoryChanged, PyesdbError
 from pyesdb.model.mutexes import new_lock, new_rlock
 from pyesdb.wire import codec
@@ -156,6 +157,9 @@ class RemoteConnection:
         self.link = self.homes.links[0]
         self._mutex = new_lock()
         self._watching = new_rlock()
+        self.stores_changed = Signal(self._watch_all)
+        """See `api.backend.WatchedDatabase`."""
+        self._watches_all = False
         _open.add(self)
         self._known: WeakValueDictionary[tuple[str, int], Known] = WeakValueDictionary()
         self._seen: OrderedDict[tuple[str, int], Seen] = OrderedDict()
@@ -244,11 +248,30 @@ class RemoteConnection:
         sent = OutgoingCall("watch", known.store_id, known.incarnation, body, _WATCH_S, known=known)
         self.call(sent, done)
 
+    def _watch_all(self) -> None:
+        """Ask the server for notices about all stores, once for each connection."""
+
+        def done(_: bytes, __: int, error: PyesdbError | None) -> None:
+            if error is not None:
+                self._renew_watch_of_all()
+
+        if not self._watches_all:
+            self._watches_all = True
+            body = _encode(m.Watch(on=True))
+            self.call(OutgoingCall("watch", m.ALL_STORES, None, body, _WATCH_S), done)
+
+    def _renew_watch_of_all(self) -> None:
+        """Wake the waiters. They watch again and ask for a report, which raises a lasting error."""
+        self._watches_all = False
+        self.stores_changed.notify()
+
     def _connected(self, link: Link) -> None:
         """After a connect, renew the watches and wake the waiters, which may have missed events."""
         assert link.welcome is not None
         if self._identity != link.welcome.database:
             self._identity, self.catalog = link.welcome.database, 0
+        if link is self.link:
+            self._renew_watch_of_all()
         for known in list(self._known.values()):
             if self.homes.of(known.store_id) is link:
                 known.check_database(link.welcome)
@@ -262,10 +285,13 @@ class RemoteConnection:
         if link is self.link:
             for other in self.homes.links[1:]:
                 other.reconnector.give_up(error)
+            self._renew_watch_of_all()
         for known in list(self._known.values()):
             known.changes.notify_all()
 
     def _changed(self, message: m.Changed) -> None:
+        if message.store == m.ALL_STORES:
+            self.stores_changed.notify()
         known = self._known.get((message.store, message.incarnation))
         if known is None:
             return

@@ -26,6 +26,7 @@ from pyesdb.config.settings import BY_NAME
 from pyesdb.model.administration import (
     Audit,
     BackUpStore,
+    ChangedStores,
     DescribeStore,
     ListStores,
     ListTemplates,
@@ -80,6 +81,7 @@ class RemoteDatabase:
         connection.read_only = read_only
         connection.timeout_s = timeout_s
         self.default = connection.address.default or welcome.default
+        self.stores_changed = connection.stores_changed
         self._timeout_s = timeout_s or _DEFAULT_S
 
     @property
@@ -101,6 +103,9 @@ class RemoteDatabase:
         self.check()
         self.connection.check_writable()
 
+    def close_files(self, store_id: str) -> None:
+        """Do nothing, because the server closes the files of idle stores."""
+
     def _request(self, request: Request[Any], timeout_s: float | None = None) -> OutgoingCall:
         if request.CHANGES:
             self.check_writable()
@@ -110,7 +115,8 @@ class RemoteDatabase:
         latest = self.connection.reads_latest() and isinstance(request, _READS)
         applied = m.LATEST if latest else self.connection.catalog
         about = request.store_id if isinstance(request, DescribeStore) else ""  # for `stale_since`
-        return OutgoingCall("request", "", None, body, limit, id_, applied, about)
+        follows = isinstance(request, ChangedStores)
+        return OutgoingCall("request", "", None, body, limit, id_, applied, about, follows)
 
     def _administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """Send a request, and block until it is answered."""

@@ -146,6 +146,7 @@ class AsyncEmbeddedDatabase:
         self.check = database.check
         self.check_writable = database.check_writable
         self.warn_if_open = database.warn_if_open
+        self.stores_changed = database.stores_changed
 
     def __str__(self) -> str:
         return str(self._database)
@@ -178,6 +179,10 @@ class AsyncEmbeddedDatabase:
         if not request.LONG:
             return await self.in_pool(lambda: self._database.administer(request))
         return await self.run_long(partial(self._database.administer, request), on_progress)
+
+    async def close_files(self, store_id: str) -> None:
+        """See `api.backend.WatchedDatabase`."""
+        await self.in_pool(lambda: self._database.close_files(store_id))
 
     async def close(self) -> None:
         """Release the node; its last handle closes it."""

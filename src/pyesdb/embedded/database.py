@@ -13,7 +13,7 @@ from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import DatabaseClosed, OutcomeUnknown, PyesdbError, RequestError
-from pyesdb.model.results import ServerState, StoreFigures
+from pyesdb.model.results import ServerState, StoreFigures, StoreReport
 from pyesdb.node.catalog.catalog import CREATE_FAILED
 from pyesdb.node.copies import backup, copy, restore
 from pyesdb.node.figures import Figures
@@ -70,6 +70,7 @@ class EmbeddedDatabase:
         self._max_stores = opened.max_stores
         self.default = default
         self.identity = opened.node.database
+        self.stores_changed = opened.node.watch.changed
         self.samples = Figures()
 
     def __str__(self) -> str:
@@ -118,6 +119,19 @@ class EmbeddedDatabase:
         """The figures of the stores that `visible` accepts; nothing is read of the others."""
         return [sample.figures for sample in self.samples.all(self.node, visible)]
 
+    def changed_stores(
+        self, request: a.ChangedStores, visible: listing.Visible = listing.everything
+    ) -> StoreReport:
+        """The changed stores that `visible` accepts. The watch needs the stores' lock files."""
+        self.node.writable()
+        return self.node.watch.report(request, visible)
+
+    def close_files(self, store_id: str) -> None:
+        """See `api.backend.WatchedDatabase`."""
+        node = self.node
+        if (runtime := node.running(store_id)) is not None:
+            node.opened.close(runtime)
+
     def _answer(self, request: a.Request[Any], on_progress: "OnProgress | None") -> Any:  # noqa: C901, PLR0911, PLR0912 (one case for each request)
         node = self.node
         match request:
@@ -148,6 +162,8 @@ class EmbeddedDatabase:
                 return listing.list_stores(
                     node, request.prefix, request.tags, system=request.system
                 )
+            case a.ChangedStores():
+                return self.changed_stores(request)
             case a.DescribeStore():
                 return listing.info(node, request.store_id)
             case a.UpdateStore():

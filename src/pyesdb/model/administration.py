@@ -27,6 +27,7 @@ from pyesdb.model.results import (
     ServerState,
     StoreFigures,
     StoreInfo,
+    StoreReport,
     TrashedStore,
     VerifyResult,
 )
@@ -83,6 +84,19 @@ class ListStores(Request[dict[str, StoreInfo]], frozen=True):
     prefix: str | None
     tags: Iterable[str] | None
     system: bool
+
+
+class ChangedStores(Request[StoreReport], frozen=True):
+    """The stores that were created, removed, changed or written since the report with `cursor`.
+
+    An empty or unknown cursor gets all stores.
+    """
+
+    CHANGES: ClassVar[bool] = False
+
+    prefix: str
+    tags: tuple[str, ...]
+    cursor: bytes
 
 
 class DescribeStore(Request[StoreInfo], frozen=True):

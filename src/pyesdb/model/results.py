@@ -381,3 +381,21 @@ class TrashedStore(msgspec.Struct, frozen=True):
     removed: datetime
     expires: datetime
     bytes: int
+
+
+class WatchedStore(msgspec.Struct, frozen=True, array_like=True):
+    """A store in a `StoreReport`. "gone": it was removed, or no longer has the requested tags."""
+
+    store_id: str
+    incarnation: int
+    state: Literal["running", "frozen", "gone"]
+    entry: int = 0
+    """In a cluster: the last entry of the store's log that the answering node has heard of."""
+
+
+class StoreReport(msgspec.Struct, frozen=True):
+    """The stores that have changed. If `complete`, it lists all stores, and no others exist."""
+
+    cursor: bytes
+    complete: bool
+    stores: list[WatchedStore]

@@ -18,6 +18,7 @@ from pyesdb.model.monitoring import StoreSample, SubscriptionSample
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
 from pyesdb.node.lifecycle.listing import Visible, everything, status_of
+from pyesdb.node.upkeep.stamps import content_stamp
 from pyesdb.store.reading import answers
 from pyesdb.store.reading.browsing.deliveries import subscription_state
 
@@ -105,7 +106,8 @@ class Figures:
 
     def _sample(self, node: Node, known: _Known, *, may_read: bool) -> StoreSample:
         """Check the status of a store, and read the store again if it has changed."""
-        record, stamp, applied = known.record, _stamp(known.path), _applied(node, known.record)
+        record = known.record
+        stamp, applied = content_stamp(known.path), _applied(node, record)
         status, reason = status_of(node, record)
         sample = known.sample
         has_changed = stamp != known.stamp or applied > known.applied
@@ -139,7 +141,7 @@ def _urgency(known: _Known) -> tuple[bool, float, int]:
 
 def _is_current(node: Node, known: _Known, *, may_read: bool) -> bool:
     """Whether a new sample of a store would show nothing new."""
-    if known.sample.reason or _stamp(known.path) != known.seen:
+    if known.sample.reason or content_stamp(known.path) != known.seen:
         return False
     running = node.running(known.record.store_id)
     if running is not None and (running.failure or running.applier.newest > known.applied):
@@ -150,18 +152,6 @@ def _is_current(node: Node, known: _Known, *, may_read: bool) -> bool:
 def _applied(node: Node, record: Record) -> int:
     running = node.running(record.store_id)
     return 0 if running is None else running.applier.newest
-
-
-def _stamp(path: str) -> Stamp:
-    found: list[int] = []
-    for name in (path, f"{path}-wal"):
-        try:
-            status = os.stat(name)
-        except OSError:
-            found += [0, 0]
-        else:  # an open store has an empty log, and a closed one none: that is no change
-            found += [status.st_size, status.st_mtime_ns if status.st_size else 0]
-    return tuple(found)
 
 
 def _peek(node: Node, record: Record, status: StoreStatus) -> StoreSample:

@@ -43,6 +43,7 @@ from pyesdb.node.replicas.catalog import renew_catalog
 from pyesdb.node.replicas.reconciler import Reconciler
 from pyesdb.node.replication import Replication
 from pyesdb.node.upkeep.poller import Poller
+from pyesdb.node.watching.store_watch import StoreWatch
 from pyesdb.sqlite import replace_directory
 from pyesdb.sqlite.forking import detect_fork
 from pyesdb.store import damage
@@ -92,6 +93,7 @@ class Node(Context):
         self.ended: PyesdbError | None = None
         self.duties = Duties()
         self.poller = Poller(needed=not exclusive)
+        self.watch = StoreWatch(self)
         self.reconciler: Reconciler | None = None
         self.has_removed_tokens = False
         """Whether its catalog is stuck with access tokens that other nodes no longer have."""
@@ -205,6 +207,7 @@ class Node(Context):
             on_moved=self._moved,
             on_open=self._opening,
             on_wait=self.poller.watch,
+            on_commit=self.watch.on_commit,
             keys=keys,
             database=self.database,
             log=self.replication.log(store_id, incarnation) if self.replication else None,
@@ -400,6 +403,7 @@ class Node(Context):
         self.ended = error
         self.duties.stop()
         self.poller.stop()
+        self.watch.stop()
         if self.reconciler:
             self.reconciler.stop()
         system = getattr(self, "system", None)

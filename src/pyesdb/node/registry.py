@@ -120,6 +120,7 @@ def _release(node: Node, keys: KeySource | None) -> None:
             for runtime in node.runtimes():  # wakes calls that wait through the closed handle
                 runtime.changes.groups.leave()
                 runtime.changes.notify_all()
+            node.watch.changed.notify()
             return
         places = [place for place, found in _registry.items() if found is node]
         for place in places:

@@ -1,6 +1,6 @@
 """What a node needs to replicate its stores. The cluster implements it."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple, Protocol
@@ -75,6 +75,17 @@ class Replication(Protocol):
 
         None while one does. It does not block.
         """
+        ...
+
+    def last_entry(self, incarnation: int) -> int:
+        """The newest entry of a store's log that this node has heard of, even without a copy.
+
+        It does not block.
+        """
+        ...
+
+    def report_entries(self, on_entry: Callable[[int], None]) -> None:
+        """From now on, call `on_entry(incarnation)` whenever `last_entry` has changed."""
         ...
 
     def first_entry(self, incarnation: int) -> int:

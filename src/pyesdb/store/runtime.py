@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
 from functools import partial
@@ -60,7 +60,7 @@ class StoreRuntime:
     commands go through that log, which other nodes share; without it the file is the log.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0915  (one statement for each attribute)
         self,
         *,
         store_id: str,
@@ -76,6 +76,7 @@ class StoreRuntime:
         on_moved: Callable[[StoreRuntime], PyesdbError],
         on_open: Callable[[StoreRuntime], None],
         on_wait: Callable[[StoreRuntime], None],
+        on_commit: Sequence[Callable[[str], None]] = (),
         keys: Keys | None = None,
         database: str | None = None,
         log: Log | None = None,
@@ -108,6 +109,8 @@ class StoreRuntime:
         """The last entry of which `poll` has notified waiters."""
         self._pool = pool
         self._on_open = on_open
+        self._on_commit = on_commit
+        """Called with the store's id after each commit. The node may add to this list later."""
         self._copy_check = copy_check
         self._mutex = new_lock()
         self._configuring = new_lock()
@@ -283,6 +286,8 @@ class StoreRuntime:
                 notify_consumers(self.changes.groups, entry.commands)
             except Exception:  # noqa: BLE001  (the entry is stored, and its calls must be answered)
                 logger.exception("notifying the consumers of store %s failed", self.store_id)
+        for listener in self._on_commit:
+            listener(self.store_id)
         if self.applier.owes and self._tidying is None:
             self._tidy()
 

@@ -141,6 +141,11 @@ class Found(msgspec.Struct, frozen=True, array_like=True):
     """The index of the host that should get the calls for this store, or None for any host."""
 
 
+ALL_STORES = "*"
+"""The store of a `Watch`, and of its `Changed`, that concerns every store the client may read. The
+client then sends the request `ChangedStores`."""
+
+
 class Watch(msgspec.Struct, frozen=True, array_like=True):
     """What a client waits for in a store: new events, and changes of these subscriptions."""
 

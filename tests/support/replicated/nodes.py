@@ -47,6 +47,12 @@ class Replicated:
     def stale_since(self, incarnation: int) -> int | None:
         return None
 
+    def last_entry(self, incarnation: int) -> int:
+        return 0
+
+    def report_entries(self, on_entry: Any) -> None:
+        pass
+
     def first_entry(self, incarnation: int) -> int:
         return self.logs[incarnation].after + 1
 

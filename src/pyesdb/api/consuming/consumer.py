@@ -111,6 +111,7 @@ class ConsumerSteps(Claims):
         """Whether the last poll found nothing for any consumer."""
         self._examined, self._examined_at = row.cursor, 0.0
         """The last examined position, and when it last changed (monotonic)."""
+        self._eager = False
         self._pause_s = _PAUSE_S
         self._outage = Outage(store, f"a consumer of subscription {name!r}")
         self._hold_until = 0.0
@@ -163,6 +164,16 @@ class ConsumerSteps(Claims):
             self._asking.remove(owner)
             for signal in self._signals:
                 signal.discard(waiter)
+
+    def poll(self, owner: Owner, *, eager: bool) -> Generator[Step, Any, DeliveredEvent | float]:
+        """Return the next event, or the seconds until the next poll, unless the store changes.
+
+        This never waits and registers no waiter. It is for a worker, which watches all stores.
+        With `eager`, the cursor is stored without the usual delay after unselected events.
+        """
+        self._eager = eager
+        event = self.take(owner)
+        return (yield from self._poll(self.timeout_s)) if event is None else event
 
     @property
     def _signals(self) -> tuple[Signal, ...]:
@@ -291,7 +302,7 @@ class ConsumerSteps(Claims):
         now = time.monotonic()
         if found.scanned != self._examined:
             self._examined, self._examined_at = found.scanned, now
-        return self._examined_at + _QUIET_S - now
+        return 0 if self._eager else self._examined_at + _QUIET_S - now
 
     def _claim(
         self, found: q.PollResult, most: int, timeout_s: float

@@ -34,7 +34,7 @@ def check_run(handler: object, workers: object) -> int:
     """Validate the arguments of `run` and return the number of workers. Raises RequestError."""
     if not callable(handler):
         raise RequestError(f"handler must be callable, not {handler!r:.60}")
-    if _is_any(handler, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
+    if is_any(handler, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
         raise RequestError(
             f"{handler!r:.60} is a generator function: calling it would not handle the event; use "
             "a function without `yield`"
@@ -44,7 +44,7 @@ def check_run(handler: object, workers: object) -> int:
     return workers
 
 
-def _is_any(handler: object, *kinds: Callable[[Any], bool]) -> bool:
+def is_any(handler: object, *kinds: Callable[[Any], bool]) -> bool:
     """Return True if the handler, or its `__call__` method, satisfies one of the predicates."""
     called = getattr(type(handler), "__call__", None)  # noqa: B004  (the method itself is needed)
     return any(kind(handler) or kind(called) for kind in kinds)
@@ -53,7 +53,7 @@ def _is_any(handler: object, *kinds: Callable[[Any], bool]) -> bool:
 def run(consumer: "Consumer", handler: Handler, workers: int) -> None:
     """Handle events until the consumer is stopped."""
     count = check_run(handler, workers)
-    if _is_any(handler, inspect.iscoroutinefunction):
+    if is_any(handler, inspect.iscoroutinefunction):
         raise _awaits(handler)
     try:
         if count == 1:
@@ -87,10 +87,7 @@ def _work(consumer: "Consumer", handler: Handler) -> None:
 
 
 def _work_together(consumer: "Consumer", handler: Handler, count: int) -> None:
-    """Run `count` workers until one of them ends.
-
-    The calling thread only waits, so that it can handle signals.
-    """
+    """Run `count` workers until one of them ends."""
     errors: list[BaseException] = []
 
     def work() -> None:
@@ -101,19 +98,30 @@ def _work_together(consumer: "Consumer", handler: Handler, count: int) -> None:
         finally:
             consumer.stop()
 
-    threads = [threading.Thread(target=work, name=f"pyesdb-worker-{n}") for n in range(count)]
+    run_threads([work] * count, consumer.stop)
+    if errors:
+        raise errors[0]
+
+
+def run_threads(functions: Iterable[Callable[[], None]], stop: Callable[[], None]) -> None:
+    """Run each function on a thread until all have ended. After an interrupt, call `stop` first.
+
+    The calling thread only waits, so that it can handle signals.
+    """
+    threads = [
+        threading.Thread(target=function, name=f"pyesdb-worker-{number}")
+        for number, function in enumerate(functions)
+    ]
     try:
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
     finally:
-        consumer.stop()
+        stop()
         for thread in threads:
             if thread.ident is not None:
                 thread.join()
-    if errors:
-        raise errors[0]
 
 
 def thread_gone(owner: Owner) -> bool:
@@ -247,6 +255,10 @@ class Consumer(Iterator[DeliveredEvent]):
             waiter = SyncWaiter()
             event = self._drive(self._steps.get(owner, waiter, timeout_s), waiter)
         return event
+
+    def _poll(self, owner: Owner, *, eager: bool) -> DeliveredEvent | float:
+        """See `ConsumerSteps.poll`."""
+        return self._drive(self._steps.poll(owner, eager=eager), SyncWaiter())
 
     def __iter__(self) -> Self:
         return self

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import MappingProxyType
@@ -143,6 +143,9 @@ class Replication:
         self._pool = ThreadPoolExecutor(_THREADS, thread_name_prefix="pyesdb-apply")
         self._logs: dict[str, StreamLog] = {}
         """The logs in use, by the name of the stream."""
+        self._last_entries: dict[int, int] = {}
+        """By incarnation, also for the stores that have no replica on this node."""
+        self._on_entry: Callable[[int], None] = lambda _: None
         self._check_at = 0.0
         """When the logs are next checked for missed entries (monotonic seconds)."""
         self._checked = now_us()
@@ -219,6 +222,14 @@ class Replication:
     def first_entry(self, incarnation: int) -> int:
         """See `node.replication.Replication`."""
         return max(1, self._ask("INFO", incarnation)["state"]["first_seq"])
+
+    def last_entry(self, incarnation: int) -> int:
+        """See `node.replication.Replication`."""
+        return self._last_entries.get(incarnation, 0)
+
+    def report_entries(self, on_entry: Callable[[int], None]) -> None:
+        """See `node.replication.Replication`."""
+        self._on_entry = on_entry
 
     def catalog_begins(self) -> int:
         """See `node.replication.Replication`."""
@@ -390,15 +401,21 @@ class Replication:
         if self._logs.get(log.stream) is log:
             del self._logs[log.stream]
 
+    def _heard_of(self, incarnation: int, entry: int) -> None:
+        self._last_entries[incarnation] = entry
+        self._on_entry(incarnation)
+
     async def _arrived(self, message: Msg) -> None:
         """Pass an entry to its log.
 
         This must not raise, because an uncaught exception would stop the NATS client library.
         """
         try:
-            log = self._logs.get(f"{self._prefix}-{message.subject.rpartition('.')[2]}")
+            incarnation, entry = int(message.subject.rpartition(".")[2]), stored(message)
+            log = self._logs.get(self._stream_of(incarnation))
             if log is not None:
-                log.arrived(stored(message))
+                log.arrived(entry)
+            self._heard_of(incarnation, entry.number)
         except Exception:  # noqa: BLE001
             logger.exception("taking an entry of %s", message.subject)
 
@@ -439,6 +456,7 @@ class Replication:
                     without_majority.discard(name)
                 else:
                     without_majority.add(name)
+                self._compare_last_entry(stream)
                 log = unchecked.pop(name, None)
                 if log is not None:
                     log.seen(stream["state"]["last_seq"])
@@ -451,6 +469,13 @@ class Replication:
             self._checked = began
             if unchecked or without_majority:
                 self._check_at = 0.0
+
+    def _compare_last_entry(self, stream: Mapping[str, Any]) -> None:
+        """Report a stream's last entry if its republished message was lost."""
+        if stream["config"]["name"].startswith(f"{self._prefix}-"):
+            incarnation, last = incarnation_of(stream), stream["state"]["last_seq"]
+            if last > self.last_entry(incarnation):
+                self._heard_of(incarnation, last)
 
     def _is_full(self, stream: Mapping[str, Any]) -> bool:
         """True if at least half of a log's servers are full, so the others have no majority."""

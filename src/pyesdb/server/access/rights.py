@@ -98,6 +98,7 @@ def _of_request(request: a.Request[Any]) -> list[Need]:
     match request:
         case (
             a.ListStores()
+            | a.ChangedStores()
             | a.ListTrash()
             | a.ListTemplates()
             | a.ListFigures()

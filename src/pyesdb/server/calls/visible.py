@@ -37,7 +37,7 @@ _OTHER_ID = ("as", "from")
 """The fields of StoreRecovered that hold the store's new id and its former id."""
 
 
-def administer(
+def administer(  # noqa: PLR0911  (one case for each request)
     shared: Shared,
     identity: Identity,
     request: a.Request[Any],
@@ -49,6 +49,8 @@ def administer(
     if isinstance(request, (m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows)):
         hide_paths = partial(shared.paths.answer, identity=identity)
         return Lists(shared.sampler, identity, hide_paths).answer(request)
+    if isinstance(request, a.ChangedStores):
+        return shared.database.changed_stores(request, identity.sees)
     if "admin" in identity.rights:
         return shared.administer(request, told)
     node = shared.database.node

@@ -40,6 +40,7 @@ class ClientWatches:
         self._watchers: dict[tuple[str, int], tuple[Watcher, int]] = {}
         """The watcher of each store, and the number of the call that created the watcher."""
         self._subscriptions = self._restarts = 0
+        self._of_all = _AllStoresWatcher(client)
 
     def start(self, call: ClientCall, store: EmbeddedStore | RemoteStore | None = None) -> None:
         """Begin, replace or end the watch on a store.
@@ -47,11 +48,16 @@ class ClientWatches:
         The watched replica may be on another node.
         """
         sent = call.sent
-        self._client.guard([("read", sent.store)])
+        if sent.store != m.ALL_STORES:
+            self._client.guard([("read", sent.store)])
         try:
             wanted: m.Watch = call.value(_watch.decode)
         except msgspec.MsgspecError as error:
             raise RequestError(f"Invalid watch: {error}") from None
+        if sent.store == m.ALL_STORES:
+            self._of_all.switch(call.reply if wanted.on else None)
+            call.succeed(None)
+            return
         store = store or self._client.shared.known(sent.store, sent.incarnation)
         if store is None:
             call.on_thread(self._look_up)
@@ -107,8 +113,38 @@ class ClientWatches:
 
     def close(self) -> None:
         """End all watches."""
+        self._of_all.switch(None)
         for key in list(self._watchers):
             self._stop(key)
+
+
+class _AllStoresWatcher:
+    """Notifies a client of a change in any store that it may read, without naming the store."""
+
+    def __init__(self, client: ClientState) -> None:
+        self._client = client
+        self._reply: Reply | None = None
+        self._pending = False
+
+    def switch(self, reply: Reply | None) -> None:
+        """Send notices to `reply`, beginning with one now. None ends the watch."""
+        self._reply, self._pending = reply, False
+        listeners = self._client.shared.database.node.watch.listeners
+        if reply is None:
+            listeners.discard(self._notice)
+        else:
+            listeners.add(self._notice)
+            self._client.post(reply.changed, self._report)
+
+    def _notice(self, store_id: str) -> None:
+        reply = self._reply
+        if reply is not None and not self._pending and self._client.identity.sees(store_id):
+            self._pending = True
+            self._client.post(reply.changed, self._report)
+
+    def _report(self) -> m.Changed:
+        self._pending = False
+        return m.Changed(m.ALL_STORES, 0, 0)
 
 
 class _Restarted:

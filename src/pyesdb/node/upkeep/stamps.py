@@ -1,0 +1,17 @@
+"""Detects from a store's files whether its content may have changed."""
+
+import os
+from pathlib import Path
+
+
+def content_stamp(path: Path | str) -> tuple[int, ...]:
+    """Size and time of the last change, of the file and of its log."""
+    found: list[int] = []
+    for name in (path, f"{path}-wal"):
+        try:
+            status = os.stat(name)
+        except OSError:
+            found += [0, 0]
+        else:  # an open store has an empty log, and a closed one none: that is no change
+            found += [status.st_size, status.st_mtime_ns if status.st_size else 0]
+    return tuple(found)

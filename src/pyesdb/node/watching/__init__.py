@@ -1,0 +1,1 @@
+"""The changes of all stores, for workers."""

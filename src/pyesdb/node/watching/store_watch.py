@@ -1,0 +1,170 @@
+"""Records which stores were created, removed, frozen or written, for workers that serve many.
+
+Each change gets the next number, and only the newest number of each store is kept. A reader's
+cursor is the last number that it has seen, so a slow reader costs no memory. A cursor of another
+process or node is answered with all stores.
+
+Invariant: after a change has become visible, listeners are called, and `report` includes the store.
+"""
+
+import os
+import sys
+import threading
+from collections.abc import Callable
+from itertools import takewhile
+
+from pyesdb.concurrency.signals import Signal
+from pyesdb.model.administration import ChangedStores
+from pyesdb.model.errors import Unavailable
+from pyesdb.model.mutexes import new_lock
+from pyesdb.model.names import SYSTEM, check_tags
+from pyesdb.model.results import StoreReport, WatchedStore
+from pyesdb.node.catalog.catalog import Record, Template
+from pyesdb.node.context import Context
+from pyesdb.node.watching.written_files import WrittenFiles
+from pyesdb.telemetry.log import logger
+
+CHECK_S = 0.025
+"""How often the thread takes the system's notices and checks for a change of the catalog."""
+RETRY_S = 1.0
+
+Listener = Callable[[str], None]
+"""Called with the id of a changed store, on any thread. It must neither block nor raise."""
+
+
+class StoreWatch:
+    """The changes of all stores of a node. It starts with the first call of `report`."""
+
+    def __init__(self, node: Context) -> None:
+        self._node = node
+        self.on_commit: list[Listener] = []
+        """What the node's stores call after each commit. Empty until the watch has started."""
+        self.listeners: set[Listener] = set()
+        self.changed = Signal()
+        """Notified of a change in any store, and when the database closes."""
+        self._epoch = os.urandom(8)
+        self._mutex = new_lock()
+        self._numbers: dict[str, int] = {}
+        """The number of each store's last change, in ascending order."""
+        self._last = 0
+        self._catalog_changed = False
+        self._checking = new_lock()
+        """Guards the attributes below. It is held while files are read."""
+        self._records: dict[str, Record] = {}
+        self._ids: dict[int, str] = {}
+        """The ids of the existing stores, by incarnation."""
+        self._templates: list[Template] = []
+        self._position = -1
+        self._files = None if node.exclusive else WrittenFiles(node)
+        self._thread: threading.Thread | None = None
+        self._stopped = threading.Event()
+
+    def report(self, request: ChangedStores, visible: Callable[[str], bool]) -> StoreReport:
+        """Describe the visible stores that changed after the request's cursor."""
+        tags = set(check_tags(request.tags))
+        with self._checking:
+            self._start()
+            self._follow_catalog()
+            records = self._records
+            complete = request.cursor[:8] != self._epoch
+            after = 0 if complete else int.from_bytes(request.cursor[8:])
+            with self._mutex:
+                numbers, last = self._numbers, self._last
+                ids = list(takewhile(lambda id_: numbers[id_] > after, reversed(numbers)))
+        found = [
+            self._described(records[id_], tags)
+            for id_ in reversed(ids)
+            if id_ in records and id_.startswith(request.prefix) and visible(id_)
+        ]
+        if complete:
+            found = [store for store in found if store.state != "gone"]
+        return StoreReport(self._epoch + last.to_bytes(8), complete, found)
+
+    def _described(self, record: Record, tags: set[str]) -> WatchedStore:
+        node = self._node
+        if not record.ready or (tags and not tags.issubset(node.config_of(record).tags)):
+            return WatchedStore(record.store_id, record.incarnation, "gone")
+        entry = node.replication.last_entry(record.incarnation) if node.replication else 0
+        state = "frozen" if record.frozen else "running"
+        return WatchedStore(record.store_id, record.incarnation, state, entry)
+
+    def _note(self, store_id: str) -> None:
+        if store_id == SYSTEM:
+            self._catalog_changed = True
+            return
+        with self._mutex:
+            self._last += 1
+            self._numbers.pop(store_id, None)
+            self._numbers[store_id] = self._last
+        self.changed.notify()
+        for listener in list(self.listeners):
+            listener(store_id)
+
+    def _note_entry(self, incarnation: int) -> None:
+        if store_id := self._ids.get(incarnation):
+            self._note(store_id)
+
+    def _follow_catalog(self) -> None:
+        """Note the stores whose records have changed. A changed template may change any tags."""
+        catalog = self._node.catalog
+        _, position = catalog.count()
+        if position == self._position:
+            return
+        records, templates = catalog.records(), catalog.templates()
+        before = self._records if templates == self._templates else {}
+        self._ids = {one.incarnation: id_ for id_, one in records.items() if one.ready}
+        for store_id, record in records.items():
+            if record is not before.get(store_id):
+                if self._files is not None:
+                    (self._files.add if record.ready else self._files.discard)(store_id)
+                self._note(store_id)
+        self._records, self._templates, self._position = records, templates, position
+
+    def _start(self) -> None:
+        if self._thread is not None or self._stopped.is_set():
+            return
+        self.on_commit[:] = [self._note]
+        if self._node.replication is not None:
+            self._node.replication.report_entries(self._note_entry)
+        if self._files is not None:
+            self._files.add(SYSTEM)
+        thread = threading.Thread(target=self._run, name="pyesdb-watch", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError as error:
+            raise Unavailable(
+                f"The thread that watches the stores cannot start ({error}). Stop some threads, "
+                "then try again."
+            ) from error
+        self._thread = thread
+
+    def _run(self) -> None:
+        pause = CHECK_S
+        while not self._stopped.wait(pause):
+            try:
+                with self._checking:
+                    self._check()
+                pause = CHECK_S
+            except Exception as error:  # noqa: BLE001  (readers get the error if it persists)
+                logger.debug("watching the stores failed: %s", error)
+                self._catalog_changed, pause = True, RETRY_S
+                self.changed.notify()
+        with self._checking:
+            if self._files is not None:
+                self._files.close()
+
+    def _check(self) -> None:
+        for store_id in self._files.written() if self._files is not None else ():
+            self._note(store_id)
+        if self._catalog_changed:
+            self._catalog_changed = False
+            self._follow_catalog()
+
+    def stop(self) -> None:
+        """End the thread, and wake the waiters. A check in progress has five seconds to finish."""
+        self._stopped.set()
+        self.changed.notify()
+        thread = self._thread
+        # while the interpreter shuts down, a daemon thread never runs again
+        if thread and thread is not threading.current_thread() and not sys.is_finalizing():
+            thread.join(5.0)

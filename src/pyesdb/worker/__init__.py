@@ -1,0 +1,22 @@
+"""One worker for all tenants: it runs consumers and projections for every store of a database.
+
+    from pyesdb import select
+    from pyesdb.worker import Worker
+
+    worker = Worker("data", prefix="hall-")
+
+    @worker.consumer("confirmations", select.event_type("PlaceBooked"))
+    def confirm(store, event): ...
+
+    worker.projection(free_places, into=lambda store_id: f"read/{store_id}.db")
+    worker.run()  # or: pyesdb work booking.worker:worker
+
+`AsyncWorker` is the same for asyncio.
+"""
+
+from pyesdb.worker.aio import AsyncWorker
+from pyesdb.worker.declared import Defer
+from pyesdb.worker.status import Failure, WorkerStatus
+from pyesdb.worker.sync import Worker
+
+__all__ = ["AsyncWorker", "Defer", "Failure", "Worker", "WorkerStatus"]

@@ -1,0 +1,78 @@
+"""`AsyncWorker`: runs the turns in tasks of the caller's event loop."""
+
+import asyncio
+from collections.abc import Coroutine, Iterable
+from contextlib import AbstractAsyncContextManager, nullcontext
+from functools import partial
+from os import PathLike
+from typing import Any
+
+import pyesdb
+from pyesdb.concurrency.signals import AsyncWaiter
+from pyesdb.model.durations import seconds
+from pyesdb.projections import AsyncProjection
+from pyesdb.projections.target import Target
+from pyesdb.worker.base import BaseWorker, OnProgress
+
+Source = pyesdb.AsyncDatabase | str | PathLike[str] | None
+
+
+class AsyncWorker(BaseWorker):
+    """Like `Worker`, for an AsyncDatabase. Handlers get an AsyncStore, and may be `async def`.
+
+    At most `concurrency` handlers run at once, each in a task.
+    """
+
+    is_async = True
+
+    def __init__(
+        self,
+        database: Source = None,
+        *,
+        prefix: str = "",
+        tags: Iterable[str] = (),
+        types: "pyesdb.EventTypes | None" = None,
+        concurrency: int = 8,
+    ) -> None:
+        super().__init__(prefix, tags, types, concurrency)
+        self._database = self._checked(database, pyesdb.AsyncDatabase)
+
+    def projection(self, projection: AsyncProjection, *, into: Target) -> None:
+        """See `Worker.projection`."""
+        self._add_projection(projection, into)
+
+    async def run(self, database: Source = None) -> None:
+        """See `Worker.run`. Cancelling it also cancels the handlers; their events come again."""
+        await self._work(database, None)
+
+    async def run_until_idle(
+        self, database: Source = None, *, timeout: pyesdb.Duration = 30
+    ) -> None:
+        """See `Worker.run_until_idle`."""
+        await self._work(database, seconds(timeout, "timeout"))
+
+    async def rebuild(
+        self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
+    ) -> None:
+        """See `Worker.rebuild`."""
+        async with self._opened(database) as opened:
+            await self._rebuild(name, opened, on_progress)
+
+    def _opened(self, database: Source) -> AbstractAsyncContextManager[pyesdb.AsyncDatabase]:
+        kind = pyesdb.AsyncDatabase
+        source = self._database if database is None else self._checked(database, kind)
+        return nullcontext(source) if isinstance(source, kind) else pyesdb.open_async(source)
+
+    async def _work(self, database: Source, timeout_s: float | None) -> None:
+        new_waiter = partial(AsyncWaiter, asyncio.get_running_loop())
+        async with self._opened(database) as opened:
+            with self._running(opened, new_waiter, timeout_s) as run:
+                async with asyncio.TaskGroup() as group:
+                    for loop in run.loops():
+                        group.create_task(loop)
+
+
+def run_in_loop(call: Coroutine[Any, Any, None] | None) -> None:
+    """For the command line: run the call of an AsyncWorker. A Worker's call has returned None."""
+    if call is not None:
+        asyncio.run(call)

@@ -1,0 +1,83 @@
+"""The methods that `Worker` and `AsyncWorker` share."""
+
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, nullcontext
+from os import PathLike
+from typing import Any, TypeVar, cast
+
+from pyesdb.model.checks import check_progress
+from pyesdb.model.errors import RequestError, StoreNotFound, StoreRemoved
+from pyesdb.projections.blocking import settled
+from pyesdb.worker.declared import Declaration
+from pyesdb.worker.running import Run, Waiter, stopped_by_sigterm
+from pyesdb.worker.status import WorkerStatus
+
+T = TypeVar("T")
+OnProgress = Callable[[int, int], None]
+
+
+class BaseWorker(Declaration):
+    """A declaration that can run on a database of its half."""
+
+    _run: Run | None = None
+    _stop_wanted = False
+
+    def status(self) -> WorkerStatus:
+        """Return how many stores this worker serves, and which of them fail. Thread-safe."""
+        run = self._run
+        return WorkerStatus() if run is None else run.schedule.status()
+
+    def stop(self) -> None:
+        """End the current run after its events in flight, or the next run if there is none.
+
+        Safe in any thread or signal handler.
+        """
+        self._stop_wanted = True
+        if (run := self._run) is not None:
+            run.stop()
+
+    def _checked(self, database: T, kind: type) -> T:
+        if database is not None and not isinstance(database, (kind, str, PathLike)):
+            raise RequestError(
+                f"{type(self).__name__} needs an open {kind.__name__}, a directory or an address, "
+                f"not {type(database).__name__}."
+            )
+        return cast("T", database)
+
+    @contextmanager
+    def _running(
+        self, database: Any, new_waiter: Callable[[], Waiter], timeout_s: float | None
+    ) -> Generator[Run]:
+        if self._run is not None:
+            raise RequestError(
+                "This worker is already running. For more throughput, raise its concurrency or "
+                "start another process."
+            )
+        self._run = run = Run(self, database, new_waiter, timeout_s)
+        try:
+            if self._stop_wanted:  # checked after the line above, so that no stop is missed
+                run.stop()
+            with stopped_by_sigterm(run.stop) if timeout_s is None else nullcontext():
+                yield run
+            run.check()
+        finally:
+            self._run, self._stop_wanted = None, False
+
+    async def _rebuild(self, name: str, database: Any, on_progress: OnProgress | None) -> None:
+        plan = self.projection_plan(name)
+        plan.projection.reset_hook()  # raises RequestError if there is none
+        check_progress(on_progress)
+        store_ids = await settled(database.list_stores(prefix=self.prefix, tags=self.tags))
+        report: OnProgress = on_progress or (lambda _done, _total: None)
+        report(0, len(store_ids))
+        for done, store_id in enumerate(store_ids, 1):
+            store = database.store(store_id, types=self.types)
+            try:
+                await settled(plan.projection.rebuild(store, plan.into(store_id)))
+            except (StoreNotFound, StoreRemoved):
+                pass  # it was removed after the list was made
+            except Exception as error:
+                error.add_note(f"in store {store_id!r}; the stores before it are rebuilt")
+                raise
+            await settled(database._backend.close_files(store_id))
+            report(done, len(store_ids))

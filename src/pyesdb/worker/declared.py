@@ -1,0 +1,141 @@
+"""What an application declares: the stores, the consumers and the projections. It runs nothing."""
+
+import inspect
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Literal, TypeVar, Unpack
+
+import pyesdb
+from pyesdb.api import requests
+from pyesdb.api.sync.consumer import check_run, is_any
+from pyesdb.api.typed import resolved
+from pyesdb.model.errors import RequestError
+from pyesdb.model.names import check_tags
+from pyesdb.model.subscriptions import int_setting
+from pyesdb.projections.declared import Declared
+from pyesdb.projections.target import Target, read_model
+
+H = TypeVar("H", bound=Callable[[Any, pyesdb.DeliveredEvent], Any])
+CONCURRENCY_MAX = 1_000
+
+
+@dataclass(frozen=True)
+class Defer:
+    """Return this from a consumer's handler to get the event again later; see `Consumer.defer`."""
+
+    until: datetime | pyesdb.Duration
+    """A time with a time zone, or a duration from now."""
+
+
+@dataclass(frozen=True)
+class ConsumerPlan:
+    """A persistent subscription that each store gets, and the handler of its events."""
+
+    name: str
+    select: pyesdb.Selector
+    after: Literal[0, "end"]
+    settings: pyesdb.SubscriptionSettings
+    handler: Callable[[Any, pyesdb.DeliveredEvent], Any]
+
+
+@dataclass(frozen=True)
+class ProjectionPlan:
+    """A projection of either half, and a function that returns the read model of a store."""
+
+    name: str
+    projection: Any
+    into: Callable[[str], Target]
+
+
+Plan = ConsumerPlan | ProjectionPlan
+
+
+class Declaration:
+    """The declaration of a worker, the same for both halves: see `Worker`."""
+
+    is_async = False
+
+    def __init__(
+        self,
+        prefix: str,
+        tags: Iterable[str],
+        types: "pyesdb.EventTypes | None",
+        concurrency: int,
+    ) -> None:
+        if not isinstance(prefix, str) or not prefix.isascii():  # pyright: ignore[reportUnnecessaryIsInstance]
+            raise RequestError(f"prefix must be the beginning of a store id, not {prefix!r:.60}.")
+        resolved(types)
+        self.prefix = prefix
+        self.tags = tuple(check_tags(tags))
+        self.types = types
+        self.concurrency = int_setting(concurrency, "concurrency", 1, CONCURRENCY_MAX)
+        self.plans: dict[str, Plan] = {}
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {', '.join(self.plans) or 'nothing'}>"
+
+    def consumer(
+        self,
+        name: str,
+        select: pyesdb.Selector,
+        *,
+        after: Literal[0, "end"] = 0,
+        **settings: Unpack[pyesdb.SubscriptionSettings],
+    ) -> Callable[[H], H]:
+        """Register `handler(store, event)` for the selected events of every store.
+
+        The worker creates the persistent subscription `name` in each store, and applies `settings`
+        to an existing one. A new subscription starts at the store's first event, or with
+        `after="end"` at the moment when the worker first serves the store.
+
+        If the handler returns, the event is acknowledged. If it returns `Defer(until)`, the event
+        is delivered again then. If it raises, the event is retried and finally parked, as in
+        `Consumer.handling`.
+        """
+        requests.save_subscription(name, select, after, exist_ok=True, settings=settings)  # checks
+        if after not in (0, "end"):
+            raise RequestError(
+                f'after must be 0 or "end", not {after!r}: each store has its own positions.'
+            )
+
+        def registered(handler: H) -> H:
+            check_run(handler, 1)
+            if is_any(handler, inspect.iscoroutinefunction) and not self.is_async:
+                raise RequestError("An asynchronous handler needs AsyncWorker.")
+            self._add(ConsumerPlan(name, select, after, settings, handler))
+            return handler
+
+        return registered
+
+    def _add_projection(self, projection: object, into: Target) -> None:
+        if not isinstance(projection, Declared) or projection.is_async != self.is_async:
+            wanted = "an AsyncProjection" if self.is_async else "a Projection"
+            raise RequestError(f"{type(self).__name__} needs {wanted}, not {projection!r:.60}.")
+        if {"Connection", "AsyncConnection"} & {kind.__name__ for kind in type(into).__mro__}:
+            raise RequestError(
+                "A worker projects several stores at once, so they cannot share one connection. "
+                "Pass a path, an address, a pool or an engine."
+            )
+        if not callable(into):
+            read_model(into, is_async=self.is_async)  # checks the target, and opens nothing
+        target_of: Callable[[str], Target] = into if callable(into) else lambda _: into
+        self._add(ProjectionPlan(projection.name, projection, target_of))
+
+    def _add(self, plan: Plan) -> None:
+        if plan.name in self.plans:
+            raise RequestError(
+                f"This worker already has a consumer or a projection named {plan.name!r}. Choose "
+                "another name."
+            )
+        self.plans[plan.name] = plan
+
+    def projection_plan(self, name: str) -> ProjectionPlan:
+        """Return the projection with this name. Raises RequestError."""
+        found = {key: plan for key, plan in self.plans.items() if isinstance(plan, ProjectionPlan)}
+        if not isinstance(name, str) or name not in found:  # pyright: ignore[reportUnnecessaryIsInstance]
+            raise RequestError(
+                f"This worker has no projection named {name!r:.60}. Its projections are: "
+                f"{', '.join(found) or 'none'}."
+            )
+        return found[name]

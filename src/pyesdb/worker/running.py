@@ -1,0 +1,239 @@
+"""A running worker: one loop follows the database's reports, and the others run turns.
+
+The loops are coroutines. `Worker` runs each on a thread, and `AsyncWorker` in a task.
+"""
+
+import signal
+import threading
+import time
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import contextmanager
+from math import inf
+from typing import Any
+
+from pyesdb.api.backend import WatchedDatabase
+from pyesdb.concurrency.signals import AsyncWaiter, SyncWaiter
+from pyesdb.model.administration import ChangedStores
+from pyesdb.model.errors import (
+    DatabaseClosed,
+    DeadlineExceeded,
+    Forked,
+    OutcomeUnknown,
+    RequestError,
+    StoreFrozen,
+    StoreNotFound,
+    StoreRemoved,
+    Unavailable,
+)
+from pyesdb.model.results import StoreReport
+from pyesdb.projections.blocking import settled
+from pyesdb.telemetry.log import logger
+from pyesdb.worker.declared import Declaration
+from pyesdb.worker.schedule import Job, Schedule, Tenant
+from pyesdb.worker.turns import Misuse, Turns, note_failure
+
+PAUSE_S, PAUSE_MAX_S = 0.1, 30.0
+"""The pause after a job's first failed turn, and the maximum. It doubles with each failure."""
+OUTAGE_PAUSE_S = 1.0
+"""The longest pause while the database or the store is unavailable."""
+REPORT_S = 0.01
+"""The shortest time between two reports, so that one report covers many commits."""
+
+Waiter = SyncWaiter | AsyncWaiter
+_OUTAGES = Unavailable, OutcomeUnknown
+_LEAVING = StoreFrozen, StoreNotFound, StoreRemoved
+"""Errors that are no failure, because the next report removes the store."""
+
+
+class Run:
+    """One call of `run` or `run_until_idle`. With a `timeout_s`, it ends when all work is done."""
+
+    def __init__(
+        self,
+        declared: Declaration,
+        database: Any,
+        new_waiter: Callable[[], Waiter],
+        timeout_s: float | None,
+    ) -> None:
+        if not declared.plans:
+            raise RequestError(
+                "This worker has nothing to do. Register a consumer or a projection first."
+            )
+        self._declared = declared
+        self._backend: WatchedDatabase = database._backend
+        self._new_waiter = new_waiter
+        self._timeout_s = timeout_s
+        self.schedule = Schedule(declared.plans.values())
+        self._turns = Turns(declared, database, strict=timeout_s is not None)
+        self._reported, self._stopping = new_waiter(), new_waiter()
+        self._idle: dict[Waiter, None] = {}
+        """The loops that wait for a turn to run."""
+        self._stopped = False
+        self._error: BaseException | None = None
+
+    def loops(self) -> list[Coroutine[Any, Any, None]]:
+        """Return the coroutines that must run concurrently. They end after `stop`."""
+        follow = self._follow if self._timeout_s is None else self._until_idle
+        steps = [follow, *[self._serve] * self._declared.concurrency]
+        return [self._guarded(step) for step in steps]
+
+    async def _guarded(self, step: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        cause: BaseException | None = None
+        try:
+            await step()
+        except BaseException as error:  # noqa: BLE001  (`check` raises it in the caller)
+            cause = error.error if isinstance(error, Misuse) else error
+            self._error = self._error or cause
+        self.stop()
+        await self._turns.close(cause)
+
+    def check(self) -> None:
+        """After the loops have ended: raise the error that ended them."""
+        if self._error is not None:
+            raise self._error
+
+    def stop(self) -> None:
+        """End the loops after the events in flight. Safe in any thread or signal handler."""
+        self._stopped = True
+        self._turns.stop()
+        for waiter in (self._reported, self._stopping, *list(self._idle)):
+            waiter.wake()
+
+    # -- reports
+
+    async def _report(self, cursor: bytes) -> bytes:
+        """Pass the stores that changed after the cursor to the schedule. Return the next cursor."""
+        request = ChangedStores(self._declared.prefix, self._declared.tags, cursor)
+        try:
+            report: StoreReport = await settled(self._backend.administer(request))
+        except RequestError as error:
+            if ChangedStores.__name__ not in str(error):
+                raise
+            raise RequestError(
+                "The server is too old to report its stores to a worker. No events were handled. "
+                "Upgrade the server."
+            ) from error
+        self.schedule.update(report)
+        self._wake_one()
+        return report.cursor
+
+    async def _follow(self) -> None:
+        changed, cursor = self._backend.stores_changed, b""
+        try:
+            while not self._stopped:
+                changed.add(self._reported)  # first, so that no change after the report is missed
+                try:
+                    cursor = await self._report(cursor)
+                except _OUTAGES as error:
+                    logger.debug("the worker is waiting for the database: %s", error)
+                    await settled(self._reported.wait(OUTAGE_PAUSE_S))
+                else:
+                    await settled(self._stopping.wait(REPORT_S))
+                    await settled(self._reported.wait(None))
+        finally:
+            changed.discard(self._reported)
+
+    async def _until_idle(self) -> None:
+        """Give every job a turn, and repeat that until no handler has run.
+
+        This does not depend on notices, which may arrive later than the commits.
+        """
+        end = time.monotonic() + (self._timeout_s or 0)
+        self._turns.worked = True
+        while self._turns.worked and not self._stopped:
+            self._turns.worked = False
+            await self._report(b"")
+            while not self._stopped:
+                if self.schedule.is_idle() and not self._turns.worked:
+                    return
+                if (left := end - time.monotonic()) <= 0:
+                    raise DeadlineExceeded(
+                        f"The worker was not idle after {self._timeout_s:g} s. Check for handlers "
+                        "that keep causing new events, and for events that wait for a retry or "
+                        "that another consumer holds. Or pass a longer timeout=."
+                    )
+                if self.schedule.is_idle():
+                    break
+                await settled(self._reported.wait(left))
+
+    # -- turns
+
+    def _wake_one(self) -> None:
+        """Wake an idle loop. It takes a turn and wakes the next loop, or sets its timer."""
+        for waiter in list(self._idle)[-1:]:
+            self._idle.pop(waiter, None)
+            waiter.wake()
+
+    async def _serve(self) -> None:
+        waiter, schedule = self._new_waiter(), self.schedule
+        while True:
+            self._idle[waiter] = None  # first, so that no wake-up after `take` is missed
+            if self._stopped:
+                return
+            found = schedule.take(time.monotonic())
+            if found is None:
+                if self._timeout_s is not None:
+                    self._reported.wake()
+                wait_s = schedule.next_time() - time.monotonic()
+                await settled(waiter.wait(None if wait_s == inf else wait_s))
+                continue
+            self._idle.pop(waiter, None)
+            if schedule.next_time() < inf:
+                self._wake_one()
+            if isinstance(found, Tenant):
+                found.store = None
+                await settled(self._backend.close_files(found.store_id))
+            else:
+                await self._turn(found)
+
+    async def _turn(self, job: Job) -> None:
+        due, paused = inf, False
+        try:
+            due = await self._turns.run(job)
+        except (DatabaseClosed, Forked):
+            raise
+        except Exception as error:
+            if self._timeout_s is None:
+                due, paused = time.monotonic() + _pause_after(job, error), True
+            elif not await self._has_left(job):
+                raise
+        finally:
+            self.schedule.done(job, time.monotonic(), due, paused=paused)
+
+    async def _has_left(self, job: Job) -> bool:
+        """Whether a handler has removed or frozen the job's store since the last report."""
+        request = ChangedStores(job.tenant.store_id, (), b"")
+        report: StoreReport = await settled(self._backend.administer(request))
+        running = {one.incarnation for one in report.stores if one.state == "running"}
+        return job.tenant.incarnation not in running
+
+
+def _pause_after(job: Job, error: Exception) -> float:
+    """Record and log the error of a turn, and return the pause before the next turn."""
+    before = job.failure
+    failure = note_failure(job, error)
+    is_outage = isinstance(error, _OUTAGES)
+    if not isinstance(error, _LEAVING) and (before is None or before.error != failure.error):
+        logger.warning(
+            "%r failed in store %r, and will be tried again: %s",
+            failure.name,
+            failure.store_id,
+            failure.error,
+            exc_info=None if is_outage else error,
+        )
+    longest = OUTAGE_PAUSE_S if is_outage else PAUSE_MAX_S
+    return min(longest, PAUSE_S * 2 ** min(failure.count - 1, 20))
+
+
+@contextmanager
+def stopped_by_sigterm(stop: Callable[[], None]) -> Generator[None]:
+    """Call `stop` on SIGTERM, unless the application handles that signal itself."""
+    is_main = threading.current_thread() is threading.main_thread()
+    if not is_main or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
+        yield
+        return
+    signal.signal(signal.SIGTERM, lambda _number, _frame: stop())
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)

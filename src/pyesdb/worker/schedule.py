@@ -1,0 +1,195 @@
+"""Decides which job has the next turn. A job is one consumer or one projection in one store.
+
+The schedule is thread-safe, performs no I/O, and gets the time (monotonic) from its caller.
+
+Invariants:
+- A job has at most one turn at a time.
+- After a store is reported as changed, each of its jobs begins another turn.
+- A job that has failed gets no turn before its pause has ended.
+"""
+
+import heapq
+from collections import OrderedDict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from itertools import count
+from math import inf
+from typing import Any
+
+from pyesdb.model.mutexes import new_lock
+from pyesdb.model.results import StoreReport, WatchedStore
+from pyesdb.worker.declared import Plan
+from pyesdb.worker.status import Failure, WorkerStatus
+
+OPEN_MAX, OPEN_S = 32, 2.0
+"""How many stores stay open after their turns, and for how long."""
+BACKLOG_EVERY = 4
+"""At least one of this many turns goes to the backlog."""
+
+
+@dataclass(eq=False, slots=True)
+class Tenant:
+    """A store that the worker serves."""
+
+    store_id: str
+    incarnation: int
+    entry: int = 0
+    """In a cluster: the last log entry that was reported. A replica may not have it yet."""
+    store: Any = None
+    """The store's handle, while the store is open."""
+    jobs: "list[Job]" = field(default_factory=list["Job"])
+    gone: bool = False
+
+
+@dataclass(eq=False, slots=True)
+class Job:
+    """One consumer or one projection in one store."""
+
+    tenant: Tenant
+    plan: Plan
+    running: bool = False
+    changed: bool = False
+    """Whether the store was reported during the current turn."""
+    due: float = inf
+    """When the job needs a turn even if its store is not reported."""
+    paused: bool = False
+    """Whether the last turn failed, so that the job waits until `due` in any case."""
+    failure: Failure | None = None
+    seen: int | None = None
+    """The entry or position up to which the job has nothing to do before `due`."""
+    prepared: bool = False
+    """Whether the store is known to have the consumer's subscription."""
+
+
+class Schedule:
+    """The jobs of all tenants, in two queues and a timer.
+
+    Stores that have just changed go first. The backlog holds the jobs that have used up their turn,
+    and all jobs after a start or a reconnect.
+    """
+
+    def __init__(self, plans: Iterable[Plan]) -> None:
+        self._plans = list(plans)
+        self._mutex = new_lock()
+        self._tenants: dict[str, Tenant] = {}
+        self._fresh: OrderedDict[Job, None] = OrderedDict()
+        self._backlog: OrderedDict[Job, None] = OrderedDict()
+        self._running: set[Job] = set()
+        self._timers: list[tuple[float, int, Job]] = []
+        """A heap. An item is obsolete if its time is not the job's `due`."""
+        self._numbers = count()
+        self._turns = 0
+        self._open: OrderedDict[Tenant, float] = OrderedDict()
+        """The open stores that have no turn, and when their last turn ended."""
+
+    def update(self, report: StoreReport) -> None:
+        """Add, remove and queue tenants as the database reports them."""
+        with self._mutex:
+            if report.complete:
+                for store_id in self._tenants.keys() - {one.store_id for one in report.stores}:
+                    self._remove(store_id)
+            for reported in report.stores:
+                self._update(reported, complete=report.complete)
+
+    def _update(self, reported: WatchedStore, *, complete: bool) -> None:
+        store_id = reported.store_id
+        tenant = self._tenants.get(store_id)
+        if tenant and (reported.state != "running" or reported.incarnation != tenant.incarnation):
+            self._remove(store_id)
+        if reported.state != "running":
+            return
+        is_new = store_id not in self._tenants
+        if tenant is None or is_new:
+            tenant = self._tenants[store_id] = Tenant(store_id, reported.incarnation)
+            tenant.jobs = [Job(tenant, plan) for plan in self._plans]
+        tenant.entry = reported.entry
+        for job in tenant.jobs:
+            if complete:  # the server may have an older copy of the store now
+                job.seen, job.paused = None, False
+            if job.running:
+                job.changed = True
+            elif not job.paused:
+                self._queue(job, self._backlog if complete else self._fresh)
+                if is_new and not complete:
+                    self._fresh.move_to_end(job, last=False)
+
+    def _remove(self, store_id: str) -> None:
+        """Drop a tenant. Each job gets a last turn, in which it closes its consumer."""
+        tenant = self._tenants.pop(store_id)
+        tenant.gone = True
+        for job in tenant.jobs:
+            job.due, job.changed = inf, True
+            if not job.running:
+                self._queue(job, self._fresh)
+
+    def _queue(self, job: Job, queue: OrderedDict[Job, None]) -> None:
+        if job not in self._fresh:
+            if queue is self._fresh:
+                self._backlog.pop(job, None)
+            queue[job] = None
+
+    def take(self, now: float) -> Job | Tenant | None:
+        """Return a job whose turn begins, a tenant whose store must be closed, or None."""
+        with self._mutex:
+            while self._timers and self._timers[0][0] <= now:
+                due, _, job = heapq.heappop(self._timers)
+                if due == job.due and not job.running:
+                    self._queue(job, self._fresh)
+            if len(self._open) > OPEN_MAX or self._next_close() <= now:
+                return self._open.popitem(last=False)[0]
+            queues = self._fresh, self._backlog
+            self._turns += 1
+            for queue in queues if self._turns % BACKLOG_EVERY else reversed(queues):
+                if queue:
+                    job, _ = queue.popitem(last=False)
+                    job.running, job.changed = True, False
+                    self._running.add(job)
+                    self._open.pop(job.tenant, None)
+                    return job
+            return None
+
+    def done(self, job: Job, now: float, due: float, *, paused: bool = False) -> None:
+        """End a turn. The job gets the next one at `due`, or when its store changes."""
+        with self._mutex:
+            job.running, job.paused = False, paused
+            self._running.discard(job)
+            if due <= now:
+                self._queue(job, self._backlog)
+            elif job.changed and (job.tenant.gone or not paused):
+                self._queue(job, self._fresh)
+            job.due = due
+            if now < due < inf:
+                self._set_timer(job)
+            if not any(other.running for other in job.tenant.jobs):
+                self._open[job.tenant] = now
+
+    def _set_timer(self, job: Job) -> None:
+        heapq.heappush(self._timers, (job.due, next(self._numbers), job))
+        if len(self._timers) > 2 * len(self._tenants) * len(self._plans) + 100:
+            current = {item[2]: item for item in self._timers if item[0] == item[2].due}
+            self._timers = sorted(current.values())
+
+    def _next_close(self) -> float:
+        return next(iter(self._open.values()), inf) + OPEN_S
+
+    def next_time(self) -> float:
+        """When `take` will have something to return, unless a store changes earlier."""
+        with self._mutex:
+            if self._fresh or self._backlog or len(self._open) > OPEN_MAX:
+                return 0.0
+            return min(self._timers[0][0] if self._timers else inf, self._next_close())
+
+    def is_idle(self) -> bool:
+        """Whether no job has a turn or waits for one."""
+        with self._mutex:
+            waiting = (due == job.due for due, _, job in self._timers)
+            return not (self._fresh or self._backlog or self._running or any(waiting))
+
+    def status(self) -> WorkerStatus:
+        """Count the tenants, and list the failures."""
+        with self._mutex:
+            jobs = [job for tenant in self._tenants.values() for job in tenant.jobs]
+            busy = {job.tenant for job in (*self._fresh, *self._backlog, *self._running)}
+            stores = len(self._tenants)
+        failures = sorted(filter(None, [job.failure for job in jobs]), key=lambda one: one.since)
+        return WorkerStatus(stores, sum(not tenant.gone for tenant in busy), tuple(failures))

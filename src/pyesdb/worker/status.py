@@ -1,0 +1,32 @@
+"""What a worker reports about itself."""
+
+from dataclasses import dataclass
+from datetime import datetime
+
+
+@dataclass(frozen=True)
+class Failure:
+    """A consumer or a projection (`name`) that fails in one store.
+
+    `error`: the type and the text of the last error. `since`: when the first of `count` consecutive
+    errors occurred. The failure ends with the next success.
+    """
+
+    store_id: str
+    name: str
+    error: str
+    since: datetime
+    count: int
+
+
+@dataclass(frozen=True)
+class WorkerStatus:
+    """The state of one worker process.
+
+    `stores`: how many stores it serves. `busy`: how many of them have a turn or wait for one.
+    `failures`: the failing consumers and projections, the oldest failure first.
+    """
+
+    stores: int = 0
+    busy: int = 0
+    failures: tuple[Failure, ...] = ()

@@ -1,0 +1,83 @@
+"""`Worker`: runs the turns on a pool of threads."""
+
+from collections.abc import Iterable
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+from os import PathLike
+
+import pyesdb
+from pyesdb.api.sync.consumer import run_threads
+from pyesdb.concurrency.signals import SyncWaiter
+from pyesdb.model.durations import seconds
+from pyesdb.projections import Projection
+from pyesdb.projections.blocking import finish
+from pyesdb.projections.target import Target
+from pyesdb.worker.base import BaseWorker, OnProgress
+
+Source = pyesdb.Database | str | PathLike[str] | None
+
+
+class Worker(BaseWorker):
+    """Runs consumers and projections for every store, including the stores created later.
+
+    `database` is an open database, or a target for `pyesdb.open` that the worker opens for each
+    run (None: PYESDB_URL or PYESDB_DATA_DIR). The methods that run the worker accept another one.
+    The worker serves the stores whose ids begin with `prefix` and that have all `tags`. It opens
+    them with `types`. At most `concurrency` handlers run at once, each on a thread.
+    """
+
+    def __init__(
+        self,
+        database: Source = None,
+        *,
+        prefix: str = "",
+        tags: Iterable[str] = (),
+        types: "pyesdb.EventTypes | None" = None,
+        concurrency: int = 8,
+    ) -> None:
+        super().__init__(prefix, tags, types, concurrency)
+        self._database = self._checked(database, pyesdb.Database)
+
+    def projection(self, projection: Projection, *, into: Target) -> None:
+        """Run a projection for every store.
+
+        `into` is a function that returns the read model for a store's id, or one read model for all
+        stores: a path, a `postgresql://` address, a pool or an engine.
+        """
+        self._add_projection(projection, into)
+
+    def run(self, database: Source = None) -> None:
+        """Serve the stores until `stop`, SIGTERM or Ctrl-C, then finish the events in flight.
+
+        An error in one store does not end the run; see `status`. While the server is unreachable,
+        the worker waits. Raises DatabaseClosed, AccessDenied if the token is refused, and
+        RequestError if the server is too old for workers.
+        """
+        self._work(database, None)
+
+    def run_until_idle(self, database: Source = None, *, timeout: pyesdb.Duration = 30) -> None:
+        """For tests: handle all events that are due, including the events that handlers append.
+
+        Raises the first error of a handler, whose event then stays unhandled. Raises
+        DeadlineExceeded if work remains after `timeout` seconds.
+        """
+        self._work(database, seconds(timeout, "timeout"))
+
+    def rebuild(
+        self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
+    ) -> None:
+        """Rebuild the projection `name` for one store after the other; see `Projection.rebuild`.
+
+        Workers may keep running. `on_progress(done, total)` counts stores. An error ends the
+        rebuild, and leaves the remaining read models unchanged.
+        """
+        with self._opened(database) as opened:
+            finish(self._rebuild(name, opened, on_progress))
+
+    def _opened(self, database: Source) -> AbstractContextManager[pyesdb.Database]:
+        source = self._database if database is None else self._checked(database, pyesdb.Database)
+        return nullcontext(source) if isinstance(source, pyesdb.Database) else pyesdb.open(source)
+
+    def _work(self, database: Source, timeout_s: float | None) -> None:
+        with self._opened(database) as opened, self._running(opened, SyncWaiter, timeout_s) as run:
+            run_threads([partial(finish, loop) for loop in run.loops()], run.stop)

@@ -1,0 +1,226 @@
+"""One turn of a job: a consumer or a projector works on one store for a limited time.
+
+Written once as coroutines. With a synchronous database they block instead of waiting; see
+`projections.blocking`.
+"""
+
+import inspect
+import time
+from collections.abc import Callable
+from math import inf
+from typing import Any
+
+from pyesdb.model import queries as q
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import (
+    ProjectionBusy,
+    RequestError,
+    SubscriptionAlreadyExists,
+    SubscriptionNotFound,
+)
+from pyesdb.model.subscriptions import DeliveredEvent, checked_settings
+from pyesdb.projections.blocking import entered, left, settled
+from pyesdb.telemetry.clock import now_us
+from pyesdb.worker.declared import ConsumerPlan, Declaration, Defer, ProjectionPlan
+from pyesdb.worker.schedule import Job
+from pyesdb.worker.status import Failure
+
+TURN_S = 0.1
+"""After this time, a turn ends with the current event or batch."""
+KEEP_S = 1.0
+"""A consumer stays open if its next turn is due within this time."""
+BUSY_S = 0.25
+"""The pause while another process runs a projection. That process may die before it finishes."""
+LATE_S = 0.05
+"""The pause while a replica lacks a log entry that was reported."""
+WAIT_MAX_S = 3600.0
+"""The longest wait for an event that is due later. The clock may be corrected in the meantime."""
+
+
+class Misuse(BaseException):
+    """Carries an error that ends the worker, and leaves the event unsettled."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+
+
+def note_failure(job: Job, error: BaseException) -> Failure:
+    """Record an error for the worker's status."""
+    before = job.failure
+    since, count = (before.since, before.count) if before else (to_datetime(now_us()), 0)
+    text = f"{type(error).__name__}: {error}"
+    job.failure = Failure(job.tenant.store_id, job.plan.name, text, since, count + 1)
+    return job.failure
+
+
+class Turns:
+    """Runs the turns of one worker on a database of either half.
+
+    With `strict`, a handler's error is raised, and only events that are due count as work.
+    """
+
+    def __init__(self, declared: Declaration, database: Any, *, strict: bool) -> None:
+        self._declared = declared
+        self._database = database
+        self._strict = strict
+        self._consumers: dict[Job, Any] = {}
+        self._projectors: set[Any] = set()
+        self._handlers_failed: set[Job] = set()
+        self._stopped = False
+        self.worked = False
+        """Set when a handler has run. It may have written to any store."""
+
+    def stop(self) -> None:
+        """End the turns after their current event or batch. Safe in a signal handler."""
+        self._stopped = True
+        for projector in list(self._projectors):
+            projector.stop()
+
+    async def run(self, job: Job) -> float:
+        """Run a turn, and return when the next one is due (monotonic)."""
+        tenant, plan = job.tenant, job.plan
+        if tenant.gone:
+            self._handlers_failed.discard(job)
+            await self._close(job)
+            return inf
+        try:
+            store = tenant.store or self._database.store(
+                tenant.store_id, types=self._declared.types
+            )
+            tenant.store, entry = store, tenant.entry
+            reached: q.Reached = await settled(store._ask(q.Progress()))
+            mark = reached.applied if isinstance(plan, ConsumerPlan) else reached.position
+            if mark == job.seen and time.monotonic() < job.due:
+                due = job.due
+            else:
+                job.seen = mark
+                if isinstance(plan, ConsumerPlan):
+                    wait_s = await self._consume(job, plan, store)
+                else:
+                    wait_s = await self._project(plan, store)
+                due = time.monotonic() + wait_s
+        except BaseException as error:
+            job.seen, job.prepared, tenant.store = None, False, None
+            await self._close(job, error)
+            raise
+        if job not in self._handlers_failed:
+            job.failure = None
+        return min(due, time.monotonic() + LATE_S) if reached.applied < entry else due
+
+    # -- consumers
+
+    async def _consume(self, job: Job, plan: ConsumerPlan, store: Any) -> float:
+        consumer = self._consumers.get(job)
+        if consumer is None:
+            if not job.prepared:
+                await _prepare(plan, store)
+                job.prepared = True
+            consumer = self._consumers[job] = await entered(store.consume(plan.name))
+        end = time.monotonic() + TURN_S
+        while not self._stopped:
+            found: DeliveredEvent | float = await settled(consumer._poll(job, eager=self._strict))
+            if isinstance(found, DeliveredEvent):
+                await self._handle(job, consumer, found, lambda event: plan.handler(store, event))
+            elif found > 0:
+                if self._strict:
+                    info = await settled(store.subscription_info(plan.name))
+                    found = min(found, BUSY_S) if info.lag or info.in_flight else inf
+                if found > KEEP_S:
+                    await self._close(job)
+                return found if found == inf else min(found, WAIT_MAX_S)
+            if time.monotonic() >= end:
+                break
+        return 0.0
+
+    async def _handle(
+        self,
+        job: Job,
+        consumer: Any,
+        event: DeliveredEvent,
+        handler: Callable[[DeliveredEvent], Any],
+    ) -> None:
+        self.worked = True
+        handling = consumer.handling(event)
+        try:
+            answer = handler(event)
+            if inspect.isawaitable(answer):
+                if not self._declared.is_async:
+                    raise _unawaited(job, answer)
+                answer = await answer
+            if isinstance(answer, Defer):
+                consumer.defer(event, until=answer.until)
+        except Exception as error:
+            if self._strict:
+                error.add_note(f"in consumer {job.plan.name!r} of store {event.store!r}: {event!r}")
+                raise
+            note_failure(job, error)
+            self._handlers_failed.add(job)
+            await left(handling, error)
+        else:
+            self._handlers_failed.discard(job)
+            await left(handling)
+
+    async def _close(self, job: Job, cause: BaseException | None = None) -> None:
+        if (consumer := self._consumers.pop(job, None)) is not None:
+            await left(consumer, cause)
+
+    async def close(self, cause: BaseException | None) -> None:
+        """Close the open consumers: store their acks, and return the events that they hold.
+
+        Several threads or tasks may call this, once their turns have ended.
+        """
+        for job in list(self._consumers):
+            if not job.running:
+                await self._close(job, cause)
+
+    # -- projections
+
+    async def _project(self, plan: ProjectionPlan, store: Any) -> float:
+        projector = plan.projection.projector(store, plan.into(store.id))
+        end = time.monotonic() + TURN_S
+
+        def after_batch(_done: int, _total: int) -> None:
+            if time.monotonic() >= end:
+                projector.stop()
+
+        self._projectors.add(projector)
+        try:
+            if self._stopped:  # checked after the line above, so that no stop is missed
+                return 0.0
+            status = await settled(projector.catch_up(on_progress=after_batch))
+        except ProjectionBusy:
+            return BUSY_S
+        finally:
+            self._projectors.discard(projector)
+        return 0.0 if status.lag else inf
+
+
+async def _prepare(plan: ConsumerPlan, store: Any) -> None:
+    """Create a store's subscription, or apply the declared settings to the existing one."""
+    try:
+        info = await settled(store.subscription_info(plan.name))
+    except SubscriptionNotFound:
+        info = await settled(
+            store.save_subscription(
+                plan.name, plan.select, after=plan.after, exist_ok=True, **plan.settings
+            )
+        )
+    if set(info.select.clauses) != set(plan.select.clauses):
+        raise SubscriptionAlreadyExists(
+            f"Subscription {plan.name!r} of store {store.id!r} selects {info.select}, but the "
+            f"worker's consumer selects {plan.select}. No events were handled. Give the consumer a "
+            "new name, or remove the subscription."
+        )
+    if not checked_settings(plan.settings).items() <= checked_settings(info.settings).items():
+        await settled(store.update_subscription(plan.name, **plan.settings))
+
+
+def _unawaited(job: Job, answer: object) -> Misuse:
+    if inspect.iscoroutine(answer):
+        answer.close()
+    return Misuse(
+        RequestError(
+            f"The handler of consumer {job.plan.name!r} returned an awaitable, so the event was "
+            "not handled. Use AsyncWorker, or make the handler a plain function."
+        )
+    )

@@ -1,0 +1,32 @@
+"""`rig`: each half of the worker, on a directory and through a server in this process."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb.server.access.rights import Identity
+from tests.support.server.tools import serving
+from tests.support.worker.harness import Harness
+
+
+@pytest.fixture(params=["threads-directory", "tasks-directory", "threads-server", "tasks-server"])
+def rig(request: pytest.FixtureRequest, data_dir: Path, tmp_path: Path) -> Iterator[Harness]:
+    with ExitStack() as stack:
+        db = stack.enter_context(pyesdb.open(data_dir, durability="os"))
+        target: Path | str = data_dir
+        if request.param.endswith("server"):
+            tenant = Identity("worker", ("t-*", "other"), frozenset({"read", "write"}))
+            target = stack.enter_context(serving(db, authenticate=lambda _: tenant)).url()
+        yield Harness(db, target, tmp_path, is_async=request.param.startswith("tasks"))
+
+
+@pytest.fixture
+def local(data_dir: Path, tmp_path: Path) -> Iterator[Harness]:
+    """For behaviour that depends neither on the half nor on the backend."""
+    with pyesdb.open(data_dir, durability="os") as db:
+        yield Harness(db, data_dir, tmp_path, is_async=False)
