@@ -17,6 +17,8 @@ import click
 ROOT = Path(__file__).parents[1]
 sys.path.insert(0, str(ROOT))
 
+from tools import http_reference  # noqa: E402  (needs the path above)
+
 
 def _bytes(value: float) -> str:
     for unit, size in (("MiB", 1 << 20), ("KiB", 1 << 10)):
@@ -305,6 +307,8 @@ GENERATED = {
     "docs/reference/cli.md": command_page,
     "docs/reference/faults.md": faults_page,
     "docs/reference/settings.md": settings_page,
+    "docs/reference/http.md": http_reference.page,
+    "docs/reference/openapi.json": http_reference.openapi_file,
 }
 
 

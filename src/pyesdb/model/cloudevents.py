@@ -39,7 +39,7 @@ def parse(source: Mapping[str, Any] | bytes) -> dict[str, Any]:
     found: Any = source
     exact = b""
     if isinstance(source, bytes):
-        found = encoding.decode_json(source, "the CloudEvent")
+        found = encoding.decode_exactly(source, "the CloudEvent")
         if isinstance(found, dict):
             exact = bytes(encoding.decode_as(source, _Exact, "the CloudEvent").data)
     if not isinstance(found, Mapping):
@@ -88,10 +88,12 @@ def render(
     data: bytes,
     metadata: dict[str, Any],
     tags: tuple[str, ...],
+    exact: bool,
 ) -> dict[str, Any]:
     """The CloudEvent of a recorded event, ready for any JSON encoder.
 
-    `metadata` comes from `decode_exactly`.
+    `metadata` comes from `decode_exactly`. If `exact` is true, the data and the numbers in
+    extensions are `msgspec.Raw`. They then keep their digits, but only msgspec can encode them.
     """
     event: dict[str, Any] = {"specversion": "1.0", "type": type}
     kept = _kept(metadata, id)
@@ -99,7 +101,7 @@ def render(
         event |= {"id": str(id), "source": f"pyesdb:{source}", "subject": stream}
         moment = time or created
     else:
-        event |= kept
+        event |= kept if exact else encoding.decode_json(encoding.encode(kept, KEPT), KEPT)
         moment = time
     if moment is not None:
         event.setdefault("time", _spelled(moment))
@@ -107,15 +109,26 @@ def render(
     if event["datacontenttype"] is None:
         del event["datacontenttype"]
     form = event.pop("data", None) or _form(data, content_type)
-    if form == "base64":
-        event["data_base64"] = b64encode(data).decode()
+    if form == "json" and not exact:
+        event["data"] = encoding.decode_json(data, "data")
     elif form != "none":
-        event["data"] = data.decode() if form == "text" else encoding.decode_json(data, "data")
+        event |= _member(data, form)
     if tags:
         event[_TAGS] = encoding.encode(tags, "tags").decode()
     if metadata:
         event[_METADATA] = encoding.encode(metadata, "metadata").decode()
     return event
+
+
+def data_member(data: bytes, content_type: str | None) -> dict[str, Any]:
+    """The member `data` or `data_base64` of a CloudEvent with this data. JSON is `msgspec.Raw`."""
+    return _member(data, _form(data, content_type or encoding.JSON))
+
+
+def _member(data: bytes, form: Form) -> dict[str, Any]:
+    if form == "base64":
+        return {"data_base64": b64encode(data).decode()}
+    return {"data": data.decode() if form == "text" else msgspec.Raw(data)}
 
 
 def _kept(metadata: dict[str, Any], id_: UUID) -> dict[str, Any] | None:
@@ -135,7 +148,7 @@ def _kept(metadata: dict[str, Any], id_: UUID) -> dict[str, Any] | None:
     del metadata[KEPT]
     if _METADATA in kept:
         metadata[KEPT] = kept.pop(_METADATA)
-    return encoding.decode_json(encoding.encode(kept, "metadata"), "metadata")
+    return kept
 
 
 def _id(source: str, name: str) -> UUID:

@@ -70,6 +70,8 @@ def encode(value: Any, what: str) -> bytes:
             _check_numbers(msgspec.to_builtins(value, enc_hook=_hook))
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidEvent(f"{what} cannot be encoded: {error}") from error
+    if (why := not_json(encoded)) is not None:  # msgspec copies a Raw without checking it
+        raise InvalidEvent(f"{what} is not JSON ({why}): check the msgspec.Raw in it")
     return encoded
 
 
@@ -89,8 +91,6 @@ def encode_data(data: Any, content_type: str | None, what: str = "data") -> tupl
             _check_json(found, content_type, what)
         return found, content_type or OCTETS
     encoded = encode({} if data is None else data, what)
-    if isinstance(data, msgspec.Raw):  # the caller encoded it
-        _check_json(encoded, content_type or JSON, what)
     if _MASK in encoded and _masked(data, encoded):
         raise InvalidEvent(
             f"{what} has a secret that pydantic shows as {_MASK.decode()} (SecretStr): its value "
@@ -144,16 +144,32 @@ def check_content_type(content_type: object) -> None:
 
 
 def encode_metadata(metadata: object, what: str = "metadata") -> bytes:
-    """JSON bytes of a mapping with string keys, b"" for none; raises InvalidEvent."""
+    """JSON bytes of a mapping with string keys, b"" for none; raises InvalidEvent.
+
+    A JSON object that is given as `msgspec.Raw` is kept as written.
+    """
     if metadata is None:
         return b""
+    if isinstance(metadata, msgspec.Raw):
+        return _readable(bytes(metadata), what)
     if not isinstance(metadata, Mapping):
         raise InvalidEvent(f"{what} must be a mapping, not {type(metadata).__name__}")
     pairs: dict[Any, Any] = dict(metadata)  # pyright: ignore[reportUnknownArgumentType]
     for key in pairs:
         if not isinstance(key, str):
             raise InvalidEvent(f"{what} keys must be strings, not {key!r:.60}")
-    return encode(pairs, what) if pairs else b""
+    return _readable(encode(pairs, what), what) if pairs else b""
+
+
+def _readable(metadata: bytes, what: str) -> bytes:
+    """Refuse metadata that readers could not decode into a dict, such as the number 1e400."""
+    try:
+        found = _decoder.decode(metadata)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidEvent(f"{what} is not JSON that can be read again: {error}") from error
+    if not isinstance(found, dict):
+        raise InvalidEvent(f"{what} must be a JSON object")
+    return metadata if found else b""
 
 
 def is_json(content_type: str) -> bool:

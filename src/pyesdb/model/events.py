@@ -364,6 +364,9 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
 
     def to_cloudevent(self) -> dict[str, Any]:
         """This event as a CloudEvent 1.0 in JSON format. Its `data` has floats, like `json()`."""
+        return self._cloudevent(exact=False)
+
+    def _cloudevent(self, *, exact: bool) -> dict[str, Any]:
         return cloudevents.render(
             id=self.id,
             source=self.store,
@@ -375,6 +378,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
             data=self.data,
             metadata=_exact_metadata(self),
             tags=self.tags,
+            exact=exact,
         )
 
     def __eq__(self, other: object) -> bool:
@@ -428,6 +432,11 @@ def raw_metadata(event: RecordedEvent | NewEvent) -> bytes:
     if isinstance(event, NewEvent):
         return event._record[5]  # pyright: ignore[reportPrivateUsage]
     return event._metadata  # pyright: ignore[reportPrivateUsage]
+
+
+def exact_cloudevent(event: RecordedEvent) -> dict[str, Any]:
+    """The CloudEvent of an event with all digits of its numbers. Only msgspec can encode it."""
+    return event._cloudevent(exact=True)  # pyright: ignore[reportPrivateUsage]
 
 
 def made_of(event: NewEvent) -> Any:

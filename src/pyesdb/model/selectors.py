@@ -6,7 +6,7 @@ in Python (`matches`).
 """
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import lru_cache
 from typing import Any
 
@@ -213,6 +213,13 @@ class select:  # noqa: N801  (binding name: a namespace)
                 )
             found.append((path, key))
         return Selector((Clause(payload=tuple(sorted(found))),))
+
+
+def any_stream(names: Collection[str]) -> Selector:
+    """The events of any of these streams, as one alternative. No names: no events."""
+    if "$all" in names:
+        return select.everything
+    return _selector([Clause(streams=_named(names, check_stream, "stream") if names else ())])
 
 
 def QueryItem(*, types: Iterable[str] = (), tags: Iterable[str] = ()) -> Selector:  # noqa: N802

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from starlette.routing import BaseRoute, Router
+from starlette.routing import Mount, Router
 
 from pyesdb.server.console.app import Console
+from pyesdb.server.http.application import Api
+from pyesdb.server.http.routing import PREFIX
 from pyesdb.server.web.cors import allowing
 from pyesdb.server.web.handles import Handles
 
@@ -20,7 +22,7 @@ class Site:
 
     def __init__(self, service: Service, origins: frozenset[str]) -> None:
         self.handles = Handles(service)
-        mounts: list[BaseRoute] = []
+        mounts = [Mount(PREFIX, app=Api(self.handles))]
         self._router = Router(mounts, redirect_slashes=False, default=Console(self.handles))
         self._with_cors = allowing(origins, self._router)
 

@@ -76,13 +76,10 @@ def _jsonl(
 def _cloudevents(found: Iterable[pyesdb.RecordedEvent]) -> Iterator[tuple[int, bytes]]:
     for event in found:
         try:
-            document = event.to_cloudevent()
+            document = event._cloudevent(exact=True)  # pyright: ignore[reportPrivateUsage]
         except pyesdb.InvalidEvent as error:
             raise pyesdb.InvalidEvent(f"{event!r} cannot be a CloudEvent: {error}") from error
-        is_text = isinstance(document.get("data"), str) and not export_format.is_json(
-            event.content_type
-        )
-        if "data" in document and not is_text:
+        if isinstance(document.get("data"), msgspec.Raw):
             fits = export_format.stands_as_json(event.data, export_format.JSON)
             data = event.data if fits else msgspec.json.format(event.data, indent=-1)
             document["data"] = msgspec.Raw(data)

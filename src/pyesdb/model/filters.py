@@ -1,0 +1,46 @@
+"""Converts a filter, as a command line or a URL spells it, into a selector."""
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from functools import reduce
+
+from pyesdb.model.selectors import Query, Selector, any_stream, select
+
+Invalid = Callable[[str], Exception]
+"""Makes the error for a text that begins with the name of the option or parameter."""
+
+
+def filter_selector(given: Mapping[str, Sequence[str]], invalid: Invalid) -> Selector | None:
+    """Return the selector for the events that match all parts of a filter; None if it has none.
+
+    The parts are "stream", "prefix" and "type" (any of), and "tag" and "payload" (all of).
+    """
+    parts: list[Selector] = []
+    if names := given.get("stream"):
+        parts.append(any_stream(names))
+    if prefixes := given.get("prefix"):
+        parts.append(Query(_starting_with(prefix, invalid) for prefix in prefixes))
+    if types := given.get("type"):
+        parts.append(select.event_type(*types))
+    if tags := given.get("tag"):
+        parts.append(select.tags(*tags))
+    parts += [_with_value(pair, invalid) for pair in given.get("payload", ())]
+    return reduce(Selector.__and__, parts) if parts else None
+
+
+def _starting_with(prefix: str, invalid: Invalid) -> Selector:
+    """An empty prefix is refused, because it is usually a shell variable that is not set."""
+    if not prefix or "*" in prefix:
+        raise invalid(f"prefix {prefix!r} must not be empty or contain *")
+    return select.pattern(stream=f"{prefix}*")
+
+
+def _with_value(pair: str, invalid: Invalid) -> Selector:
+    path, equals, text = pair.partition("=")
+    if not equals or not path:
+        raise invalid(f"payload {pair!r} is not PATH=VALUE, like customer.id=42")
+    try:
+        value = json.loads(text)
+    except (ValueError, RecursionError):
+        value = text
+    return select.payload({path: value})

@@ -1,0 +1,1 @@
+"""The HTTP API under /api/v1. `table` lists its routes, and `application` serves them."""

@@ -1,0 +1,151 @@
+"""The ASGI application of the API: finds the route, decodes its input, and sends the answer."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import re
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from starlette.responses import Response
+
+from pyesdb.model.errors import DeadlineExceeded, NotFound, OutcomeUnknown, RequestError
+from pyesdb.model.versions import Token
+from pyesdb.server.http import decoding
+from pyesdb.server.http.fields import JSON, Keyed, Parameters, Reading
+from pyesdb.server.http.problems import PROBLEM, problem_of, with_status
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routing import PATH_PARAMETERS, PREFIX, Route
+from pyesdb.server.http.table import ROUTES
+
+if TYPE_CHECKING:
+    from pyesdb.server.asgi import Receive, Scope, Send
+    from pyesdb.server.web.handles import Handles
+
+_GRACE_S = 0.25
+"""A command gets this much time after the deadline to report that it was not stored."""
+_ALWAYS = [(b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff")]
+_PRECONDITIONS = "If-Match", "If-None-Match"
+
+
+class Api:
+    """Answers the requests under /api/v1."""
+
+    def __init__(self, handles: Handles) -> None:
+        self._handles = handles
+        by_path: dict[str, dict[str, Route]] = {}
+        for route in ROUTES:
+            by_path.setdefault(route.path, {})[route.method] = route
+        self._paths = [
+            (re.compile(re.sub(r"\\{(\w+)\\}", r"(?P<\1>[^/]+)", re.escape(path))), methods)
+            for path, methods in by_path.items()
+        ]
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """See the ASGI specification."""
+        request = Request(scope)
+        try:
+            response = await self._answer(request)
+        except Exception as error:  # noqa: BLE001  (`problem_of` logs a defect)
+            response = _refusal(request, error)
+        response.raw_headers += _ALWAYS
+        await response(scope, receive, send)
+
+    def _find(self, request: Request) -> tuple[Route, dict[str, str]]:
+        scope = request.scope
+        path = scope["path"].removeprefix(scope.get("root_path", "")).removeprefix(PREFIX) or "/"
+        for pattern, methods in self._paths:
+            if found := pattern.fullmatch(path):
+                if scope["method"] in methods:
+                    return methods[scope["method"]], found.groupdict()
+                allowed = ", ".join(methods)
+                error = RequestError(f"This path takes only the methods {allowed}.", allow=allowed)
+                raise with_status(error, 405)
+        raise NotFound(f"The API has no path {path[:200]!r}. {PREFIX}/openapi.json lists them.")
+
+    async def _answer(self, request: Request) -> Response:
+        route, segments = self._find(request)
+        scope = request.scope
+        identity = None if route.right == "none" else await self._handles.identify(scope)
+        query = decoding.decode_query(route.query, scope["query_string"])
+        request.timeout = query.timeout
+        for name, text in segments.items():
+            request.path[name] = decoding.decode_segment(PATH_PARAMETERS[name], name, text)
+        given = {"request": request, "query": query, "headers": _headers(route, request)}
+        arguments = {name: value for name, value in given.items() if name in route.arguments}
+        if identity is None:
+            return _response(route, request, await route.handler(**arguments))
+        is_local = isinstance(query, Reading) and query.consistency == "local"
+        request.handle = self._handles.use(scope, identity, linearizable=not is_local)
+        if "body" in route.arguments:
+            arguments["body"] = await request.read(partial(_body, route, request))
+        result = await request.handle.run(lambda: _call(route, request, query, arguments))
+        return _response(route, request, result)
+
+
+def _headers(route: Route, request: Request) -> Any:
+    """Decode the route's headers, and refuse a header that it would be harmful to ignore."""
+    if route.takes and request.headers.get("content-encoding", "identity").lower() != "identity":
+        raise with_status(RequestError("Send the body without a Content-Encoding."), 415)
+    declared = () if route.headers is None else route.headers.__struct_encode_fields__
+    for name in _PRECONDITIONS if route.writes else ():
+        if name in request.headers and name not in declared:
+            raise RequestError(f"This route cannot check {name}. Nothing was changed.")
+    if route.headers is None:
+        return None
+    headers = decoding.decode_headers(route.headers, request.scope["headers"])
+    if isinstance(headers, Keyed):
+        request.key = headers.key
+    return headers
+
+
+def _body(route: Route, request: Request, body: bytes) -> Any:
+    if not body and route.is_body_optional:
+        return None
+    request.require(route.takes)
+    return decoding.decode_body(route.takes[JSON], body)
+
+
+async def _call(
+    route: Route, request: Request, query: Parameters, arguments: dict[str, Any]
+) -> Any:
+    """Run the handler within the deadline. A streamed response continues after it."""
+    seconds = query.timeout
+    deadline = asyncio.timeout(seconds and seconds + (_GRACE_S if route.writes else 0))
+    try:
+        async with deadline:
+            if isinstance(query, Reading) and (mark := query.at_least) is not None:
+                at_least = Token.parse(mark) if isinstance(mark, str) else mark
+                await request.store.read_all(limit=0, at_least=at_least, timeout=seconds).first()
+            return await route.handler(**arguments)
+    except TimeoutError:
+        if not deadline.expired():
+            raise
+        if route.writes:
+            raise OutcomeUnknown from None
+        raise DeadlineExceeded(
+            f"The request was not answered within its timeout of {seconds:g} s. Try again."
+        ) from None
+
+
+def _response(route: Route, request: Request, result: Any) -> Response:
+    if isinstance(result, Response):
+        result.headers.update(request.answer_headers)
+        return result
+    status = request.status or route.statuses[0]
+    if result is None:
+        return Response(None, status, request.answer_headers)
+    return Response(msgspec.json.encode(result), status, request.answer_headers, JSON)
+
+
+def _refusal(request: Request, error: Exception) -> Response:
+    problem, headers = problem_of(error, request.key), dict[str, str]()
+    if problem.status == 401:
+        headers["www-authenticate"] = "Bearer"
+    elif problem.status == 405:
+        headers["allow"] = vars(error)["allow"]
+    elif problem.status in (429, 503):
+        headers["retry-after"] = str(math.ceil(problem.retry_after or 1))
+    return Response(msgspec.json.encode(problem), problem.status, headers, PROBLEM)

@@ -1,0 +1,217 @@
+"""Decodes query parameters, headers and JSON bodies, and refuses unknown and repeated names."""
+
+import re
+from collections.abc import Iterable, Iterator
+from difflib import get_close_matches
+from functools import cache
+from typing import Any, NamedTuple, TypeVar
+from urllib.parse import parse_qsl
+
+import msgspec
+from msgspec import inspect
+
+from pyesdb.model.errors import RequestError
+
+T = TypeVar("T")
+_PARAMETERS_MAX = 1000
+_INTEGER = re.compile(r"-?[0-9]{1,30}")
+_FLOAT = re.compile(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+_MESSAGE_MAX = 300
+_WORDS = re.compile(r"\b(str|int|float|bool|bytes|datetime)\b(?=[^`]*`)")
+_IN_JSON = {
+    "str": "string",
+    "int": "integer",
+    "float": "number",
+    "bool": "boolean",
+    "bytes": "base64",
+    "datetime": "time",
+}
+
+
+def _members(kind: inspect.Type) -> Iterator[inspect.Type]:
+    """Yield the alternatives of a type, without their annotations."""
+    if isinstance(kind, inspect.Metadata):
+        yield from _members(kind.type)
+    elif isinstance(kind, inspect.UnionType):
+        for member in kind.types:
+            yield from _members(member)
+    else:
+        yield kind
+
+
+def _explained(error: Exception) -> str:
+    """Return msgspec's message with the type names of JSON. It may quote a long input."""
+    what, at, where = str(error).partition(" - at ")
+    if what.startswith("Expected"):
+        what = _WORDS.sub(lambda found: _IN_JSON[found[0]], what)
+    return f"{what[:_MESSAGE_MAX]}{' at ' if at else ''}{where[:_MESSAGE_MAX]}"
+
+
+# -- parameters and headers
+
+
+class _Parameter(NamedTuple):
+    """What is needed to convert the text of a parameter."""
+
+    hint: Any
+    kinds: frozenset[type[inspect.Type]]
+    is_list: bool
+
+    def convert(self, texts: list[str], what: str) -> Any:
+        if len(texts) > 1 and not self.is_list:
+            raise RequestError(f"The {what} is repeated. Send it once.")
+        values = [self._value(text) for text in texts]
+        try:
+            return msgspec.convert(values if self.is_list else values[0], self.hint)
+        except msgspec.ValidationError as error:
+            raise RequestError(f"The {what} is invalid: {_explained(error)}.") from None
+
+    def _value(self, text: str) -> Any:
+        if inspect.IntType in self.kinds and _INTEGER.fullmatch(text):
+            return int(text)
+        if inspect.FloatType in self.kinds and _FLOAT.fullmatch(text):
+            return float(text)
+        if inspect.BoolType in self.kinds and text in ("true", "false"):
+            return text == "true"
+        return text
+
+
+@cache
+def _parameter(hint: Any) -> _Parameter:
+    members = list(_members(inspect.type_info(hint)))
+    items = [each.item_type for each in members if isinstance(each, inspect.CollectionType)]
+    kinds = [type(each) for each in (_members(items[0]) if items else members)]
+    return _Parameter(hint, frozenset(kinds), is_list=bool(items))
+
+
+@cache
+def _fields(kind: type[Any]) -> dict[str, tuple[msgspec.structs.FieldInfo, _Parameter]]:
+    found = msgspec.structs.fields(kind)
+    return {field.encode_name: (field, _parameter.__wrapped__(field.type)) for field in found}
+
+
+def _struct(kind: type[T], pairs: Iterable[tuple[str, str]], what: str) -> T:
+    fields, values = _fields(kind), dict[str, Any]()
+    given: dict[str, list[str]] = {}
+    for name, text in pairs:
+        if name not in fields:
+            near = get_close_matches(name[:80], fields, 1)
+            hint = f"Did you mean {near[0]!r}?" if near else f"Known are: {', '.join(fields)}."
+            raise RequestError(f"This route has no {what} {name[:80]!r}. {hint}")
+        given.setdefault(name, []).append(text)
+    for name, (field, parameter) in fields.items():
+        if name in given:
+            values[field.name] = parameter.convert(given[name], f"{what} {name!r}")
+        elif field.required:
+            raise RequestError(f"The {what} {name!r} is required.")
+    return kind(**values)
+
+
+def decode_query(kind: type[T], query: bytes) -> T:
+    """Decode a query string. Only a list may be repeated. Raises RequestError."""
+    try:
+        pairs = parse_qsl(
+            query.decode(), keep_blank_values=True, errors="strict", max_num_fields=_PARAMETERS_MAX
+        )
+    except ValueError:
+        raise RequestError(
+            f"The query must be percent-encoded UTF-8 with at most {_PARAMETERS_MAX:,} parameters."
+        ) from None
+    return _struct(kind, pairs, "parameter")
+
+
+def decode_headers(kind: type[T], headers: Iterable[tuple[bytes, bytes]]) -> T:
+    """Decode the headers that `kind` has fields for. Raises RequestError."""
+    names = {name.lower().encode(): name for name in _fields(kind)}
+    pairs = [(names[name], header_text(value)) for name, value in headers if name in names]
+    return _struct(kind, pairs, "header")
+
+
+def header_text(value: bytes) -> str:
+    """Decode a header. curl sends UTF-8, and browsers send Latin-1."""
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        return value.decode("latin-1")
+
+
+def decode_segment(hint: Any, name: str, text: str) -> Any:
+    """Decode a parameter in the path. Raises RequestError."""
+    return _parameter(hint).convert([text], f"{name} in the path")
+
+
+# -- bodies
+
+
+class _Name:
+    """A key of a JSON object. Its instances are all different, so a dict keeps repeated keys."""
+
+    __slots__ = ("text",)
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
+_decode_object = msgspec.json.Decoder(
+    dict[_Name, msgspec.Raw], dec_hook=lambda _, text: _Name(text)
+).decode
+_decode_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
+
+
+class _Shape(NamedTuple):
+    """Where a type has objects. Users' own JSON (`Raw`) has no shape: it may repeat its keys."""
+
+    fields: "dict[str, _Shape | None] | None"
+    """If the value may be an object: the shapes of its fields."""
+    item: "_Shape | None"
+    """If the value may be an array of objects: the shape of an item."""
+
+    def check(self, text: bytes | msgspec.Raw, path: str) -> None:
+        """Raise RequestError if an object has a key twice. msgspec would use the last one."""
+        first = bytes(memoryview(text)[:1])
+        if first == b"[" and self.item is not None:
+            for index, item in enumerate(_decode_array(text)):
+                self.item.check(item, f"{path}[{index}]")
+        elif first == b"{" and self.fields is not None:
+            seen: set[str] = set()
+            for name, value in _decode_object(text).items():
+                if name.text in seen:
+                    raise RequestError(
+                        f"The body repeats the field {name.text[:80]!r} at `{path}`. Send it once."
+                    )
+                seen.add(name.text)
+                if inner := self.fields.get(name.text):
+                    inner.check(value, f"{path}.{name.text}")
+
+
+def _shape(kind: inspect.Type) -> _Shape | None:
+    fields = item = None
+    for member in _members(kind):
+        if isinstance(member, inspect.StructType | inspect.TypedDictType):
+            fields = {field.encode_name: _shape(field.type) for field in member.fields}
+        elif isinstance(member, inspect.DictType):
+            fields = dict[str, _Shape | None]()
+        elif isinstance(member, inspect.CollectionType):
+            item = _shape(member.item_type)
+    return None if fields is None and item is None else _Shape(fields, item)
+
+
+@cache
+def _decoder(kind: Any) -> tuple[msgspec.json.Decoder[Any], _Shape | None]:
+    return msgspec.json.Decoder(kind), _shape(inspect.type_info(kind))
+
+
+def decode_body(kind: type[T], body: bytes) -> T:
+    """Decode a JSON body. Raises RequestError."""
+    decoder, shape = _decoder(kind)
+    try:
+        found = decoder.decode(body)
+        if shape is not None:
+            shape.check(body.lstrip(), "$")
+    except msgspec.ValidationError as error:
+        raise RequestError(f"The body is invalid: {_explained(error)}.") from None
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise RequestError(f"The body is not JSON in UTF-8: {_explained(error)}.") from None
+    except RecursionError:
+        raise RequestError("The JSON of the body is nested too deeply.") from None
+    return found

@@ -1,0 +1,134 @@
+"""The JSON of events, in both directions. Data and metadata are never decoded and encoded again."""
+
+from datetime import datetime
+from typing import Annotated, Any, Literal, cast
+from uuid import UUID
+
+import msgspec
+from msgspec import UNSET, Meta, Raw, UnsetType
+
+from pyesdb.model import encoding, limits
+from pyesdb.model.errors import InvalidEvent
+from pyesdb.model.events import NewEvent, RecordedEvent, exact_cloudevent, raw_metadata
+from pyesdb.server.http.fields import JsonObject, JsonValue, Strict, Tag, TypeName, absent, doc
+
+Format = Annotated[Literal["json", "cloudevents"], doc("The form of each event.")]
+Time = Annotated[datetime, Meta(tz=True)]
+_EMPTY = Raw(b"{}")
+_SPACES = bytes.maketrans(b"\r\n", b"  ")
+_encode = msgspec.json.Encoder().encode
+
+
+class Event(msgspec.Struct):
+    """A stored event. It has `data` if its data is JSON, and `data_base64` otherwise."""
+
+    position: Annotated[int, doc("Counts the events of the store, from 1.")]
+    stream: Annotated[str, doc("`$events` for an event without a stream.")]
+    version: Annotated[int, doc("Counts the events of the stream, from 0.")]
+    type: str
+    id: UUID
+    created: Annotated[Time, doc("When it was stored.")]
+    time: Annotated[Time, doc("When it happened: as given, or else `created`.")]
+    tags: tuple[str, ...]
+    metadata: JsonObject
+    content_type: str
+    data: Any = UNSET
+    data_base64: bytes | UnsetType = UNSET
+    metadata_base64: Annotated[
+        bytes | UnsetType, doc("Only if an earlier release stored metadata that is not JSON.")
+    ] = UNSET
+
+
+class CloudEvent(msgspec.Struct):
+    """A CloudEvent 1.0. Further attributes are extensions."""
+
+    specversion: Literal["1.0"]
+    id: Annotated[str, Meta(min_length=1)]
+    source: Annotated[str, Meta(min_length=1)]
+    type: TypeName
+    subject: Annotated[str | None, doc("The stream.")] = None
+    time: Time | None = None
+    datacontenttype: str | None = None
+    data: Any = None
+    data_base64: bytes | None = None
+
+
+def data_fields(data: bytes, content_type: str = encoding.JSON) -> dict[str, Any]:
+    """Return the field `data` or `data_base64`. Old data may only claim to be JSON."""
+    if encoding.is_json(content_type) and encoding.not_json(data) is None:
+        return {"data": Raw(data)}
+    return {"data_base64": data}
+
+
+def raw_object(stored: bytes) -> Raw:
+    """Return stored metadata as a JSON object: as written, or empty if it is not JSON."""
+    return Raw(stored) if stored and encoding.not_json(stored) is None else _EMPTY
+
+
+def event_of(event: RecordedEvent) -> Event:
+    """Return the document of a stored event."""
+    stored, content_type = raw_metadata(event), event.content_type
+    found = Event(
+        event.position,
+        event.stream,
+        event.version,
+        event.type,
+        event.id,
+        event.created,
+        event.time,
+        event.tags,
+        raw_object(stored),
+        content_type,
+        **data_fields(event.data, content_type),
+    )
+    if stored and found.metadata is _EMPTY:
+        found.metadata_base64 = stored
+    return found
+
+
+def encode_event(event: RecordedEvent, form: Format = "json") -> bytes:
+    """Return the JSON of a stored event."""
+    return _encode(event_of(event) if form == "json" else exact_cloudevent(event))
+
+
+def one_line(text: bytes) -> bytes:
+    """Replace the line breaks in JSON with spaces. JSON has them only between its tokens."""
+    return text.translate(_SPACES)
+
+
+class EventToAppend(Strict, kw_only=True):
+    """An event to append. Without `data` and `data_base64`, its data is `{}`."""
+
+    type: TypeName
+    data: Annotated[JsonValue, doc("Any JSON. It is stored as written.")] = absent()
+    data_base64: Annotated[bytes | None, doc("Data that is not JSON.")] = None
+    content_type: Annotated[
+        Annotated[str, Meta(min_length=1, max_length=limits.CONTENT_TYPE_BYTES_MAX)] | None,
+        doc("By default `application/json`, or `application/octet-stream` for `data_base64`."),
+    ] = None
+    metadata: Annotated[JsonObject, doc("It is stored as written.")] = absent()
+    tags: Annotated[tuple[Tag, ...], Meta(max_length=limits.TAGS_MAX)] = ()
+    id: Annotated[UUID | None, doc("By default, it is derived from the request.")] = None
+    time: Annotated[Time | None, doc("When it happened.")] = None
+
+    def new_event(self, default_id: UUID) -> NewEvent:
+        """Convert it. Raises InvalidEvent or LimitExceeded."""
+        data, content_type = self.data_base64, self.content_type
+        if data is None:
+            data, content_type = bytes(self.data) or b"{}", content_type or encoding.JSON
+            if not encoding.is_json(content_type):
+                raise InvalidEvent(
+                    f"`data` is JSON, but the content type is {content_type!r}. Send other data "
+                    "as `data_base64`."
+                )
+        elif self.data:
+            raise InvalidEvent("An event has `data` or `data_base64`, not both.")
+        return NewEvent(
+            self.type,
+            data,
+            metadata=cast(Any, self.metadata or None),
+            tags=self.tags,
+            id=self.id or default_id,
+            time=self.time,
+            content_type=content_type,
+        )

@@ -1,0 +1,89 @@
+"""The base classes of parameters and bodies, and the types of fields that many routes have."""
+
+from typing import Annotated, Any, Literal
+
+import msgspec
+from msgspec import Meta
+
+from pyesdb.model import limits
+
+JSON = "application/json"
+NDJSON = "application/x-ndjson"
+EVENT_STREAM = "text/event-stream"
+
+
+def doc(text: str) -> Meta:
+    """Return an annotation that describes a field in the OpenAPI document."""
+    return Meta(description=text)
+
+
+def _text(most: int) -> Meta:
+    return Meta(min_length=1, max_length=most)
+
+
+Number = Annotated[int, Meta(ge=0, lt=limits.POSITION_MAX)]
+"""A position or a version."""
+Seconds = Annotated[float, Meta(gt=0, lt=10**10)]
+StoreId = Annotated[str, Meta(extra_json_schema={"pattern": "^[a-z][a-z0-9_-]{0,62}$"})]
+"""The pattern is only documented, because `check_store_id` gives a better message."""
+StreamName = Annotated[str, _text(limits.STREAM_NAME_BYTES_MAX)]
+TypeName = Annotated[str, _text(limits.TYPE_BYTES_MAX)]
+Tag = Annotated[str, _text(limits.TAG_BYTES_MAX)]
+Label = Annotated[str, _text(limits.SOURCE_BYTES_MAX)]
+"""The name of a source or a subscription."""
+KEY_BYTES_MAX = 255
+Key = Annotated[str, _text(KEY_BYTES_MAX)]
+CursorText = Annotated[str, Meta(pattern=r"^c1\.[0-9]{1,19}\.[0-9]{1,18}$")]
+TokenText = Annotated[str, Meta(pattern=r"^t1\.[0-9]{1,19}\.[0-9]{1,18}$")]
+Expected = Number | Literal["any", "no_stream", "exists"]
+
+JsonValue = msgspec.Raw
+"""Any JSON, kept as written. Give such a field the default `absent()`."""
+JsonObject = Annotated[msgspec.Raw, Meta(extra_json_schema={"type": "object"})]
+"""A JSON object, kept as written. `encoding.encode_metadata` checks that it is an object."""
+
+
+def absent() -> Any:
+    """Return the default of a `JsonValue` or `JsonObject` field: an empty, and so false, `Raw`."""
+    return msgspec.field(default_factory=msgspec.Raw)
+
+
+class Strict(msgspec.Struct, forbid_unknown_fields=True):
+    """The base of all input, so that a misspelt field is refused instead of ignored."""
+
+
+class Parameters(Strict, kw_only=True):
+    """The query parameters of every route."""
+
+    timeout: Annotated[
+        Annotated[float, Meta(gt=0, le=limits.TIMEOUT_MAX_S)] | None,
+        doc("The deadline in seconds. By default, the setting `timeout` applies."),
+    ] = None
+
+
+class Reading(Parameters, kw_only=True):
+    """The query parameters of a route that reads a store. `application` applies them."""
+
+    consistency: Annotated[
+        Literal["linearizable", "local"],
+        doc("In a cluster, `local` is faster and needs no majority, but may miss recent writes."),
+    ] = "linearizable"
+    at_least: Annotated[
+        TokenText | Number | None,
+        doc("Wait until the store has reached this `token` of an append, or this position."),
+    ] = None
+
+
+class OfStream(Parameters, kw_only=True):
+    """The query parameters of a route for one stream."""
+
+    stream: Annotated[StreamName, doc("The name of the stream.")]
+
+
+class Keyed(Strict, kw_only=True):
+    """The header of a write that can be repeated safely. `Request.command_id` applies it."""
+
+    key: Annotated[
+        Key | None,
+        doc("Identifies the write within its store. A repetition gets the first result."),
+    ] = msgspec.field(default=None, name="Idempotency-Key")

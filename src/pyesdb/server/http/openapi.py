@@ -1,0 +1,163 @@
+"""Builds the OpenAPI 3.1 document from the route table."""
+
+from collections.abc import Iterator, Sequence
+from http import HTTPStatus
+from typing import Any
+
+import msgspec
+
+from pyesdb.model import errors as e
+from pyesdb.server.http.fields import EVENT_STREAM, NDJSON, Reading
+from pyesdb.server.http.problems import PROBLEM, Problem, usual_status
+from pyesdb.server.http.routing import PREFIX, Failure, Route
+
+Json = dict[str, Any]
+_REF = "#/components/schemas/{name}"
+
+EVERYWHERE: Sequence[Failure] = (
+    e.RequestError,
+    e.Unauthenticated,
+    e.AccessDenied,
+    e.RateLimited,
+    e.Fault,
+    e.Unavailable,
+)
+OF_STORES: Sequence[Failure] = e.InvalidStoreId, e.StoreNotFound, e.StoreRemoved
+OF_WRITES: Sequence[Failure] = e.StoreFrozen, e.LimitExceeded, e.OutcomeUnknown, e.DiskFull
+OF_BODIES: Sequence[Failure] = (e.LimitExceeded, 413), (e.RequestError, 415)
+
+
+def by_status(failures: Sequence[Failure]) -> dict[int, list[type[e.PyesdbError]]]:
+    """Group errors by their status, in ascending order."""
+    found: dict[int, list[type[e.PyesdbError]]] = {}
+    for each in dict.fromkeys(failures):
+        kind, status = each if isinstance(each, tuple) else (each, usual_status(each))
+        found.setdefault(status, []).append(kind)
+    return dict(sorted(found.items()))
+
+
+def errors_of(route: Route) -> list[Failure]:
+    """Return all errors of a route."""
+    return [
+        *(EVERYWHERE if route.right != "none" else [e.RequestError]),
+        *(OF_STORES if "store" in route.path_parameters else ()),
+        *([e.HistoryChanged] if issubclass(route.query, Reading) else ()),
+        *(OF_WRITES if route.writes else ()),
+        *(OF_BODIES if route.takes else ()),
+        *route.errors,
+    ]
+
+
+class _Schemas:
+    """Collects the named schemas that the document refers to."""
+
+    def __init__(self) -> None:
+        self.named: Json = {}
+
+    def of(self, hint: Any) -> Json:
+        (schema,), named = msgspec.json.schema_components([hint], ref_template=_REF)
+        for name, each in named.items():
+            # Generators of clients treat a field with a default as required.
+            for field in each.get("properties", {}).values():
+                field.pop("default", None)
+            if self.named.setdefault(name, each) != each:
+                raise TypeError(f"Two structs of the API are named {name}. Rename one.")
+        return schema
+
+    def content(self, bodies: Any) -> Json:
+        found: Json = {}
+        for media_type, hint in bodies.items():
+            if hint is bytes:
+                found[media_type] = {}
+            elif media_type in (NDJSON, EVENT_STREAM):
+                found[media_type] = {
+                    "schema": {"type": "string"},
+                    "x-item-schemas": [self.of(item) for item in hint],
+                }
+            else:
+                found[media_type] = {"schema": self.of(hint)}
+        return found
+
+    def parameter(self, name: str, place: str, hint: Any, default: Any, *, required: bool) -> Json:
+        schema = self.of(hint)
+        found: Json = {"name": name, "in": place, "required": required}
+        if "description" in schema:
+            found["description"] = schema.pop("description")
+        # None stands for a parameter that was omitted. It cannot be sent.
+        options = [each for each in schema.pop("anyOf", ()) if each != {"type": "null"}]
+        if options:
+            schema |= options[0] if len(options) == 1 else {"anyOf": options}
+        if isinstance(default, str | int | float):
+            schema["default"] = default
+        return found | {"schema": schema}
+
+
+def _parameters(route: Route, schemas: _Schemas) -> Iterator[Json]:
+    for name, hint in route.path_parameters.items():
+        yield schemas.parameter(name, "path", hint, None, required=True)
+    for place, kind in (("query", route.query), ("header", route.headers)):
+        fields = () if kind is None else msgspec.structs.fields(kind)
+        for field in sorted(fields, key=lambda field: not field.required):
+            yield schemas.parameter(
+                field.encode_name, place, field.type, field.default, required=field.required
+            )
+
+
+def _responses(route: Route, schemas: _Schemas) -> Json:
+    found: Json = {}
+    for status in route.statuses:
+        response: Json = {"description": HTTPStatus(status).phrase}
+        if route.answer_headers:
+            response["headers"] = {
+                name: {"description": text, "schema": {"type": "string"}}
+                for name, text in route.answer_headers.items()
+            }
+        if route.answers and status != 204:
+            response["content"] = schemas.content(route.answers)
+        found[str(status)] = response
+    problem = schemas.content({PROBLEM: Problem})
+    for status, kinds in by_status(errors_of(route)).items():
+        codes = ", ".join(f"`{kind.code}`" for kind in kinds)
+        found[str(status)] = {"description": codes, "content": problem}
+    return found
+
+
+def _operation(route: Route, schemas: _Schemas) -> Json:
+    found: Json = {"operationId": route.name, "tags": [route.section], "summary": route.summary}
+    if route.description:
+        found["description"] = route.description
+    found["x-right"] = route.right
+    if route.right == "none":
+        found["security"] = []
+    found["parameters"] = list(_parameters(route, schemas))
+    if route.takes:
+        content = schemas.content(route.takes)
+        found["requestBody"] = {"required": not route.is_body_optional, "content": content}
+    return found | {"responses": _responses(route, schemas)}
+
+
+def document_of(routes: Sequence[Route]) -> Json:
+    """Return the OpenAPI document of these routes."""
+    schemas, paths = _Schemas(), dict[str, Json]()
+    for route in routes:
+        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, schemas)
+    return {
+        "openapi": "3.1.0",
+        "info": {
+            "title": "PyESDB",
+            "version": "1",
+            "description": (
+                "The HTTP API of an event store. Unknown or repeated parameters and fields are "
+                "refused. An error's description lists its usual codes; a kind such as "
+                "`unavailable` stands for all errors of that kind."
+            ),
+        },
+        "servers": [{"url": PREFIX}],
+        "security": [{"token": []}],
+        "tags": [{"name": name} for name in dict.fromkeys(route.section for route in routes)],
+        "paths": paths,
+        "components": {
+            "schemas": dict(sorted(schemas.named.items())),
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+        },
+    }

@@ -1,0 +1,177 @@
+"""Converts errors into statuses and problem documents (RFC 9457)."""
+
+import re
+from typing import Annotated, Any, Literal, TypeVar
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from pyesdb.model import errors as e
+from pyesdb.model.access import masked
+from pyesdb.model.states import StreamState
+from pyesdb.server.http.fields import doc
+from pyesdb.server.web import bodies
+from pyesdb.telemetry.log import logger
+
+E = TypeVar("E", bound=e.PyesdbError)
+PROBLEM = "application/problem+json"
+
+
+class Problem(msgspec.Struct):
+    """An error. The fields after `retryable` belong to certain errors only."""
+
+    type: Annotated[str, doc("Ends with the name of the error's entry in the error reference.")]
+    title: str
+    status: int
+    detail: Annotated[str, doc("What happened and what to do, for people.")]
+    code: Annotated[str, doc("The stable name of the error, for programs.")]
+    retryable: Annotated[bool, doc("True if the same request may succeed later.")]
+    retry_after: Annotated[float | UnsetType, doc("Seconds to wait before a retry.")] = UNSET
+    key: Annotated[
+        str | UnsetType, doc("`outcome_unknown`: repeat the request with this Idempotency-Key.")
+    ] = UNSET
+    stream: str | UnsetType = UNSET
+    expected: int | Literal["any", "no_stream", "exists"] | UnsetType = UNSET
+    actual: Annotated[
+        int | Literal["no_stream"] | UnsetType,
+        doc("`wrong_expected_version`: the version of the stream."),
+    ] = UNSET
+    position: Annotated[
+        int | UnsetType, doc("`condition_failed`: the position of a matching event.")
+    ] = UNSET
+    source: str | UnsetType = UNSET
+    recorded: Annotated[
+        int | UnsetType, doc("`tracking_conflict`: the position recorded for `source`.")
+    ] = UNSET
+    setting: Annotated[str | UnsetType, doc("`limit_exceeded`: the name of the limit.")] = UNSET
+    limit: int | UnsetType = UNSET
+    value: int | UnsetType = UNSET
+
+
+_OF_ERRORS = Problem.__struct_fields__[Problem.__struct_fields__.index("retry_after") :]
+
+_STATUSES: dict[type[Exception], int] = {
+    e.RequestError: 400,
+    e.Unauthenticated: 401,
+    e.AccessDenied: 403,
+    e.NotFound: 404,
+    e.ConflictError: 409,
+    e.StoreFrozen: 409,
+    e.Ended: 410,
+    e.StreamTombstoned: 410,
+    e.LimitExceeded: 422,
+    e.CommandMismatch: 422,
+    e.RateLimited: 429,
+    e.PyesdbError: 500,
+    e.Unavailable: 503,
+    e.DatabaseClosed: 503,
+    e.OutcomeUnknown: 504,
+    e.DiskFull: 507,
+}
+_SIZES = frozenset(
+    (
+        bodies.SETTING,
+        "max_event_bytes",
+        "max_append_events",
+        "max_append_bytes",
+        "selector_bytes",
+        "command_bytes",
+    )
+)
+"""The limits that a smaller request would not exceed."""
+
+
+def usual_status(kind: type[e.PyesdbError]) -> int:
+    """Return the status of an error class."""
+    return next(_STATUSES[base] for base in kind.__mro__ if base in _STATUSES)
+
+
+def with_status(error: E, status: int) -> E:
+    """Give an error another status than that of its class, and return it."""
+    vars(error)["http_status"] = status
+    return error
+
+
+def _status(error: e.PyesdbError) -> int:
+    if isinstance(error, e.LimitExceeded) and vars(error).get("setting") in _SIZES:
+        return 413
+    return vars(error).get("http_status") or usual_status(type(error))
+
+
+_PHRASES = {
+    r"create_store\('[^']*'\) creates it, list_stores\(\)": "PUT creates it, GET /stores",
+    r"create_store\(\) creates": "PUT creates",
+    r" \(recover_store\)": " (POST /trash/{store}/recover)",
+    r"open it with store\(\), or pass exist_ok=True": "choose another id",
+    r"exist_ok=True keeps it unchanged, update_subscription\(\)": "PATCH",
+    r"use update_store": "use PATCH",
+    r"call thaw_store\(\)": "POST /stores/{store}/thaw",
+    r"get a new handle with store\(\)": "repeat the request",
+    r"list_stores\(\) or audit\(\)": "GET /stores or GET /audit",
+    r"pass missing_ok=True": "add missing_ok=true",
+    r"use stream=None for": 'use "stream": null in POST /stores/{store}/events for',
+    r"\(stream=None\) accept only expected=ANY": "accept no expected version",
+    r"one append_many: merge the two Append objects": "`appends`: merge the two entries",
+    r"an append with ANY": "an append without an expected version",
+    r"pass after=,": "give the condition an `after`,",
+    r"a new command_id": "a new Idempotency-Key",
+    r"StreamState\.NO_STREAM": "no_stream",
+    r"StreamState\.EXISTS": "exists",
+    r"; its bytes are in \.data": "",
+    r": datetime\.now\(UTC\), not datetime\.now\(\)": ", as in 2030-01-31T12:00:00Z",
+    r"seconds or a timedelta": "seconds",
+    r"a mapping, or its JSON as bytes": "a JSON object",
+    r"\ban int\b": "an integer",
+    r"\ba str\b": "a string",
+    r"\bthe call\b": "the request",
+}
+"""The library's advice for Python programs, and its translation."""
+_QUOTED = r"""(?<!\w)(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
+"""A name that a message quotes. It is never translated."""
+_TRANSLATED = re.compile("|".join([*(f"({phrase})" for phrase in _PHRASES), _QUOTED]))
+_TRANSLATIONS = list(_PHRASES.values())
+
+
+def _detail(error: e.PyesdbError, key: str | None) -> str:
+    if isinstance(error, e.OutcomeUnknown):
+        advice = (
+            "Check the state, and repeat the request if it had no effect."
+            if key is None
+            else f"Repeat the request with the header Idempotency-Key: {key}"
+        )
+        return f"It is unknown whether the change was stored. {advice}"
+    if isinstance(error, e.CommandMismatch):
+        return (
+            "This Idempotency-Key, or this source and id of a CloudEvent, was already used for "
+            "another request. Nothing was stored. Use a new one."
+        )
+    text = _TRANSLATED.sub(
+        lambda found: _TRANSLATIONS[found.lastindex - 1] if found.lastindex else found[0],
+        masked(str(error)),
+    )
+    if isinstance(error, e.Unauthenticated):
+        return f"{text.rstrip('.')}. Send a token in the header Authorization: Bearer TOKEN"
+    return text
+
+
+def problem_of(error: Exception, key: str | None = None) -> Problem:
+    """Describe an error. `key` is the request's idempotency key. A defect is logged, not shown."""
+    if not isinstance(error, e.PyesdbError):
+        logger.error("An HTTP request failed because of a defect.", exc_info=error)
+        error = e.Internal("The request failed because of a defect. The server's log has details.")
+    known: dict[str, Any] = {**vars(error), "retry_after": error.retry_after}
+    known["key"] = key if isinstance(error, e.OutcomeUnknown) else None
+    fields: dict[str, Any] = {
+        name: value.value if isinstance(value, StreamState) else value
+        for name in _OF_ERRORS
+        if (value := known.get(name)) is not None
+    }
+    return Problem(
+        type=f"urn:pyesdb:error:{type(error).__name__}",
+        title=error.code.replace("_", " ").capitalize(),
+        status=_status(error),
+        detail=_detail(error, key),
+        code=error.code,
+        retryable=error.retryable,
+        **fields,
+    )

@@ -1,0 +1,121 @@
+"""`Request`: what a handler knows about its request, and how it reaches the database."""
+
+from __future__ import annotations
+
+import re
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, TypeVar
+from uuid import UUID
+
+from msgspec.structs import replace
+from starlette.datastructures import Headers
+
+from pyesdb.model.errors import RequestError
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.server.http.fields import KEY_BYTES_MAX
+from pyesdb.server.http.problems import with_status
+from pyesdb.server.web.bodies import read_body
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from pyesdb.api.aio.store import AsyncStore
+    from pyesdb.model.commands import Command
+    from pyesdb.model.outcomes import Outcome
+    from pyesdb.model.queries import Query
+    from pyesdb.server.asgi import Scope
+    from pyesdb.server.web.handles import Handle
+
+T = TypeVar("T")
+_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_REFUSED = re.compile(r";\s*q=0(\.0*)?\s*(;|$)")
+
+
+class Request:
+    """One request. `application` sets `handle`, `path` and `timeout` before it calls a handler."""
+
+    handle: Handle
+
+    def __init__(self, scope: Scope) -> None:
+        self.scope = scope
+        self.headers = Headers(raw=scope["headers"])
+        self.path: dict[str, Any] = {}
+        """The parameters in the path."""
+        self.timeout: float | None = None
+        self.key: str | None = None
+        """The idempotency key: that of the header, or else one that `command_id` has made."""
+        self.status: int | None = None
+        """A handler sets this to answer with another status than the first one of its route."""
+        self.answer_headers: dict[str, str] = {}
+
+    @property
+    def store_id(self) -> str:
+        """The store id in the path."""
+        return self.path["store"]
+
+    @property
+    def store(self) -> AsyncStore:
+        """The store in the path."""
+        return self.handle.store(self.store_id)
+
+    async def incarnation(self) -> int:
+        """Return the store's incarnation. It may be outdated until a call has reached the store."""
+        return (await self.handle.backend(self.store_id)).incarnation
+
+    async def ask(self, query: Query[T]) -> T:
+        """Run a query on the store in the path."""
+        return await self.handle.ask(self.store_id, query, self.timeout)
+
+    async def submit(self, command: Command) -> Outcome:
+        """Submit a command under the request's key. The route must have the headers `Keyed`."""
+        keyed = replace(command, id=self.command_id().bytes)
+        return await self.handle.submit(self.store_id, keyed, self.timeout)
+
+    def command_id(self) -> UUID:
+        """Return the command id for the request's key. Make a key if the client sent none."""
+        if self.key is None:
+            self.key = str(UUID(bytes=uuid7_bytes()))
+        return command_id_of(self.key)
+
+    def accepts(self, media_type: str) -> bool:
+        """True if the Accept header names this media type. Wildcards do not count."""
+        ranges = ",".join(self.headers.getlist("accept")).lower().split(",")
+        return any(_base(each) == media_type and not _REFUSED.search(each) for each in ranges)
+
+    @property
+    def media_type(self) -> str:
+        """The Content-Type of the body, without its parameters."""
+        return _base(self.headers.get("content-type", ""))
+
+    def require(self, media_types: Iterable[str]) -> None:
+        """Raise an error with status 415 unless the body has one of these media types."""
+        if self.media_type not in media_types:
+            raise with_status(
+                RequestError(
+                    f"This route does not take a body of type {self.media_type[:80]!r}. Send the "
+                    f"header Content-Type: {' or '.join(media_types)}"
+                ),
+                415,
+            )
+
+    async def read(self, convert: Callable[[bytes], T]) -> T:
+        """Read the body, and return `convert(body)`. A large body is converted on a thread."""
+        return await self.handle.decode(await read_body(self.scope), convert)
+
+
+def _base(media_type: str) -> str:
+    return media_type.partition(";")[0].strip().lower()
+
+
+def command_id_of(key: str) -> UUID:
+    """Return the command id of an idempotency key. A key that is a UUID is its own id."""
+    if len(key.encode()) > KEY_BYTES_MAX:
+        raise RequestError(f"An Idempotency-Key may have at most {KEY_BYTES_MAX} bytes.")
+    return UUID(key) if _UUID.fullmatch(key) else derived_id(key.encode())
+
+
+def derived_id(content: bytes) -> UUID:
+    """Return a UUID of version 8 that depends only on `content`."""
+    digest = bytearray(blake2b(content, digest_size=16).digest())
+    digest[6], digest[8] = digest[6] & 0x0F | 0x80, digest[8] & 0x3F | 0x80
+    return UUID(bytes=bytes(digest))

@@ -1,0 +1,343 @@
+"""The routes that append events, and those with which a writer resumes after a failure."""
+
+from hashlib import blake2b
+from itertools import count
+from typing import Annotated, Any, Literal
+from urllib.parse import unquote_to_bytes
+from uuid import UUID
+
+import msgspec
+
+from pyesdb.model import cloudevents, limits
+from pyesdb.model import errors as e
+from pyesdb.model.appends import Append, over
+from pyesdb.model.events import NewEvent
+from pyesdb.model.names import EVENTS
+from pyesdb.model.results import AppendManyResult, AppendResult
+from pyesdb.model.selectors import AppendCondition
+from pyesdb.server.http.decoding import decode_body, header_text
+from pyesdb.server.http.events import CloudEvent, EventToAppend
+from pyesdb.server.http.fields import (
+    JSON,
+    Expected,
+    Key,
+    Keyed,
+    Label,
+    Number,
+    OfStream,
+    Parameters,
+    StreamName,
+    Strict,
+    doc,
+)
+from pyesdb.server.http.request import Request, command_id_of, derived_id
+from pyesdb.server.http.routing import STORE, Failure, Routes
+from pyesdb.server.http.selectors import Select, selector_of
+from pyesdb.server.http.versions import (
+    ETAG,
+    PRECONDITION_ERRORS,
+    Conditional,
+    expected_of,
+    set_etag,
+)
+
+routes = Routes("Appending")
+STRUCTURED = "application/cloudevents+json"
+BATCH = "application/cloudevents-batch+json"
+_ERRORS: list[Failure] = [
+    e.InvalidEvent,
+    e.InvalidStreamName,
+    e.InvalidSelector,
+    e.StreamDeleted,
+    e.WrongExpectedVersion,
+    e.ConditionFailed,
+    e.TrackingConflict,
+    e.StreamTombstoned,
+    e.CommandMismatch,
+]
+ExpectedField = Annotated[
+    Expected | None, doc("The version that the stream must have. The default is `any`.")
+]
+
+
+class Condition(Strict):
+    """Refuses the append if a matching event exists. It selects by streams, types and tags only."""
+
+    fail_if_events_match: Select
+    after: Annotated[
+        Number | None, doc("Only later events count. Send the `head` of the last page read.")
+    ] = None
+
+
+class Tracking(Strict):
+    """Records a position of a source with the events. It must be higher than the last one."""
+
+    source: Label
+    position: Number
+
+
+class Guarded(Strict, kw_only=True):
+    """The fields that both kinds of append have."""
+
+    condition: Condition | None = None
+    tracking: Tracking | None = None
+
+    def guards(self) -> dict[str, Any]:
+        """Return the arguments of `append` and `append_many` for these fields."""
+        found: dict[str, Any] = {}
+        if self.condition is not None:
+            selector = selector_of(self.condition.fail_if_events_match)
+            found["condition"] = AppendCondition(selector, after=self.condition.after)
+        if self.tracking is not None:
+            found["tracking"] = self.tracking.source, self.tracking.position
+        return found
+
+
+class StreamAppend(Guarded):
+    """Events for one stream."""
+
+    events: list[EventToAppend]
+    expected: ExpectedField = None
+
+
+class AppendPart(Strict):
+    """The events for one stream in an append to several."""
+
+    stream: Annotated[StreamName | None, doc("Null for events without a stream.")]
+    events: list[EventToAppend]
+    expected: ExpectedField = None
+
+
+class StoreAppend(Guarded):
+    """Events for several streams. Each stream may appear once."""
+
+    appends: list[AppendPart]
+
+
+class Appended(msgspec.Struct):
+    """The result for one stream. `version` and `position` are those of its last event."""
+
+    stream: str
+    version: int | None
+    position: int | None
+    first_version: int | None
+    first_position: int | None
+    count: int
+    duplicate: Annotated[bool, doc("True if an earlier request has stored these events.")]
+    token: Annotated[str, doc("For `at_least`.")]
+
+
+class AppendedMany(msgspec.Struct):
+    """The result of an append to several streams."""
+
+    results: list[Appended]
+    position: Annotated[int | None, doc("The position of the last event.")]
+    duplicate: bool
+    token: str
+
+
+def _appended(result: AppendResult) -> Appended:
+    fields: dict[str, Any] = {**msgspec.structs.asdict(result), "token": str(result.token)}
+    return Appended(**fields)
+
+
+def _appended_many(result: AppendManyResult) -> AppendedMany:
+    results = [_appended(each) for each in result.results]
+    return AppendedMany(results, result.position, result.duplicate, str(result.token))
+
+
+def _check_count(number: int) -> None:
+    """Refuse a huge append before its events are converted."""
+    if number > limits.APPEND_EVENTS_MAX:
+        raise over("events in one append", "max_append_events", limits.APPEND_EVENTS_MAX, number)
+
+
+class _Converter:
+    """Converts the events of a body. A repeated request must give them the same ids."""
+
+    def __init__(self, command_id: UUID, body: bytes) -> None:
+        self._seed = blake2b(body, digest_size=16, key=command_id.bytes).digest()
+        self._indexes = count()
+
+    def __call__(self, events: list[EventToAppend]) -> list[NewEvent]:
+        return [
+            event.new_event(derived_id(self._seed + next(self._indexes).to_bytes(4)))
+            for event in events
+        ]
+
+
+@routes.add(
+    "POST",
+    f"{STORE}/stream/events",
+    right="write",
+    takes={JSON: StreamAppend},
+    answer_headers=ETAG,
+    errors=[*_ERRORS, *PRECONDITION_ERRORS],
+)
+async def append_to_stream(request: Request, query: OfStream, headers: Conditional) -> Appended:
+    """Append events to a stream, all or none."""
+    request.require([JSON])
+    command_id = request.command_id()
+
+    def convert(body: bytes) -> tuple[list[NewEvent], Expected | None, dict[str, Any]]:
+        found = decode_body(StreamAppend, body)
+        _check_count(len(found.events))
+        return _Converter(command_id, body)(found.events), found.expected, found.guards()
+
+    events, given, guards = await request.read(convert)
+    expected = await headers.expected(request, given)
+    with headers.failing_with_412():
+        result = await request.store.append(
+            query.stream,
+            events,
+            expected=expected,
+            command_id=command_id,
+            timeout=query.timeout,
+            **guards,
+        )
+    await set_etag(request, result.version)
+    return _appended(result)
+
+
+class AppendQuery(Parameters):
+    """The query of an append to several streams."""
+
+    stream: Annotated[
+        StreamName | None, doc("For CloudEvents only: the stream, instead of their `subject`.")
+    ] = None
+
+
+@routes.add(
+    "POST",
+    f"{STORE}/events",
+    right="write",
+    takes={JSON: StoreAppend, STRUCTURED: CloudEvent, BATCH: list[CloudEvent]},
+    errors=_ERRORS,
+)
+async def append_to_store(request: Request, query: AppendQuery, headers: Keyed) -> AppendedMany:
+    """Append events to several streams, all or none; or append CloudEvents.
+
+    A request with the header `ce-specversion` is one CloudEvent in binary mode, whose body may have
+    any content type. A CloudEvent without `stream` and `subject` is stored without a stream. A
+    batch is stored stream by stream. Without an `Idempotency-Key`, the `source` and `id` of the
+    CloudEvents identify the request.
+    """
+    guards: dict[str, Any] = {}
+    if request.media_type in (STRUCTURED, BATCH) or "ce-specversion" in request.headers:
+        appends, key = await request.read(lambda body: _cloudevents(request, query.stream, body))
+        request.key = headers.key or key
+    else:
+        request.require([JSON, STRUCTURED, BATCH])
+        if query.stream is not None:
+            raise e.RequestError(
+                "The parameter 'stream' is for CloudEvents. Name the streams in `appends`, or use "
+                "POST /stores/{store}/stream/events."
+            )
+        command_id = request.command_id()
+        appends, guards = await request.read(lambda body: _appends(command_id, body))
+    result = await request.store.append_many(
+        appends, command_id=request.command_id(), timeout=query.timeout, **guards
+    )
+    return _appended_many(result)
+
+
+def _appends(command_id: UUID, body: bytes) -> tuple[list[Append], dict[str, Any]]:
+    found, convert = decode_body(StoreAppend, body), _Converter(command_id, body)
+    _check_count(sum(len(part.events) or 1 for part in found.appends))
+    appends = [
+        Append(part.stream, convert(part.events), expected=expected_of(part.expected))
+        for part in found.appends
+    ]
+    return appends, found.guards()
+
+
+class _Attributes(msgspec.Struct):
+    """The attributes of a CloudEvent that determine its stream and its key."""
+
+    source: str
+    id: str
+    subject: str | None = None
+
+
+def _cloudevents(request: Request, stream: str | None, body: bytes) -> tuple[list[Append], str]:
+    """Return the appends for the CloudEvents of a request, and their idempotency key."""
+    if request.media_type == BATCH:
+        texts = decode_body(list[msgspec.Raw], body)
+        _check_count(len(texts))
+    else:
+        texts = [body if request.media_type == STRUCTURED else _structured(request, body)]
+    streams: dict[str | None, list[NewEvent]] = {}
+    names: list[tuple[str, str]] = []
+    for text in map(bytes, texts):
+        found = decode_body(_Attributes, text)
+        target = stream or (None if found.subject == EVENTS else found.subject)
+        streams.setdefault(target, []).append(NewEvent.from_cloudevent(text))
+        names.append((found.source, found.id))
+    appends = [Append(name, events) for name, events in streams.items()]
+    return appends, str(derived_id(msgspec.json.encode(names)))
+
+
+def _structured(request: Request, body: bytes) -> bytes:
+    """Convert a CloudEvent in binary mode into its JSON."""
+    attributes: dict[str, Any] = {}
+    for header, value in request.headers.raw:
+        if header.startswith(b"ce-"):
+            name = header[3:].decode("latin-1")
+            if name in attributes or name in ("data", "data_base64", "datacontenttype"):
+                raise e.InvalidEvent(f"The header ce-{name} is repeated or not allowed.")
+            attributes[name] = header_text(unquote_to_bytes(value))
+    content_type = request.headers.get("content-type")
+    if content_type is not None:
+        attributes["datacontenttype"] = content_type
+    if body:
+        attributes |= cloudevents.data_member(body, content_type)
+    return msgspec.json.encode(attributes)
+
+
+class OutcomeQuery(Parameters):
+    """The query for the outcome of an append."""
+
+    key: Annotated[Key, doc("The `Idempotency-Key` of the append.")]
+
+
+class Outcome(msgspec.Struct):
+    """What is recorded of an append."""
+
+    state: Annotated[
+        Literal["applied", "not_applied", "unknown"],
+        doc("`unknown`: it has not arrived, is still in flight, or is older than `dedup_window`."),
+    ]
+    result: Annotated[
+        AppendedMany | None, doc("If it was applied. An append to one stream has one of `results`.")
+    ]
+
+
+@routes.add("GET", f"{STORE}/outcome", right="write")
+async def get_outcome(request: Request, query: OutcomeQuery) -> Outcome:
+    """Return the result of an earlier append, without repeating it."""
+    found = await request.store.outcome(command_id_of(query.key))
+    if found is None or isinstance(found, str):
+        return Outcome("unknown" if found is None else "not_applied", None)
+    if isinstance(found, AppendResult):
+        position = found.position if found.count else None
+        found = AppendManyResult((found,), position, found.duplicate, found.token)
+    return Outcome("applied", _appended_many(found))
+
+
+class TrackedQuery(Parameters):
+    """The query for a tracked position."""
+
+    source: Annotated[Label, doc("The `source` in the `tracking` of appends.")]
+
+
+class Tracked(msgspec.Struct):
+    """The position that appends have recorded for a source."""
+
+    source: str
+    position: Annotated[int | None, doc("Null if none is recorded.")]
+
+
+@routes.add("GET", f"{STORE}/tracked", right="write")
+async def get_tracked(request: Request, query: TrackedQuery) -> Tracked:
+    """Return the last position that an append has recorded for a source."""
+    return Tracked(query.source, await request.store.tracked(query.source))

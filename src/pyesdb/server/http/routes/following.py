@@ -1,0 +1,138 @@
+"""The route that follows a store with server-sent events."""
+
+import asyncio
+from collections.abc import AsyncGenerator
+from typing import Annotated, Literal
+
+import msgspec
+from starlette.responses import Response
+
+from pyesdb.api.aio.follower import AsyncFollower
+from pyesdb.model import errors as e
+from pyesdb.model import queries as q
+from pyesdb.model.events import RecordedEvent
+from pyesdb.model.versions import Cursor
+from pyesdb.server.http.events import CloudEvent, Event, Format, encode_event, one_line
+from pyesdb.server.http.fields import EVENT_STREAM, CursorText, Number, Reading, Strict, doc
+from pyesdb.server.http.problems import Problem, problem_of
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routing import STORE, Routes
+from pyesdb.server.http.selectors import filter_of, with_filter
+from pyesdb.server.web.streamed import Streamed
+
+routes = Routes("Reading")
+PROGRESS_S = 15.0
+"""The time between two `progress` messages. Proxies close a connection that is idle for long."""
+_CATCHING_UP_S = 0.02
+"""How often a follower that finds no events checks whether it has caught up."""
+_STEP_EVENTS = 100
+_STEP_BYTES = 256 << 10
+
+
+@with_filter
+class FollowQuery(Reading):
+    """The query of a follower."""
+
+    after: Annotated[
+        Number | Annotated[str, msgspec.Meta(pattern=r"^(end|c1\.[0-9]{1,19}\.[0-9]{1,18})$")],
+        doc("Begin after this position or cursor. `end`: send only new events."),
+    ] = 0
+    format: Format = "json"
+
+
+class FollowHeaders(Strict):
+    """The header with which a client resumes."""
+
+    last: Annotated[
+        CursorText | None, doc("The `id` of the last message received. It overrides `after`.")
+    ] = msgspec.field(default=None, name="Last-Event-ID")
+
+
+class Progress(msgspec.Struct):
+    """The data of the messages `caught_up` and `progress`."""
+
+    position: Annotated[int, doc("Every selected event up to this position has been sent.")]
+    cursor: str
+
+
+@routes.add(
+    "GET",
+    f"{STORE}/follow",
+    right="read",
+    answers={EVENT_STREAM: (Event, CloudEvent, Progress, Problem)},
+    errors=[e.InvalidSelector],
+)
+async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -> Response:
+    """Receive existing and new events as server-sent events.
+
+    Each event is an unnamed message whose `id` is its cursor. The message `caught_up` is sent once,
+    after the existing events. `progress` is sent every 15 seconds. Both have an `id`, too. The
+    message `problem` ends the stream; if it is `retryable`, reconnect with `Last-Event-ID`.
+    """
+    given = headers.last or query.after
+    after: int | Cursor | Literal["end"]
+    if isinstance(given, int):
+        after = given
+    else:
+        after = "end" if given == "end" else Cursor.parse(given)
+    await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
+    follower = request.store.follow(filter_of(query), after=after)
+    await follower.__aenter__()  # errors at the start get their status
+    return Streamed(_messages(request, follower, query.format), EVENT_STREAM)
+
+
+async def _messages(
+    request: Request, follower: AsyncFollower, form: Format
+) -> AsyncGenerator[bytes]:
+    now = asyncio.get_running_loop().time
+    has_caught_up, progress_at = False, now() + PROGRESS_S
+    try:
+        async with follower:
+            while True:
+                if not has_caught_up and follower.caught_up:
+                    has_caught_up = True
+                    yield _progress(b"caught_up", follower)
+                if now() >= progress_at:
+                    progress_at = now() + PROGRESS_S
+                    yield _progress(b"progress", follower)
+                wait_s = progress_at - now() if has_caught_up else _CATCHING_UP_S
+                async for part in _step(follower, form, wait_s):
+                    yield part
+                    await request.handle.give_way()
+    except Exception as error:  # noqa: BLE001  (the status was sent, so a message has the error)
+        yield b"event: problem\ndata: %b\n\n" % msgspec.json.encode(problem_of(error))
+
+
+async def _step(follower: AsyncFollower, form: Format, wait_s: float) -> AsyncGenerator[bytes]:
+    """Wait for an event, and yield it together with the events that were fetched with it."""
+    messages: list[bytes] = []
+    size, failure = 0, None
+    limit = asyncio.timeout(wait_s)
+    try:
+        async with limit:  # a follower whose call is cancelled loses no event
+            while len(messages) < _STEP_EVENTS and size < _STEP_BYTES:
+                messages.append(_message(await anext(follower), form))
+                size += len(messages[-1])
+                if follower.caught_up:
+                    break
+                if len(messages) == 1 and not limit.expired():
+                    limit.reschedule(0)
+    except Exception as error:  # noqa: BLE001  (raised below, after the earlier events)
+        failure = None if limit.expired() and type(error) is TimeoutError else error
+    if messages:
+        yield b"".join(messages)
+    if failure is not None:
+        raise failure
+
+
+def _message(event: RecordedEvent, form: Format) -> bytes:
+    return b"id: %b\ndata: %b\n\n" % (
+        str(event.cursor).encode(),
+        one_line(encode_event(event, form)),
+    )
+
+
+def _progress(name: bytes, follower: AsyncFollower) -> bytes:
+    cursor = str(follower.cursor)
+    data = msgspec.json.encode(Progress(follower.position, cursor))
+    return b"event: %b\nid: %b\ndata: %b\n\n" % (name, cursor.encode(), data)

@@ -1,0 +1,406 @@
+"""The routes that read events: as pages, as lines of JSON, or one at a time."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from typing import Annotated, Any, Literal
+
+import msgspec
+from msgspec import UNSET, Meta, Raw, UnsetType
+from starlette.responses import Response
+
+from pyesdb.api import requests
+from pyesdb.model import errors as e
+from pyesdb.model import queries as q
+from pyesdb.model.encoding import OCTETS
+from pyesdb.model.events import RecordedEvent
+from pyesdb.model.selectors import Selector
+from pyesdb.model.versions import Cursor
+from pyesdb.server.http import paging
+from pyesdb.server.http.events import CloudEvent, Event, Format, Time, encode_event, one_line
+from pyesdb.server.http.fields import JSON, NDJSON, Number, Reading, StreamName, Strict, doc
+from pyesdb.server.http.problems import Problem, problem_of
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routing import STORE, Routes
+from pyesdb.server.http.selectors import Select, filter_of, selector_of, with_filter
+from pyesdb.server.http.versions import ETAG, set_etag
+from pyesdb.server.web.streamed import Streamed
+
+routes = Routes("Reading")
+CLOUDEVENTS_PAGE = "application/vnd.pyesdb.cloudevents-page+json"
+"""A media type of its own keeps CloudEvents out of the usual page's type in generated clients."""
+STEP_EVENTS = 100
+"""The number of events that are encoded before the request yields to other clients."""
+SCAN_S = 1.0
+"""A page ends after this time, so that a rare filter does not run into the timeout of a proxy."""
+_ENVELOPE_BYTES = 1024
+
+Version = Annotated[
+    int | Literal["no_stream"],
+    doc("The version of the stream when the read began. Send it as `expected`."),
+]
+Head = Annotated[int, doc("The position up to which the store was examined, for a `condition`.")]
+HeadCursor = Annotated[str, doc("`head` as a cursor, from which to follow the store.")]
+
+
+class StreamPage(msgspec.Struct):
+    """A page of the events of a stream."""
+
+    events: list[Event]
+    version: Version
+    next: paging.Next
+
+
+class StorePage(msgspec.Struct):
+    """A page of the events of a store."""
+
+    events: list[Event]
+    head: Head
+    cursor: HeadCursor
+    next: paging.Next
+
+
+class CloudEventsPage(msgspec.Struct):
+    """A page with `format=cloudevents`. It has the other fields of the usual page."""
+
+    events: list[CloudEvent]
+    next: paging.Next
+    version: Version | UnsetType = UNSET
+    head: Head | UnsetType = UNSET
+    cursor: HeadCursor | UnsetType = UNSET
+
+
+class LastLine(msgspec.Struct):
+    """The last line of NDJSON. If it is missing, the answer was cut off."""
+
+    complete: Annotated[bool, doc("False if `limit` or an error has ended the answer early.")]
+    next: paging.Next
+    version: Version | UnsetType = UNSET
+    head: Head | UnsetType = UNSET
+    cursor: HeadCursor | UnsetType = UNSET
+    problem: Problem | UnsetType = UNSET
+
+
+_OTHER_ANSWERS = {CLOUDEVENTS_PAGE: CloudEventsPage, NDJSON: (Event, CloudEvent, LastLine)}
+
+
+class Paged(Reading, kw_only=True):
+    """The query parameters of every read of many events."""
+
+    as_of: Annotated[
+        Number | Time | None, doc("Read the events that were stored up to this position or time.")
+    ] = None
+    backwards: Annotated[bool, doc("Begin with the newest event.")] = False
+    limit: Annotated[
+        Annotated[int, Meta(ge=1, le=paging.PAGE_ITEMS_MAX)] | None,
+        doc(f"The maximum number of events: by default {paging.PAGE_ITEMS}, or all for NDJSON."),
+    ] = None
+    page: paging.PageParameter = None
+    format: Format = "json"
+
+
+class _Page:
+    """Collects the encoded events of one page, up to its limits."""
+
+    def __init__(self, request: Request, form: Format, limit: int) -> None:
+        self._request, self.limit = request, limit
+        self._form: Format = form
+        self._room = paging.PAGE_BYTES_MAX - _ENVELOPE_BYTES
+        self.events: list[bytes] = []
+        self.last: RecordedEvent | None = None
+        self.fields: dict[str, Any] = {}
+        """The other fields of the page."""
+
+    async def add(self, events: Iterable[RecordedEvent]) -> bool:
+        """Add events. Return False if one did not fit; the page then has at least one."""
+        for event in events:
+            if len(self.events) == self.limit:
+                return False
+            encoded = encode_event(event, self._form)
+            self._room -= len(encoded) + 1
+            if self._room < 0 and self.events:
+                return False
+            self.events.append(encoded)
+            self.last = event
+            if len(self.events) % STEP_EVENTS == 0:
+                await self._request.handle.give_way()
+        return True
+
+
+_Fill = Callable[[_Page, str | None], Awaitable[None]]
+"""Fills the page that a cursor refers to, or the first page."""
+
+
+async def _answer(request: Request, query: Paged, fill: _Fill) -> Response:
+    streams = request.accepts(NDJSON)
+    default = paging.PAGE_ITEMS_MAX if streams else paging.PAGE_ITEMS
+    page = _Page(request, query.format, query.limit or default)
+    await fill(page, query.page)
+    await set_etag(request, page.fields.get("version"))
+    if streams:
+        return Streamed(_lines(request, query, fill, page), NDJSON)
+    body = msgspec.json.encode({"events": list(map(Raw, page.events)), **page.fields})
+    return Response(body, media_type=JSON if query.format == "json" else CLOUDEVENTS_PAGE)
+
+
+async def _lines(request: Request, query: Paged, fill: _Fill, page: _Page) -> AsyncGenerator[bytes]:
+    left, problem = query.limit, UNSET
+    while True:
+        fields = page.fields
+        if page.events:
+            yield b"\n".join(map(one_line, page.events)) + b"\n"
+        left = None if left is None else left - len(page.events)
+        if fields["next"] is None or left == 0:
+            break
+        page = _Page(request, query.format, left or paging.PAGE_ITEMS_MAX)
+        try:
+            await fill(page, fields["next"])
+        except Exception as error:  # noqa: BLE001  (the status was sent, so the last line has it)
+            problem = problem_of(error)
+            break
+    yield msgspec.json.encode(LastLine(fields["next"] is None, problem=problem, **fields)) + b"\n"
+
+
+class _Rest(msgspec.Struct, array_like=True):
+    """The state in the cursor of a read: the range that remains."""
+
+    incarnation: int
+    end: Number
+    """The store's last position when the read began."""
+    low: Number
+    high: Number
+    first: Number = 0
+    """From the first page: the version of the stream, or the head of a read backwards."""
+
+
+async def _resume(request: Request, read: object, cursor: str) -> _Rest:
+    """Decode a cursor, and make sure that this node has all events up to the end of the read."""
+    rest = paging.decode_cursor(read, cursor, _Rest)
+    head = await request.ask(q.Head())
+    store = await request.handle.backend(request.store_id)
+    if head < rest.end and store.incarnation == rest.incarnation:
+        await store.catch_up(request.timeout or store.timeout_s)
+        head = await request.ask(q.Head())
+    if head < rest.end or store.incarnation != rest.incarnation:
+        raise e.HistoryChanged(
+            f"The parameter 'page' belongs to another history of store {request.store_id!r}. "
+            "Begin the read again."
+        )
+    return rest
+
+
+# -- one stream
+
+
+class StreamRead(Paged):
+    """The query of a read of one stream."""
+
+    stream: Annotated[StreamName, doc("The name of the stream.")]
+    first: Annotated[Number | None, doc("The lowest version.")] = msgspec.field(
+        default=None, name="from"
+    )
+    to: Annotated[Number | None, doc("The highest version.")] = None
+    missing_ok: Annotated[bool, doc("Answer with no events if there is no such stream.")] = False
+
+
+@routes.add(
+    "GET",
+    f"{STORE}/stream/events",
+    right="read",
+    answers={JSON: StreamPage, **_OTHER_ANSWERS},
+    answer_headers=ETAG,
+    errors=[e.InvalidStreamName, e.StreamNotFound, e.StreamDeleted, e.StreamTombstoned],
+)
+async def read_stream(request: Request, query: StreamRead) -> Response:
+    """Read the events of a stream.
+
+    With `Accept: application/x-ndjson`, the answer has one line for each event of all pages.
+    """
+    read = request.store_id, query.stream, query.first, query.to, query.as_of, query.backwards
+
+    async def fill(page: _Page, cursor: str | None) -> None:
+        rest = None if cursor is None else await _resume(request, read, cursor)
+        low, high = (query.first or 0, query.to) if rest is None else (rest.low, rest.high)
+        async with request.store.read(
+            query.stream,
+            from_version=low,
+            to_version=high,
+            as_of=query.as_of,
+            limit=page.limit + 1,
+            backwards=query.backwards,
+            missing_ok=query.missing_ok,
+        ) as events:
+            version = events.version if rest is None else rest.first
+            page.fields = {"version": version, "next": None}
+            async for event in events:
+                if not await page.add([event]):
+                    break
+            else:
+                return
+        assert page.last is not None
+        assert isinstance(version, int)
+        if query.backwards:
+            high = page.last.version - 1
+        else:
+            low, high = page.last.version + 1, version if high is None else min(high, version)
+        end = await request.ask(q.Head()) if rest is None else rest.end
+        following = _Rest(await request.incarnation(), end, low, high, version)
+        page.fields["next"] = paging.encode_cursor(read, following)
+
+    return await _answer(request, query, fill)
+
+
+# -- all streams
+
+
+class StoreRead(Paged, kw_only=True):
+    """The query of a read of all streams."""
+
+    after: Annotated[Number, doc("Read only events after this position.")] = 0
+    before: Annotated[Number | None, doc("Read only events before this position.")] = None
+
+
+@with_filter
+class FilteredRead(StoreRead):
+    """The query of a read with a filter."""
+
+
+class ReadBody(Strict):
+    """The selector of a read."""
+
+    select: Select = ()
+
+
+async def _read_store(request: Request, query: StoreRead, select: Selector | None) -> Response:
+    """Read with the queries behind `read_all`, which reveal how far a scan has come."""
+    asked = requests.read_all(
+        query.after,
+        query.before,
+        query.as_of,
+        select,
+        None,
+        backwards=query.backwards,
+        system=False,
+    )
+    read = request.store_id, asked
+
+    async def fill(page: _Page, cursor: str | None) -> None:
+        if cursor is None:
+            last = await request.ask(q.Head())
+            high = last + 1 if asked.before is None else min(asked.before, last + 1)
+            rest = _Rest(await request.incarnation(), last, asked.after, high)
+        else:
+            rest = await _resume(request, read, cursor)
+        part = msgspec.structs.replace(
+            asked, after=rest.low, before=rest.high, limit=page.limit + 1
+        )
+        head, is_complete = await _scan(request, part, page, rest)
+        if query.backwards:  # the first page has examined the newest position of the whole read
+            head = rest.first = head if cursor is None else rest.first
+        page.fields = {
+            "head": head,
+            "cursor": str(Cursor(rest.incarnation, head)),
+            "next": None if is_complete else paging.encode_cursor(read, rest),
+        }
+
+    return await _answer(request, query, fill)
+
+
+async def _scan(request: Request, read: q.ReadAll, page: _Page, rest: _Rest) -> tuple[int, bool]:
+    """Fill a page, and narrow `rest`. Return the head, and whether the read is complete."""
+    now = asyncio.get_running_loop().time
+    end = now() + SCAN_S
+    found = await request.ask(read)
+    while True:
+        if not await page.add(found.events):
+            assert page.last is not None
+            reached = page.last.position
+            break
+        if found.following is None:
+            return found.head, True
+        if now() >= end:
+            reached = found.following.high if read.backwards else found.following.low
+            break
+        found = await request.ask(q.ContinueRead(read, found.following))
+    if read.backwards:
+        rest.high = reached
+        return found.head, False
+    rest.low = reached
+    return reached, False
+
+
+_STORE_ANSWERS = {JSON: StorePage, **_OTHER_ANSWERS}
+
+
+@routes.add(
+    "GET", f"{STORE}/events", right="read", answers=_STORE_ANSWERS, errors=[e.InvalidSelector]
+)
+async def read_store(request: Request, query: FilteredRead) -> Response:
+    """Read the events of all streams, in the order of their positions.
+
+    An event must match all filter parameters. With `Accept: application/x-ndjson`, the answer has
+    one line for each event of all pages.
+    """
+    return await _read_store(request, query, filter_of(query))
+
+
+@routes.add(
+    "POST",
+    f"{STORE}/read",
+    right="read",
+    writes=False,
+    answers=_STORE_ANSWERS,
+    errors=[e.InvalidSelector],
+)
+async def read_selected(request: Request, query: StoreRead, body: ReadBody) -> Response:
+    """Read the events that a selector matches. The answer is that of `GET /events`."""
+    return await _read_store(request, query, await request.read(lambda _: selector_of(body.select)))
+
+
+# -- one event
+
+
+async def _event(request: Request) -> RecordedEvent:
+    position = request.path["position"]
+    found = await request.store.read_all(after=position - 1, as_of=position).first()
+    if found is None:
+        raise e.NotFound(f"Store {request.store_id!r} has no event at position {position}.")
+    return found
+
+
+class EventRead(Reading):
+    """The query for one event."""
+
+    format: Format = "json"
+
+
+@routes.add(
+    "GET",
+    f"{STORE}/events/{{position}}",
+    right="read",
+    answers={JSON: Event, "application/cloudevents+json": CloudEvent},
+    errors=[e.NotFound],
+)
+async def get_event(request: Request, query: EventRead) -> Response:
+    """Return the event at a position."""
+    media_type = JSON if query.format == "json" else "application/cloudevents+json"
+    return Response(encode_event(await _event(request), query.format), media_type=media_type)
+
+
+@routes.add(
+    "GET",
+    f"{STORE}/events/{{position}}/data",
+    right="read",
+    answers={"*/*": bytes},
+    errors=[e.NotFound],
+)
+async def get_event_data(request: Request, query: Reading) -> Response:
+    """Return the data of an event, byte for byte, with its content type."""
+    event = await _event(request)
+    content_type = event.content_type.strip()
+    # A tenant's HTML must not run on the origin of the console.
+    headers = {
+        "content-type": content_type if content_type and content_type.isascii() else OCTETS,
+        "content-disposition": f'attachment; filename="{request.store_id}-{event.position}"',
+        "content-security-policy": "sandbox",
+    }
+    return Response(event.data, headers=headers)

@@ -1,0 +1,142 @@
+"""The routes that describe, configure, truncate and delete one stream."""
+
+from typing import Annotated, Any, Literal
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+
+from pyesdb.api import requests
+from pyesdb.model import errors as e
+from pyesdb.model.results import StreamInfo, stored_metadata
+from pyesdb.server.http.events import Time, raw_object
+from pyesdb.server.http.fields import (
+    Expected,
+    JsonObject,
+    JsonValue,
+    Keyed,
+    Number,
+    OfStream,
+    Reading,
+    Seconds,
+    StreamName,
+    Strict,
+    absent,
+    doc,
+)
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routing import STORE, Failure, Routes
+from pyesdb.server.http.versions import ETAG, PRECONDITION_ERRORS, Conditional, set_etag
+
+routes = Routes("Streams")
+_PATH = f"{STORE}/stream"
+_ERRORS: list[Failure] = [e.InvalidStreamName, e.StreamNotFound]
+_OF_CHANGES: list[Failure] = [*_ERRORS, e.StreamDeleted, e.StreamTombstoned, e.CommandMismatch]
+
+
+class Stream(msgspec.Struct):
+    """Everything about a stream except its events."""
+
+    stream: str
+    state: Literal["active", "deleted", "tombstoned"]
+    version: int
+    first_version: Annotated[int, doc("The version of the first visible event.")]
+    count: Annotated[int, doc("The number of visible events.")]
+    created: Time
+    updated: Time
+    max_age: Annotated[float | None, doc("How many seconds its events are kept.")]
+    max_count: Annotated[int | None, doc("How many events it keeps.")]
+    custom: JsonObject
+
+
+def stream_of(info: StreamInfo) -> Stream:
+    """Return the document of a stream."""
+    return Stream(
+        info.stream,
+        info.state,
+        info.version,
+        info.first_version,
+        info.count,
+        info.created,
+        info.updated,
+        None if info.max_age is None else info.max_age.total_seconds(),
+        info.max_count,
+        raw_object(stored_metadata(info)),
+    )
+
+
+async def _described(request: Request, stream: str) -> Stream:
+    info = await request.store.stream_info(stream)
+    await set_etag(request, info.version if info.state == "active" else None)
+    return stream_of(info)
+
+
+class StreamQuery(Reading):
+    """The query for the description of a stream."""
+
+    stream: Annotated[StreamName, doc("The name of the stream.")]
+
+
+@routes.add("GET", _PATH, right="read", errors=_ERRORS, answer_headers=ETAG)
+async def get_stream(request: Request, query: StreamQuery) -> Stream:
+    """Return the versions, state and retention of a stream."""
+    return await _described(request, query.stream)
+
+
+class StreamChanges(Strict):
+    """An omitted field stays unchanged, and null clears it."""
+
+    max_age: Seconds | UnsetType | None = UNSET
+    max_count: Annotated[int, Meta(ge=1, le=2**53)] | UnsetType | None = UNSET
+    custom: Annotated[JsonValue, Meta(extra_json_schema={"type": ["object", "null"]})] = absent()
+
+
+@routes.add(
+    "PATCH", _PATH, right="manage", errors=[*_OF_CHANGES, e.InvalidEvent], answer_headers=ETAG
+)
+async def update_stream(
+    request: Request, query: OfStream, headers: Keyed, body: StreamChanges
+) -> Stream:
+    """Change the retention or the custom metadata of a stream."""
+    custom: Any = None if bytes(body.custom) == b"null" else body.custom or UNSET
+    values = (body.max_age, body.max_count, custom)
+    changes = [requests.UNCHANGED if value is UNSET else value for value in values]
+    await request.submit(requests.stream_metadata(query.stream, *changes))
+    return await _described(request, query.stream)
+
+
+class DeleteQuery(OfStream):
+    """The query of a deletion."""
+
+    expected: Annotated[Expected | None, doc("The version that the stream must have.")] = None
+    tombstone: Annotated[
+        bool, doc("Forbid the stream's name for good. This needs the right `manage`.")
+    ] = False
+
+
+@routes.add(
+    "DELETE",
+    _PATH,
+    right="read and write",
+    errors=[*_OF_CHANGES, e.WrongExpectedVersion, *PRECONDITION_ERRORS],
+)
+async def delete_stream(request: Request, query: DeleteQuery, headers: Conditional) -> Stream:
+    """Hide all events of a stream. A later append continues its versions."""
+    expected = await headers.expected(request, query.expected)
+    with headers.failing_with_412():
+        await request.submit(requests.delete(query.stream, expected, tombstone=query.tombstone))
+    return stream_of(await request.store.stream_info(query.stream))
+
+
+class Truncation(Strict):
+    """Which events a truncation hides."""
+
+    before_version: Annotated[Number, doc("The first version that stays visible.")]
+
+
+@routes.add("POST", f"{_PATH}/truncate", right="manage", errors=_OF_CHANGES, answer_headers=ETAG)
+async def truncate_stream(
+    request: Request, query: OfStream, headers: Keyed, body: Truncation
+) -> Stream:
+    """Hide the oldest events of a stream."""
+    await request.submit(requests.truncate(query.stream, body.before_version))
+    return await _described(request, query.stream)

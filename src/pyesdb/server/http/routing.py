@@ -1,0 +1,149 @@
+"""`Route`, a row of the route table, and the decorator that makes one of a handler.
+
+The annotations of a handler declare its input and its answer, and its docstring is published:
+
+    routes = Routes("Streams")
+
+    @routes.add("GET", f"{STORE}/stream", right="read", errors=[StreamNotFound])
+    async def get_stream(request: Request, query: StreamQuery) -> Stream:
+        ...
+
+`query`, `headers` and `body` are optional parameters. A `body` whose type includes None may be
+omitted. A handler returns a struct, None for status 204, or a Starlette `Response`.
+"""
+
+import inspect
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import reduce
+from types import NoneType, UnionType
+from typing import Annotated, Any, Literal, TypeVar, get_args, get_type_hints
+
+from msgspec import Meta
+from starlette.responses import Response
+
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.limits import POSITION_MAX
+from pyesdb.server.http.fields import JSON, Parameters, StoreId, Strict, doc
+
+PREFIX = "/api/v1"
+STORE = "/stores/{store}"
+PATH_PARAMETERS: dict[str, Any] = {
+    "store": Annotated[StoreId, doc("The id of the store.")],
+    "position": Annotated[int, Meta(ge=1, lt=POSITION_MAX), doc("The position of the event.")],
+}
+
+Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
+Right = Literal["none", "any", "read", "write", "read and write", "manage", "admin"]
+"""What a token needs. "none": there is no token. "any": the answer has what the token may see."""
+Failure = type[PyesdbError] | tuple[type[PyesdbError], int]
+"""An error class, with its status if that is not the usual one (`problems.with_status`)."""
+Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any]])
+
+
+@dataclass(frozen=True)
+class Route:
+    """Everything that the router and the documents know about one operation."""
+
+    section: str
+    method: Method
+    path: str
+    handler: Callable[..., Awaitable[Any]]
+    right: Right
+    """For documents and tests. The server's guard checks the calls that the handler makes."""
+    query: type[Parameters]
+    headers: type[Strict] | None
+    takes: Mapping[str, Any]
+    """The type of the body for each media type. `bytes` stands for any content."""
+    is_body_optional: bool
+    answers: Mapping[str, Any]
+    """The type of the answer for each media type; for a stream, the type of its items."""
+    statuses: Sequence[int]
+    answer_headers: Mapping[str, str]
+    errors: Sequence[Failure]
+    """The errors besides those that `openapi.errors_of` derives from the other fields."""
+    writes: bool
+    arguments: frozenset[str]
+    """The names of the handler's parameters."""
+
+    @property
+    def name(self) -> str:
+        """The `operationId`."""
+        return self.handler.__name__
+
+    @property
+    def summary(self) -> str:
+        """The first paragraph of the handler's docstring."""
+        return " ".join((inspect.getdoc(self.handler) or "").partition("\n\n")[0].split())
+
+    @property
+    def description(self) -> str:
+        """The other paragraphs of the handler's docstring."""
+        return (inspect.getdoc(self.handler) or "").partition("\n\n")[2]
+
+    @property
+    def path_parameters(self) -> dict[str, Any]:
+        """The types of the parameters in the path."""
+        return {name: kind for name, kind in PATH_PARAMETERS.items() if f"{{{name}}}" in self.path}
+
+
+class Routes(list[Route]):
+    """The routes of one section of the reference."""
+
+    def __init__(self, section: str) -> None:
+        super().__init__()
+        self._section = section
+
+    def add(
+        self,
+        method: Method,
+        path: str,
+        *,
+        right: Right,
+        errors: Sequence[Failure] = (),
+        writes: bool | None = None,
+        takes: Mapping[str, Any] | None = None,
+        answers: Mapping[str, Any] | None = None,
+        statuses: Sequence[int] = (),
+        answer_headers: Mapping[str, str] | None = None,
+    ) -> Callable[[Handler], Handler]:
+        """Return a decorator that adds a route.
+
+        `writes`: by default, every method except GET does. `takes`: the bodies that the handler
+        reads itself. `answers`: the responses that it builds itself. `statuses`: the first one
+        applies unless the handler sets `request.status`. `answer_headers`: their descriptions.
+        """
+
+        def decorate(handler: Handler) -> Handler:
+            hints = get_type_hints(handler, include_extras=True)
+            returned = _without(hints.pop("return"), Response, NoneType)
+            body = _without(hints.get("body", NoneType), NoneType)
+            answered = ({} if returned is None else {JSON: returned}) | dict(answers or {})
+            route = Route(
+                section=self._section,
+                method=method,
+                path=path,
+                handler=handler,
+                right=right,
+                query=hints.get("query", Parameters),
+                headers=hints.get("headers"),
+                takes=takes or ({} if body is None else {JSON: body}),
+                is_body_optional=body is not None and body != hints["body"],
+                answers=answered,
+                statuses=statuses or [200 if answered else 204],
+                answer_headers=answer_headers or {},
+                errors=errors,
+                writes=method != "GET" if writes is None else writes,
+                arguments=frozenset(hints),
+            )
+            self.append(route)
+            return handler
+
+        return decorate
+
+
+def _without(hint: Any, *unwanted: type) -> Any:
+    """Remove classes from a union. Return None if nothing is left."""
+    members = get_args(hint) if isinstance(hint, UnionType) else (hint,)
+    kept = [member for member in members if member not in unwanted]
+    return reduce(lambda left, right: left | right, kept) if kept else None

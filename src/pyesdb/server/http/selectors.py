@@ -1,0 +1,114 @@
+"""The JSON of selectors, in both directions, and the filter in a URL."""
+
+import json
+from collections.abc import Sequence
+from functools import reduce
+from typing import Annotated, Any, TypeVar, cast
+
+from msgspec import Meta, defstruct, field
+
+from pyesdb.model import limits
+from pyesdb.model.errors import InvalidSelector
+from pyesdb.model.filters import filter_selector
+from pyesdb.model.selectors import Query, QueryItem, Selector, any_stream, select
+from pyesdb.server.http.fields import Parameters, StreamName, Strict, Tag, TypeName, doc
+
+P = TypeVar("P", bound=Parameters)
+_PARTS_MAX = 100
+"""Combining patterns takes quadratic time."""
+
+
+class Alternative(Strict, kw_only=True, omit_defaults=True):
+    """Matches the events that satisfy all of its fields. Without fields it matches every event."""
+
+    streams: Annotated[
+        tuple[StreamName, ...] | None, doc("Any of these streams. An empty list matches nothing.")
+    ] = None
+    types: Annotated[
+        tuple[TypeName, ...], doc("Any of these types. An empty list allows every type, as in DCB.")
+    ] = ()
+    tags: Annotated[tuple[Tag, ...], doc("All of these tags.")] = ()
+    stream_patterns: Annotated[
+        tuple[StreamName, ...], doc("All of these patterns, in which `*` matches any text.")
+    ] = ()
+    type_patterns: Annotated[tuple[StreamName, ...], doc("Like `stream_patterns`.")] = ()
+    payload: Annotated[
+        dict[str, str | int | float | bool | None],
+        doc('All of these values in the data, by path: `{"customer.id": 42}`.'),
+    ] = field(default_factory=dict)  # pyright: ignore[reportUnknownVariableType]
+
+    def selector(self) -> Selector:
+        """Convert it. Raises InvalidSelector."""
+        if max(map(len, (self.stream_patterns, self.type_patterns, self.payload))) > _PARTS_MAX:
+            raise InvalidSelector(
+                f"An alternative may have at most {_PARTS_MAX} patterns of each kind, and as many "
+                "payload values."
+            )
+        parts = [QueryItem(types=self.types, tags=self.tags)]
+        parts += [select.pattern(stream=pattern) for pattern in self.stream_patterns]
+        parts += [select.pattern(type=pattern) for pattern in self.type_patterns]
+        if self.streams is not None:
+            parts.append(any_stream(self.streams))
+        if self.payload:
+            parts.append(select.payload(self.payload))
+        return reduce(Selector.__and__, parts)
+
+
+Select = Annotated[
+    tuple[Alternative, ...],
+    Meta(max_length=limits.CLAUSES_MAX),
+    doc("Selects the events that match any alternative. An empty list selects all events."),
+]
+
+
+def selector_of(alternatives: Sequence[Alternative]) -> Selector:
+    """Convert the JSON of a selector. Raises InvalidSelector."""
+    return Query(each.selector() for each in alternatives)
+
+
+def alternatives_of(selector: Selector) -> list[Alternative]:
+    """Return the JSON of a selector."""
+    return [
+        Alternative(
+            streams=clause.streams,
+            types=clause.types or (),
+            tags=clause.tags,
+            stream_patterns=clause.stream_patterns,
+            type_patterns=clause.type_patterns,
+            payload={path: _scalar(key) for path, key in clause.payload},
+        )
+        for clause in selector.clauses
+        if len(dict(clause.payload)) == len(clause.payload)  # else a path has two values: no match
+    ] or [Alternative(streams=())]
+
+
+def _scalar(key: str) -> Any:
+    """The inverse of `encoding.payload_key`. JSON has no infinity, so that stays a text."""
+    kind, _, text = key.partition(":")
+    if kind == "s" or text.endswith("inf"):
+        return text
+    return json.loads(text.lower() or "null")
+
+
+_FILTER: dict[str, Any] = {
+    "stream": Annotated[tuple[StreamName, ...], doc("Any of these streams.")],
+    "prefix": Annotated[tuple[StreamName, ...], doc("Any of these prefixes of stream names.")],
+    "type": Annotated[tuple[TypeName, ...], doc("Any of these types.")],
+    "tag": Annotated[tuple[Tag, ...], doc("All of these tags.")],
+    "payload": Annotated[
+        tuple[Annotated[str, Meta(pattern="^[^=]+=")], ...],
+        doc("All of these values in the data, each as `PATH=VALUE`: `customer.id=42`."),
+    ],
+}
+
+
+def with_filter(query: type[P]) -> type[P]:
+    """Decorate a class of query parameters to add the filter. A struct can have only one base."""
+    fields = [(name, hint, ()) for name, hint in _FILTER.items()]
+    return cast("type[P]", defstruct(query.__name__, fields, bases=(query,), kw_only=True))
+
+
+def filter_of(query: Parameters) -> Selector | None:
+    """Return the selector of a query `with_filter`; None selects all. Raises InvalidSelector."""
+    given = {name: getattr(query, name) for name in _FILTER}
+    return filter_selector(given, lambda why: InvalidSelector(f"The parameter {why}."))

@@ -1,0 +1,42 @@
+"""The route table, from which the router, the OpenAPI document and the reference are made."""
+
+from functools import cache
+from typing import Any
+
+from pyesdb.server.http.openapi import document_of
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routes import (
+    about,
+    appending,
+    following,
+    reading,
+    stores,
+    streams,
+)
+from pyesdb.server.http.routing import Route, Routes
+
+_own = Routes("Server")
+
+
+@_own.add("GET", "/openapi.json", right="none")
+async def get_openapi(request: Request) -> dict[str, Any]:
+    """Return the OpenAPI document of this API."""
+    server = {"url": request.scope.get("root_path", "")}  # the application may be mounted
+    return document() | {"servers": [server]}
+
+
+ROUTES: list[Route] = [
+    *about.routes,
+    *_own,
+    *stores.routes,
+    *appending.routes,
+    *reading.routes,
+    *following.routes,
+    *streams.routes,
+]
+
+
+@cache
+def document() -> dict[str, Any]:
+    """Return the OpenAPI document. Callers must not change it."""
+    return document_of(ROUTES)

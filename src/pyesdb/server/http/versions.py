@@ -1,0 +1,83 @@
+"""Expected versions: the field `expected`, and the ETag of a stream as a precondition."""
+
+from collections.abc import Generator
+from contextlib import contextmanager
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+
+from pyesdb.model import queries as q
+from pyesdb.model.errors import (
+    HistoryChanged,
+    RequestError,
+    StreamDeleted,
+    StreamNotFound,
+    WrongExpectedVersion,
+)
+from pyesdb.model.states import ExpectedVersion, StreamState
+from pyesdb.server.http.fields import Expected, Keyed, doc
+from pyesdb.server.http.problems import with_status
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routing import Failure
+
+ETAG = {"ETag": "The version of the stream, for `If-Match`. A missing stream has none."}
+_FAILED = WrongExpectedVersion, StreamDeleted, StreamNotFound
+PRECONDITION_ERRORS: list[Failure] = [(kind, 412) for kind in (*_FAILED, HistoryChanged)]
+
+
+class Conditional(Keyed, kw_only=True):
+    """The headers of a write that depends on the version of a stream."""
+
+    if_match: Annotated[
+        # A proxy that compresses a response makes its ETag weak.
+        Annotated[str, Meta(pattern=r'^(\*|(W/)?"[0-9]{1,19}\.[0-9]{1,18}")$')] | None,
+        doc("The stream must have this ETag. `*`: it must exist."),
+    ] = msgspec.field(default=None, name="If-Match")
+    if_none_match: Annotated[Literal["*"] | None, doc("The stream must not exist.")] = (
+        msgspec.field(default=None, name="If-None-Match")
+    )
+
+    async def expected(self, request: Request, given: Expected | None) -> ExpectedVersion:
+        """Return the version that the headers or the field `expected` demand."""
+        if [given, self.if_match, self.if_none_match].count(None) < 2:
+            raise RequestError(
+                "Send only one of `expected`, If-Match and If-None-Match. Nothing was stored."
+            )
+        if self.if_none_match is not None:
+            return StreamState.NO_STREAM
+        if self.if_match is None:
+            return expected_of(given)
+        if self.if_match == "*":
+            return StreamState.EXISTS
+        incarnation, version = map(int, self.if_match.split('"')[1].split("."))
+        if incarnation != await request.incarnation():
+            # This raises StoreRemoved if only the cached store is outdated. Any writer may ask it.
+            await request.ask(q.CommandOutcome(bytes(16)))
+            error = HistoryChanged(
+                f"The ETag belongs to another history of store {request.store_id!r}. Nothing was "
+                "stored. Read the stream again."
+            )
+            raise with_status(error, 412)
+        return version
+
+    @contextmanager
+    def failing_with_412(self) -> Generator[None]:
+        """Give a conflict the status 412 if a header has caused it."""
+        try:
+            yield
+        except _FAILED as error:
+            if self.if_match or self.if_none_match:
+                with_status(error, 412)
+            raise
+
+
+def expected_of(given: Expected | None) -> ExpectedVersion:
+    """Convert the field `expected`."""
+    return given if isinstance(given, int) else StreamState(given or "any")
+
+
+async def set_etag(request: Request, version: object) -> None:
+    """Add the ETag of a stream to the answer, if the stream has a version."""
+    if isinstance(version, int):
+        request.answer_headers["etag"] = f'"{await request.incarnation()}.{version}"'

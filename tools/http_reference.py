@@ -1,0 +1,132 @@
+"""Makes the OpenAPI file and the reference page of the HTTP API, for `generated.py`."""
+
+import json
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from pyesdb.server.http import openapi
+from pyesdb.server.http.routing import Failure, Route
+from pyesdb.server.http.table import ROUTES, document
+
+Json = dict[str, Any]
+_COMMON = {
+    "timeout": "Every route takes it.",
+    "consistency": "Routes that read a store take it.",
+    "at_least": "Routes that read a store take it.",
+}
+
+
+def openapi_file() -> str:
+    """docs/reference/openapi.json."""
+    return json.dumps(document(), indent=1) + "\n"
+
+
+def _type(schema: Json) -> str:
+    if "$ref" in schema:
+        name = schema["$ref"].rpartition("/")[2]
+        return f"[{name}](#http-{name.lower()})"
+    if "anyOf" in schema:
+        return " or ".join(dict.fromkeys(map(_type, schema["anyOf"])))
+    if "enum" in schema:
+        return " or ".join(f"`{value}`" for value in schema["enum"])
+    kind = schema.get("format") or schema.get("contentEncoding") or schema.get("type", "any JSON")
+    if kind == "array" and "items" in schema:
+        return f"list of {_type(schema['items'])}"
+    if isinstance(schema.get("additionalProperties"), dict):
+        return f"map to {_type(schema['additionalProperties'])}"
+    return " or ".join(kind) if isinstance(kind, list) else kind
+
+
+def _row(name: str, schema: Json, text: str, *notes: str) -> str:
+    about = " ".join(text.split()).replace("|", "\\|")
+    return f"| `{name}` | {', '.join([_type(schema), *notes])} | {about} |"
+
+
+def _parameter(found: Json, more: str = "") -> str:
+    schema = found["schema"]
+    notes = ["header"] * (found["in"] == "header") + ["required"] * found["required"]
+    if "default" in schema:
+        notes.append(f"default `{json.dumps(schema['default']).strip(chr(34))}`")
+    return _row(found["name"], schema, f"{found.get('description', '')} {more}", *notes)
+
+
+def _table(heading: str, rows: list[str]) -> list[str]:
+    return [f"| {heading} | type | meaning |", "|---|---|---|", *rows, ""] if rows else []
+
+
+def _content(content: Json) -> str:
+    parts = []
+    for media_type, found in content.items():
+        schemas = found.get("x-item-schemas") or ([found["schema"]] if found else [])
+        kinds = ", ".join(map(_type, schemas)) or "bytes"
+        parts.append(kinds if media_type == "application/json" else f"{kinds} as `{media_type}`")
+    return "; ".join(parts)
+
+
+def _errors(failures: Sequence[Failure]) -> str:
+    return "; ".join(
+        f"{status} "
+        + ", ".join(f"[{kind.code}](errors.md#{kind.__name__.lower()})" for kind in kinds)
+        for status, kinds in openapi.by_status(failures).items()
+    )
+
+
+def _route(route: Route, operation: Json) -> Iterator[str]:
+    yield from [f"### {route.method} {route.path}", ""]
+    yield from [f"{route.summary} {route.description}".strip(), "", f"- Right: {route.right}."]
+    if body := operation.get("requestBody"):
+        yield f"- Body{'' if body['required'] else ', optional'}: {_content(body['content'])}."
+    answer = operation["responses"][str(route.statuses[0])]
+    parts = [" or ".join(map(str, route.statuses)), _content(answer.get("content", {}))]
+    parts += [f"header `{name}`" for name in route.answer_headers]
+    yield f"- Answer: {'; '.join(filter(None, parts))}."
+    if route.errors:
+        yield f"- Errors: {_errors(route.errors)}."
+    yield ""
+    own = [p for p in operation["parameters"] if p["in"] != "path" and p["name"] not in _COMMON]
+    yield from _table("parameter", list(map(_parameter, own)))
+
+
+def _schema(name: str, schema: Json) -> Iterator[str]:
+    yield from [f"(http-{name.lower()})=", f"### {name}", ""]
+    yield from [" ".join(schema.get("description", "").split()), ""]
+    if "enum" in schema:
+        yield from [f"{_type(schema)}.", ""]
+    rows = [
+        _row(field, each, each.get("description", ""), *["optional"] * (field not in required))
+        for required in [schema.get("required", ())]
+        for field, each in schema.get("properties", {}).items()
+    ]
+    yield from _table("field", rows)
+
+
+def page() -> str:
+    """docs/reference/http.md."""
+    found = document()
+    operations = [(route, found["paths"][route.path][route.method.lower()]) for route in ROUTES]
+    reading = found["paths"]["/stores/{store}/events"]["get"]["parameters"]
+    common = [_parameter(p, _COMMON[p["name"]]) for p in reading if p["name"] in _COMMON]
+    lines = [
+        "# HTTP API",
+        "",
+        "All paths are below `/api/v1`. [Use the HTTP API](../howto/http.md) has examples. The",
+        "server publishes this reference as an OpenAPI 3.1 document at `/api/v1/openapi.json`.",
+        "",
+        *_table("parameter", common),
+        "Errors are [problem documents](#http-problem). A route lists only its own errors:",
+        "",
+        f"- Every route: {_errors(openapi.EVERYWHERE)}.",
+        f"- Routes of a store: {_errors(openapi.OF_STORES)}.",
+        f"- Routes that write: {_errors(openapi.OF_WRITES)}.",
+        f"- Routes with a body: {_errors(openapi.OF_BODIES)}.",
+        "",
+    ]
+    for section in (tag["name"] for tag in found["tags"]):
+        lines += [f"## {section}", ""]
+        for route, operation in operations:
+            if route.section == section:
+                lines += _route(route, operation)
+    lines += ["## Objects", ""]
+    for name, schema in found["components"]["schemas"].items():
+        lines += _schema(name, schema)
+    return "\n".join([*lines, "Generated from the route table by `tools/generated.py`."]) + "\n"
