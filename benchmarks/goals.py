@@ -9,6 +9,7 @@ from benchmarks import (
     failover,
     following,
     growth,
+    http_api,
     many_stores,
     reads,
     recovery,
@@ -179,6 +180,9 @@ GOALS = [
     Goal("consume", "following", following.CONSUME, "pyesdb", None, 30_000),
     Goal("consume-umadb", "following", following.CONSUME, "pyesdb", "umadb", 1.0),
     *_served(),
+    # the ratio of the times, so at most 2.5 times the CPU time
+    Goal("http-append", "http_api", http_api.APPEND, http_api.NATIVE, http_api.HTTP, 0.4),
+    Goal("http-memory", "http_api", http_api.ADDED, http_api.HTTP, None, 10, at_most=True),
     *_replicated(),
     Goal("many-create", "many_stores", many_stores.CREATE, "pyesdb", None, 500, beside="fdatasync"),
     Goal("many-start", "many_stores", many_stores.START, "pyesdb", None, 5_000, at_most=True),

@@ -3,26 +3,30 @@
     .venv/bin/python -m benchmarks.neighbours [ROUNDS] [SECONDS]
 
 The server has 50 stores in use, each with a token and a connection of its own. A quiet tenant
-appends single events with pauses, and 48 others append and read once a second. In every other phase
-a noisy one appends batches of 100 events from 32 tasks. The quiet tenant, the noisy one and the
-others are three processes.
+appends single events with pauses, and 48 others append and read once a second. Each round has three
+phases: without a noisy tenant; with one that appends batches of 100 events from 32 tasks; and with
+one that has 32 HTTP connections, half of which append such batches while half read 1,000 events.
+The quiet tenant, the noisy one and the others are three processes.
 
-Prints the quiet tenant's median and 99th percentile, and how many times as long they are with the
+Prints the quiet tenant's median and 99th percentile, and how many times as long they are with each
 noisy one. Exits with 1 if the 99th percentile is more than three times as long.
 """
 
 import asyncio
 import json
+import os
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Generator
+from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
 
 import pyesdb
+from benchmarks.http_client import HttpClient
 from benchmarks.served import serving
 from pyesdb import NewEvent, operations
 
@@ -50,6 +54,29 @@ async def make_noise(url: str) -> None:
                 print(count, flush=True)
 
         await asyncio.gather(report(), *(append(f"s{n}") for n in range(TASKS)))
+
+
+def make_http_noise(url: str) -> None:
+    """Append batches and read pages over HTTP, until this process is ended or a request fails."""
+    events: list[dict[str, object]] = [
+        {"type": "Read", "data": {"n": n, "pad": "x" * 200}} for n in range(BATCH)
+    ]
+
+    def call(number: int) -> None:
+        connection = HttpClient(url, "noisy")
+        while True:
+            if number % 2:
+                connection.read(1000)
+            else:
+                connection.append(f"s{number}", events)
+
+    pool = ThreadPoolExecutor(TASKS)
+    calls = [pool.submit(call, number) for number in range(TASKS)]
+    time.sleep(1)
+    print("started", flush=True)
+    for failed in wait(calls, return_when=FIRST_COMPLETED).done:
+        print(failed.exception(), file=sys.stderr, flush=True)
+    os._exit(1)  # the other threads never end
 
 
 async def use_others(urls: list[str]) -> None:
@@ -96,7 +123,7 @@ def client(role: str, *urls: str) -> Generator[subprocess.Popen[str]]:
 
 
 def main(rounds: int = 10, seconds: float = 2) -> int:
-    """Alternate both phases, and print the medians of all rounds. Returns the exit code."""
+    """Alternate the phases, and print the medians of all rounds. Returns the exit code."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         url = stack.enter_context(serving(folder))
@@ -124,22 +151,24 @@ def main(rounds: int = 10, seconds: float = 2) -> int:
         phase()
         at_first = events()
         alone: list[list[float]] = []
-        beside: list[list[float]] = []
+        beside: dict[str, list[list[float]]] = {"native": [], "http": []}
         for _ in range(rounds):
             alone.append(phase())
-            with client("noisy", at["noisy"]) as noisy:
-                assert noisy.stdout is not None
-                noisy.stdout.readline()  # it appends
-                beside.append(phase())
-                assert noisy.poll() is None, "the noisy tenant has failed"
+            for role, found in beside.items():
+                with client(role, at["noisy"]) as noisy:
+                    assert noisy.stdout is not None
+                    noisy.stdout.readline()  # it appends
+                    found.append(phase())
+                    assert noisy.poll() is None, "the noisy tenant has failed"
         assert background.poll() is None, "the other tenants have failed"
         used = sum(count > at_first[name] for name, count in events().items())
-    return report(alone, beside, used)
+    return max(report(role, alone, found, used) for role, found in beside.items())
 
 
-def report(alone: list[list[float]], beside: list[list[float]], used: int) -> int:
+def report(role: str, alone: list[list[float]], beside: list[list[float]], used: int) -> int:
     """Print the figures and the verdict. `used`: how many stores got events meanwhile."""
     ratio = 0.0
+    print(f"== beside a noisy tenant: {role}")
     for number, name in enumerate(("median", "99th percentile")):
         before, after = (median(found[number] for found in each) for each in (alone, beside))
         ratio = after / before
@@ -154,7 +183,9 @@ def report(alone: list[list[float]], beside: list[list[float]], used: int) -> in
 
 if __name__ == "__main__":
     match sys.argv[1:]:
-        case ["noisy", url]:
+        case ["http", url]:
+            make_http_noise(url)
+        case ["native", url]:
             asyncio.run(make_noise(url))
         case ["quiet", url]:
             append_quietly(url)

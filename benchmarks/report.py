@@ -29,6 +29,8 @@ LABELS = {
     "umadb threads": "UmaDB, threads",
     "eventsourcing pg threads": "eventsourcing, PostgreSQL, threads",
     "message-db threads": "message-db, threads",
+    "pyesdb native": "PyESDB, Python client",
+    "pyesdb http": "PyESDB, HTTP",
     "pyesdb one": "PyESDB, one store",
     "pyesdb 10k": "PyESDB, 10k events",
     "pyesdb tagged": "PyESDB, 3 tags",

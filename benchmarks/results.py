@@ -20,6 +20,7 @@ ROWS = (
     "conditions",
     "following",
     "server",
+    "http_api",
     "cluster",
     "many_stores",
     "growth",

@@ -17,6 +17,13 @@ _SERVE = "import sys, pyesdb.cli; sys.exit(pyesdb.cli.main())"
 @contextmanager
 def serving(folder: Path) -> Iterator[str]:
     """Start a server with the defaults on a free local port; the address. It is stopped after."""
+    with server_process(folder) as (url, _):
+        yield url
+
+
+@contextmanager
+def server_process(folder: Path) -> Iterator[tuple[str, int]]:
+    """As serving; the address and the process id."""
     data = str(folder / "data")
     child = subprocess.Popen(
         [sys.executable, "-c", _SERVE, "serve", "--data", data, "--port", "0", "--json"],
@@ -28,7 +35,7 @@ def serving(folder: Path) -> Iterator[str]:
         line = child.stdout.readline()
         if not line:
             raise Missing(f"`pyesdb serve` ended with {child.wait()}")
-        yield json.loads(line)["url"]
+        yield json.loads(line)["url"], child.pid
     finally:
         child.terminate()
         try:
