@@ -12,6 +12,11 @@ from markupsafe import Markup
 from pyesdb.server.console.formats import shown
 
 LANE_PX = 22
+STEPS_MIN = 8
+"""A curve keeps this many steps, however young the server is."""
+YOUNG_MINUTES = 15
+"""Until a server is this old, its curves use the finest steps by default."""
+_OUTLIERS_MAX, _OUTLIER_FACTOR = 2, 8
 
 
 class Column(NamedTuple):
@@ -32,6 +37,12 @@ class Dot(NamedTuple):
     title: str
     url: str
     is_opened: bool
+
+
+def known_steps(values: Sequence[float | None]) -> int:
+    """Return how many steps at the end of a curve cover the time since the server started."""
+    gap = next((index for index, value in enumerate(values) if value is not None), len(values))
+    return max(STEPS_MIN, len(values) - gap)
 
 
 def sparkline(
@@ -74,8 +85,13 @@ def sparkline(
 
 
 def columns(bars: Sequence[Column], description: str) -> Markup:
-    """Draw columns with a scale. The last column is highlighted as the present."""
-    top = _round_up(max([bar.value for bar in bars], default=0))
+    """Draw columns with a scale. The last column is highlighted as the present.
+
+    An import would flatten all other columns, so an outlier is cut off and labelled with its value.
+    """
+    values = sorted([bar.value for bar in bars if bar.value], reverse=True) or [0]
+    usual = values[min(_OUTLIERS_MAX, len(values) - 1)]
+    top = _round_up(max(value for value in values if value <= _OUTLIER_FACTOR * max(usual, 10)))
     width = 95 / max(1, len(bars))
     shapes = [
         f'<line class="rule" x1="5%" x2="100%" y1="{y}" y2="{y}"/>'
@@ -86,13 +102,20 @@ def columns(bars: Sequence[Column], description: str) -> Markup:
     for index, bar in enumerate(bars):
         x = 5 + index * width
         if bar.value:
-            height = max(2.0, 62 * bar.value / top)
+            height = max(2.0, 62 * min(1, bar.value / top))
             now = " now" if index == len(bars) - 1 else ""
             shape = (
                 f'<rect class="target" x="{x - width / 8:.2f}%" width="{width:.2f}%" height="68"/>'
                 f'<rect class="column{now}" x="{x:.2f}%" y="{68 - height:.1f}" '
                 f'width="{width * 0.75:.2f}%" height="{height:.1f}" rx="1.5"/>'
             )
+            if bar.value > top:
+                shape += (
+                    f'<rect class="break" x="{x:.2f}%" y="14" width="{width:.2f}%" height="3"/>'
+                )
+            if bar.value > top and bar.value == values[0]:
+                side, anchor = (x + width, "start") if x < 50 else (x - width / 4, "end")
+                shape += f'<text x="{side:.2f}%" y="19" text-anchor="{anchor}">{bar.value:,}</text>'
             shapes.append(_link(shape, bar.title, bar.url))
         if bar.label and x < 97:
             labels += 1

@@ -67,6 +67,12 @@ def duration(length: float | timedelta, units: int = 1) -> str:
     return " ".join(parts) or "0 s"
 
 
+def period(seconds: int) -> str:
+    """Format a period for the words "the last ...": "hour", "24 hours", "5 min"."""
+    words = {3_600: "hour", 86_400: "24 hours", 30 * 86_400: "30 days"}
+    return words.get(seconds) or duration(round(seconds / 60) * 60)
+
+
 def now() -> datetime:
     """Return the server's time."""
     return to_datetime(clock.now_us())

@@ -61,8 +61,11 @@ def remember_store(visit: Visit, *, exists: bool = True) -> None:
 
 async def store_view(visit: Visit, template: str, /, **values: object) -> View:
     """Return the view of a template that extends `store.html`, with the store's heading."""
-    info, stats = await asyncio.gather(
-        visit.handle.administer(a.DescribeStore(visit.store_id)), attempt(visit.store.stats())
+    info, stats, listed = await asyncio.gather(
+        visit.handle.administer(a.DescribeStore(visit.store_id)),
+        attempt(visit.store.stats()),
+        attempt(visit.handle.administer(m.ListStoreRows(store_id=visit.store_id))),
     )
+    rows = [] if isinstance(listed, PyesdbError) else listed.stores
     remember_store(visit)
-    return View(template, info=info, stats=stats, **values)
+    return View(template, info=info, stats=stats, on_disk=rows and rows[0].file_bytes, **values)

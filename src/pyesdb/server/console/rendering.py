@@ -48,7 +48,8 @@ def environment() -> jinja2.Environment:
     )
     filters = (
         formats.bdi, formats.verbatim, formats.sentence, formats.number, formats.size,
-        formats.duration, formats.ago, formats.age_s, formats.colour, wording.counted,
+        formats.duration, formats.ago, formats.age_s, formats.colour, formats.period,
+        wording.counted,
     )  # fmt: skip
     tables: Any = found
     tables.filters |= {function.__name__: function for function in filters}

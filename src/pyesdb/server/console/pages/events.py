@@ -12,7 +12,7 @@ from pyesdb.model import monitoring as m
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.wording import counted
-from pyesdb.server.console import filter_line, formats, panel, snippets
+from pyesdb.server.console import charts, filter_line, formats, panel, snippets
 from pyesdb.server.console.charts import Column
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import View, page
@@ -25,16 +25,16 @@ _US = 1_000_000
 class Period(NamedTuple):
     """The columns of a chart. Every `labelled`-th column has a label."""
 
-    words: str
     columns: int
     step_s: int
     labelled: int
 
 
 PERIODS = {
-    "1h": Period("hour", 60, 60, 10),
-    "24h": Period("24 hours", 96, 900, 16),
-    "30d": Period("30 days", 60, 43_200, 10),
+    "15m": Period(60, 15, 12),
+    "1h": Period(60, 60, 10),
+    "24h": Period(96, 900, 16),
+    "30d": Period(60, 43_200, 10),
 }
 
 
@@ -42,6 +42,7 @@ class Histogram(NamedTuple):
     """The events of a period. `rate` counts its last minute. `end` is None for the present."""
 
     period: str
+    length_s: int
     columns: list[Column]
     total: int
     rate: int
@@ -56,27 +57,39 @@ async def events(visit: Visit) -> View:
         attempt(_histogram(visit)),
         attempt(visit.ask(b.EventTypes(limit=b.ROWS_MAX))),
         attempt(visit.ask(b.SubscriptionStates(limit=100))),
-        attempt(
-            visit.handle.administer(m.ListSubscriptionRows(store_id=visit.store_id, period="1h"))
-        ),
+        attempt(_sampled(visit)),
     )
     positions = [] if isinstance(found, PyesdbError) else [e.position for e in found.events]
-    sampled = [] if isinstance(curves, PyesdbError) else curves.subscriptions
+    sampled, steps = ([], 0) if isinstance(curves, PyesdbError) else curves
     return await store_view(
         visit,
         "events.html",
         found=found,
         histogram=histogram,
-        periods=PERIODS,
         types=types,
         types_shown=b.ROWS_MAX if visit.text("types") == "all" else TYPES_SHOWN,
         subscriptions=subscriptions,
         subscriptions_shown=SUBSCRIPTIONS_SHOWN,
         sampled={row.name: row for row in sampled},
+        steps=steps,
         parked=await panel.parked_among(visit, positions),
         panel=await panel.opened(visit, positions),
         first_steps=snippets.first_event(visit),
     )
+
+
+async def _sampled(visit: Visit) -> tuple[list[m.SubscriptionListRow], int]:
+    """Return the subscriptions with their curves, and how many steps of a curve to show."""
+    rows: list[m.SubscriptionListRow] = []
+    steps = 0
+    for period in ("1h", "15m"):
+        wanted = m.ListSubscriptionRows(store_id=visit.store_id, period=period)
+        rows = (await visit.handle.administer(wanted)).subscriptions
+        curves = [row.lag_curve.values for row in rows if row.lag_curve]
+        steps = max(map(charts.known_steps, curves), default=0)
+        if not 0 < steps <= charts.YOUNG_MINUTES:
+            break
+    return rows, steps
 
 
 async def _search(visit: Visit) -> b.PreviewPage:
@@ -93,16 +106,12 @@ async def _search(visit: Visit) -> b.PreviewPage:
 
 
 async def _histogram(visit: Visit) -> Histogram:
-    """Without a chosen period, use the shortest period that has events."""
     as_of = visit.position_or_time("as_of")
     now = formats.now()
     end = as_of if isinstance(as_of, datetime) and to_datetime(0) < as_of < now else None
-    name = visit.choice("period", *PERIODS)
-    if not visit.text("period"):
-        lengths = [0, *[period.columns * period.step_s * _US for period in PERIODS.values()]]
-        times = tuple(to_us(end or now) - length for length in lengths)
-        head, *starts = await visit.ask(b.PositionsAt(times))
-        name = next((key for key, start in zip(PERIODS, starts, strict=True) if start < head), name)
+    name = (
+        visit.choice("period", *PERIODS) if visit.text("period") else await _fit(visit, end or now)
+    )
     period, last = PERIODS[name], to_us(end or now)
     step = period.step_s * _US
     offset = (formats.in_zone(end or now, visit.zone).utcoffset() or timedelta()).total_seconds()
@@ -117,10 +126,20 @@ async def _histogram(visit: Visit) -> Histogram:
         day = f"{start.day} {start:%b}"
         is_labelled = (edge + local_us) // step % period.labelled == 0
         label = (day if name == "30d" else f"{start:%H:%M}") if is_labelled else ""
-        title = f"{day} {start:%H:%M}: {counted(after - before, 'event')}"
+        title = f"{day} {start:%H:%M:%S}: {counted(after - before, 'event')}"
         url = visit.here(as_of=after, period=name, before=None, event=None, top=None)
         columns.append(Column(after - before, title, url, label))
-    return Histogram(name, columns, positions[-1] - positions[0], positions[-1] - minute_ago, end)
+    total, rate = positions[-1] - positions[0], positions[-1] - minute_ago
+    return Histogram(name, period.columns * period.step_s, columns, total, rate, end)
+
+
+async def _fit(visit: Visit, end: datetime) -> str:
+    """Choose a period: 15 minutes if that has all events, else the shortest that has any."""
+    lengths = [0, *[period.columns * period.step_s * _US for period in PERIODS.values()]]
+    times = tuple(to_us(end) - length for length in lengths)
+    head, quarter, *starts = await visit.ask(b.PositionsAt(times))
+    longer = zip(list(PERIODS)[1:], starts, strict=True)
+    return next((name for name, start in longer if start < head), "1h") if quarter else "15m"
 
 
 @page("/stores/{store}/code")

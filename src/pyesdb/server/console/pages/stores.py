@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, get_args
@@ -10,7 +9,7 @@ from typing import Any, get_args
 from pyesdb.config import text
 from pyesdb.model import monitoring as m
 from pyesdb.model.errors import PyesdbError
-from pyesdb.server.console import formats
+from pyesdb.server.console import charts, formats
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
@@ -22,6 +21,11 @@ _ASCENDING = ("id", "status")
 async def stores(visit: Visit) -> View:
     """Show the totals, what needs attention, and one page of stores."""
     period: Any = visit.choice("period", "1h", "15m", "24h")
+    totals = await visit.handle.administer(m.SumUpStores(period))
+    if not visit.text("period") and _steps(totals) <= charts.YOUNG_MINUTES:
+        period, totals = "15m", await visit.handle.administer(m.SumUpStores("15m"))
+    # Without a chosen period, the curves of a young server leave out the time before its start.
+    steps = 0 if visit.text("period") else _steps(totals)
     show: Any = visit.choice("show", "all", "attention", "active", "idle")
     sort: Any = visit.choice("sort", *dict.fromkeys(("events", *get_args(m.StoreOrder))))
     is_reversed = visit.choice("order", "usual", "reversed") == "reversed"
@@ -35,9 +39,7 @@ async def stores(visit: Visit) -> View:
         limit=PAGE_ROWS,
         period=period,
     )
-    totals, listed = await asyncio.gather(
-        visit.handle.administer(m.SumUpStores(period)), attempt(visit.handle.administer(wanted))
-    )
+    listed = await attempt(visit.handle.administer(wanted))
     rows = [] if isinstance(listed, PyesdbError) else listed.stores
     rates = [value or 0 for row in rows if row.rates for value in row.rates.values]
 
@@ -48,7 +50,7 @@ async def stores(visit: Visit) -> View:
             if value is not None
             else ""
             for index, value in enumerate(curve.values)
-        ]
+        ][-steps:]
 
     return View(
         "stores.html",
@@ -56,9 +58,14 @@ async def stores(visit: Visit) -> View:
         listed=listed,
         wanted=wanted,
         top_rate=max(rates, default=0),
+        steps=steps,
         titles=titles,
         formats=formats,
     )
+
+
+def _steps(totals: m.Totals) -> int:
+    return charts.known_steps(totals.curves.events.values if totals.curves else [])
 
 
 @action("/new-store", needs="manage")
