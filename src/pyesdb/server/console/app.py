@@ -73,7 +73,7 @@ class Console:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
-        handler: Handler = _not_found
+        handler: Handler = self._no_route
         for route, run in self._routes:
             match, parameters = route.matches(scope)
             if match is Match.FULL:
@@ -85,14 +85,22 @@ class Console:
             if request.method == "POST":
                 forms.check_origin(visit)
             response = await handler(visit)
-        except e.Unauthenticated:
-            response = login.ask_to_log_in(visit)
+        except e.Unauthenticated as error:
+            if visit.options.authenticate is None:
+                response = login.ask_to_log_in(visit)
+            else:  # the application around this server has its own login
+                response = await _error_page(visit, error)
         except e.PyesdbError as error:
             response = await _error_page(visit, error)
         for name, value in _HEADERS.items():
             response.headers.setdefault(name, value)
         visit.cookies.write(response)
         await response(scope, receive, send)
+
+    async def _no_route(self, visit: Visit) -> Response:
+        if visit.cookies.get("session"):  # so that the error page has the navigation
+            await login.authenticate(self._handles, visit)
+        raise e.NotFound("The console has no such page. Check the address.")
 
     async def _page(self, page: Page, visit: Visit) -> Response:
         await login.authenticate(self._handles, visit)
@@ -182,16 +190,12 @@ async def _error_page(visit: Visit, error: e.PyesdbError) -> Response:
     return await render(visit, view, _status(error), frame=None)
 
 
-async def _not_found(visit: Visit) -> Response:
-    raise e.NotFound("The console has no such page. Check the address.")
-
-
 async def _static_file(visit: Visit) -> Response:
     digest, contents = static_files()
     wanted = visit.request.path_params
     media_type = _MEDIA_TYPES.get(wanted["name"].rpartition(".")[2])
     if wanted["name"] not in contents or media_type is None:
-        return await _not_found(visit)
+        raise e.NotFound("The console has no such file. Reload the page.")
     # During an upgrade, another node's page may ask for its version, which must not be cached.
     lifetime = f"max-age={YEAR_S}, immutable" if wanted["digest"] == digest else "no-store"
     return Response(contents[wanted["name"]], 200, {"cache-control": lifetime}, media_type)

@@ -69,5 +69,7 @@ async def opened(visit: Visit, listed: Sequence[int]) -> Panel | PyesdbError | N
 
 async def parked_among(visit: Visit, positions: Sequence[int]) -> set[int]:
     """Return the positions of the events that a subscription has parked."""
-    found = await visit.ask(b.DeliveriesOf(tuple(positions))) if positions else []
+    found = await attempt(visit.ask(b.DeliveriesOf(tuple(positions)))) if positions else []
+    if isinstance(found, PyesdbError):  # the list is useful without the marks
+        return set()
     return {delivery.position for delivery in found if delivery.state == "parked"}

@@ -75,7 +75,7 @@ def read(visit: Visit) -> dict[str, str]:
         "as_of": visit.position_or_time("as_of"),
         "limit": PAGE_ROWS,
     }
-    if stream and (terms or given["before"] is not None):  # only `read_all` can do this
+    if stream and terms:  # only `read_all` takes a selector
         terms, stream = [filter_line.Term("stream", stream), *terms], ""
     given.pop("before" if stream else "to")
     bounds = {name: value for name, value in given.items() if value is not None}
@@ -88,7 +88,7 @@ def read(visit: Visit) -> dict[str, str]:
     if options is not None:
         words = [f"--{n.replace('_', '-')}={shlex.quote(v)}" for n, v in [*options, *spelled]]
         source = "--all" if not stream else shlex.quote(stream)
-        command = _command(visit, " ".join(["read", source, "--backwards", *words]))
+        command = _command(visit, _NEXT_LINE.join([f"read {source} --backwards", *words]))
         if stream.startswith("-"):
             command = command.replace(f"read {source}", "read", 1) + f" -- {source}"
         found["Command line"] = command

@@ -74,6 +74,9 @@ async def stream(visit: Visit) -> View:
     positions = [entry.event.position for entry in entries]
     following = None if isinstance(found, PyesdbError) else found.next
     ends = [when(e) for p in (oldest, newest) if not isinstance(p, PyesdbError) for e in p.events]
+    bound: dict[str, object] = {"to": last}
+    if positions and not is_newest:  # a read with a filter can end only at a position
+        bound = {"before": positions[0] + 1} if line else {"to": events[0].version}
     return View(
         "stream.html",
         store=store,
@@ -85,9 +88,7 @@ async def stream(visit: Visit) -> View:
         lanes=_lanes(entries, visit.number("event"), visit.zone) if len(entries) > 1 else None,
         span=_span(sorted(ends), visit.zone),
         clock=clock,
-        code=visit.url(
-            "/stores/{store}/code", name=name, q=line, to=last, before=visit.text("before")
-        ),
+        code=visit.url("/stores/{store}/code", name=name, q=line, **bound),
         parked=await panel.parked_among(visit, positions),
         panel=await panel.opened(visit, positions),
     )

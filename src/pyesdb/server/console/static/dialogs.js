@@ -44,13 +44,9 @@ dialog.addEventListener("submit", async (event) => {
   try {
     const body = fieldsOf(form, event.submitter);
     const { page, response } = await fetchPage(actionOf(form), { method: "POST", body });
-    const sheet = one(".app .sheet", page);
+    const sheet = !response.redirected && one(".sheet", page);
     if (sheet) {
       open(sheet);
-      return;
-    }
-    if (!one(".app", page) && !response.redirected) {
-      location.reload(); // the session has ended
       return;
     }
     dialog.close();

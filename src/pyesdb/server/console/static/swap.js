@@ -2,6 +2,8 @@
 
 import { actionOf, addressOf, all, around, fetchPage, fieldsOf, isPlain, one, patch } from "./dom.js";
 
+const OPENED_ROW = "[data-row][aria-current] a, a[data-row][aria-current]";
+
 let loading = new AbortController();
 let shownAddress = location.pathname + location.search;
 
@@ -67,11 +69,12 @@ document.addEventListener("click", async (event) => {
   const link = around(event, "a[href]:not([data-dialog], [download], [href^='#'])");
   if (!link || !isPlain(event) || addressOf(link).pathname !== location.pathname) return;
   event.preventDefault();
-  const opened = one("[data-row][aria-current] a, a[data-row][aria-current]");
+  const opened = one(OPENED_ROW);
   const isPaging = link.closest(".pager") !== null;
   await visit(addressOf(link));
   if (isPaging) scrollToTop();
-  if (!link.isConnected) (one("[data-row][aria-current] a, a[data-row][aria-current]") ?? opened)?.focus();
+  if (!link.isConnected) (one(OPENED_ROW) ?? opened)?.focus();
+  else if (link.closest(".event header, .chart")) one(OPENED_ROW)?.scrollIntoView({ block: "nearest" });
 });
 
 document.addEventListener("submit", (event) => {
@@ -89,3 +92,5 @@ addEventListener("popstate", () => {
 });
 
 loadLateParts();
+const row = one(OPENED_ROW);
+if (row && row.getBoundingClientRect().bottom > innerHeight) row.scrollIntoView({ block: "center" });

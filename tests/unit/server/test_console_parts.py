@@ -1,0 +1,106 @@
+"""The parts of the console that need no server."""
+
+import html
+import json
+import re
+import time
+
+import pytest
+from starlette.requests import Request
+from starlette.responses import Response
+
+from pyesdb import InvalidSelector
+from pyesdb.server.access import login_link
+from pyesdb.server.console import charts, filter_line, payloads
+from pyesdb.server.console.cookies import Cookies, signing_key
+from pyesdb.telemetry import clock
+
+JSON = "application/json"
+
+
+def cookies(key: bytes, sent: str = "") -> Cookies:
+    headers = [(b"host", b"db:2115"), (b"cookie", sent.encode())]
+    return Cookies(Request({"type": "http", "scheme": "http", "headers": headers}), key)
+
+
+def signed(key: bytes, kind: str) -> str:
+    jar, response = cookies(key), Response()
+    jar.set(kind, ["value"], 60)
+    jar.write(response)
+    return response.headers["set-cookie"].partition(";")[0]
+
+
+def test_a_cookie_expires(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(clock, "source", lambda: 0)
+    sent = signed(b"key", "session")
+    assert cookies(b"key", sent).get("session") == ["value"]
+    monkeypatch.setattr(clock, "source", lambda: 61 * 10**9)
+    assert cookies(b"key", sent).get("session") == []
+
+
+def test_a_cookie_needs_its_key_and_its_kind() -> None:
+    sent = signed(signing_key("secret"), "recent")
+    assert cookies(signing_key("secret"), sent).get("recent") == ["value"]
+    assert cookies(signing_key("other"), sent).get("recent") == []
+    assert cookies(signing_key("secret"), sent.replace("recent", "session")).get("session") == []
+    assert signing_key(None) != signing_key(None)
+
+
+def test_a_login_link_works_once_and_expires(monkeypatch: pytest.MonkeyPatch) -> None:
+    link = login_link.LoginLink()
+    assert not link.redeem("")
+    code = link.issue("/").partition("=")[2]
+    assert [link.redeem(each) for each in ("guess", code, code)] == [False, True, False]
+    code, later = link.issue("/").partition("=")[2], time.monotonic() + 301
+    monkeypatch.setattr(login_link.time, "monotonic", lambda: later)
+    assert not link.redeem(code)
+
+
+@pytest.mark.parametrize("name", ["a", "a b", "a:b", "*", '"', "\\", 'x\\"y', "é\u00a0", "\u202e"])
+@pytest.mark.parametrize("kind", ["type", "stream", "tag"])
+def test_a_spelled_term_selects_exactly_its_name(kind: str, name: str) -> None:
+    assert filter_line.parse(filter_line.spelled(kind, name)) == [filter_line.Term(kind, name)]
+
+
+@pytest.mark.parametrize(
+    "line", ["type:", ":x", "data.:1", 'a"b', 'tag:"a"b', "tag:a*", "x " * 21, "x" * 2001, '""']
+)
+def test_a_bad_filter_line_is_refused(line: str) -> None:
+    with pytest.raises(InvalidSelector):
+        filter_line.selector(filter_line.parse(line))
+
+
+def test_a_preview_never_shows_a_part_of_a_value() -> None:
+    data = '{"a": -812, "b": "é,\\"}", "c": [1, {"d": 2}], "e": 1.10}'.encode()
+    whole = [("a", "-812"), ("b", 'é,"}'), ("c", '[1,{"d":2}]'), ("e", "1.10")]
+    assert payloads.fields(data, JSON, len(data)) == whole
+    for end in range(len(data)):
+        found = payloads.fields(data[:end], JSON, len(data))
+        assert found == whole[: len(found)]
+
+
+def test_formatted_json_is_indented_like_the_standard_library_does() -> None:
+    value = {"a": [], "b": [1, {}, {"c": None}], "<é>": 'x: "y", {z}'}
+    found = payloads.formatted(json.dumps(value).encode(), JSON).html
+    text = html.unescape(re.sub("</?span[^>]*>", "", str(found)))
+    assert text == json.dumps(value, indent=2, ensure_ascii=False)
+
+
+@pytest.mark.parametrize(
+    "data", [b"[" * 99_999, b'"' + b"\\" * 99_999, b"}]:,<b>", b"", b'{"\\ud800']
+)
+def test_odd_data_is_formatted_within_bounds(data: bytes) -> None:
+    found = payloads.formatted(data, JSON).html
+    assert len(found.encode()) < 40 * payloads.FORMATTED_BYTES_MAX
+    assert "<b>" not in found
+    assert len(payloads.fields(data[:512], JSON, len(data))) <= 1
+
+
+def test_a_gap_in_a_curve_is_not_drawn_as_zero() -> None:
+    lines = re.findall(r'class="line" points="([^"]+)"', charts.sparkline([0, 2, None, 1, 2]))
+    assert lines == ["0.0,29.0 25.0,1.0", "75.0,15.0 100.0,1.0"]
+
+
+def test_one_import_does_not_flatten_a_chart() -> None:
+    chart = charts.columns([charts.Column(value, "") for value in (9000, 10, 20, 15)], "")
+    assert re.findall(r"<text[^>]*>([^<]+)", chart) == ["20", "10", "9,000"]
