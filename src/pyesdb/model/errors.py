@@ -304,7 +304,7 @@ class Corrupt(Fault):
 
 
 class NewerFormat(Fault):
-    """The files were written by a newer pyesdb: upgrade this one."""
+    """The files, or a call to a server, come from a newer pyesdb: upgrade the older one."""
 
 
 class UnsafeFileSystem(Fault):

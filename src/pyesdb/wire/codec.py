@@ -7,6 +7,7 @@ Events make up most of the traffic, so they are rows without field names. The re
 all events of a store have in common (`Origin`).
 """
 
+import re
 from collections.abc import Callable
 from datetime import datetime
 from functools import cache
@@ -22,7 +23,7 @@ from pyesdb.model import administration as a
 from pyesdb.model import browsing, monitoring
 from pyesdb.model import queries as q
 from pyesdb.model.commands import Command
-from pyesdb.model.errors import PyesdbError, RequestError, error_for
+from pyesdb.model.errors import NewerFormat, PyesdbError, RequestError, error_for
 from pyesdb.model.events import Origin, RecordedEvent
 from pyesdb.model.names import SYSTEM, check_store_id, check_tags, check_template_name
 from pyesdb.model.outcomes import Outcome
@@ -331,8 +332,19 @@ def encode_fields(error: PyesdbError) -> dict[str, Any]:
     return found
 
 
+_UNKNOWN_CALL = re.compile(
+    r"(?:this is no|malformed) \w+: Invalid value '(\w+)' - at `\$\.(?:type|command)`"
+)
+"""How a server refuses a call that a later release has added. The wording has changed once."""
+
+
 def decode_error(code: str, message: str, fields: dict[str, Any]) -> PyesdbError:
     """Rebuild an error of another process, with the same class and fields."""
+    if code == RequestError.code and (unknown := _UNKNOWN_CALL.fullmatch(message)):
+        return NewerFormat(
+            f"The server, or the node that has the store, is too old for the call {unknown[1]}. "
+            "Nothing was changed. Upgrade pyesdb there."
+        )
     found: dict[str, Any] = {}
     for name, (kind, value) in fields.items():
         match kind:

@@ -12,6 +12,8 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 import pyesdb
+from pyesdb.model.browsing import Previews
+from pyesdb.model.monitoring import SumUpStores
 from pyesdb.operations import add_token
 from tests.support.cluster.ports import free_ports
 from tests.support.versions.fixtures import Process, Raised, Sources, Start
@@ -169,3 +171,13 @@ def test_no_metric_is_gone(server: Server, connect: Callable[[str], Process]) ->
         server.kill()
     assert len(metrics["latest"]) > 10
     assert metrics["latest"] <= metrics["today"]
+
+
+def test_a_released_server_refuses_a_new_query_or_request_clearly(server: Server) -> None:
+    server.start("latest")
+    with pyesdb.open(server.url()) as db:
+        with pytest.raises(pyesdb.NewerFormat, match=r"too old for the call Previews\. .* Upgrade"):
+            db.store()._ask(Previews())
+        with pytest.raises(pyesdb.NewerFormat, match="too old for the call SumUpStores"):
+            db._backend.administer(SumUpStores())
+        assert db.store().append("s", pyesdb.NewEvent("E")).version == 0

@@ -10,6 +10,7 @@ import pytest
 
 from pyesdb.model.versions import ANY
 from pyesdb.sqlite.statements import rows, statement, texts
+from pyesdb.store.reading.plan import StreamWalk, Walk
 from tests.support.machine.lab import Lab, event
 
 LARGE = {"event", "event_tag", "event_payload", "command", "stream", "tag", "pruned", "delivery"}
@@ -136,6 +137,12 @@ INDEXES = {
     "streams_listed": "sqlite_autoindex_stream_1",
     "streams_matching": "sqlite_autoindex_stream_1",
     "system_streams": "sqlite_autoindex_stream_1",
+    "count_of_type": "COVERING INDEX event_by_type (type=? AND rowid>? AND rowid<?)",
+    "streams_from": "sqlite_autoindex_stream_1 (name>? AND name<?)",
+    "snapshots_after": "sqlite_autoindex_snapshot_1 ((stream,source,version)>(?,?,?) AND stream<?)",
+    "parked_after": "delivery_parked (subscription=? AND position>?)",
+    "deliveries_at": "PRIMARY KEY (subscription=? AND position=?)",
+    "count_blocked": "delivery_behind (subscription=? AND stream=? AND state=? AND position>?)",
 }
 
 
@@ -187,6 +194,13 @@ ORDERED = [
     "streams_listed",
     "newest_snapshot",
     "stream_positions",
+    "ids_backwards",
+    "mentions",
+    "types_from",
+    "streams_from",
+    "snapshots_after",
+    "parked_after",
+    "last_parked_reason",
 ]
 
 
@@ -207,10 +221,10 @@ PICKS = {
 @pytest.mark.parametrize("order", ["ASC", "DESC"])
 @pytest.mark.parametrize("name", PICKS)
 def test_walks_of_a_selector_seek_and_come_in_order(planned: Any, name: str, order: str) -> None:
-    plan = planned(f"{statement(name)} ORDER BY d.position {order} LIMIT 10")
+    walk = StreamWalk if name == "pick_stream" else Walk
+    plan = planned(f"{statement(name)} ORDER BY d.{walk.order} {order} LIMIT 10")
     assert any(PICKS[name] in line for line in plan), plan
-    if name != "pick_stream":
-        assert not any("TEMP B-TREE" in line for line in plan), plan
+    assert not any("TEMP B-TREE" in line for line in plan), plan
 
 
 @pytest.mark.parametrize("name", [name for name in texts() if name.startswith("and_")])

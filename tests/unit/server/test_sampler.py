@@ -192,6 +192,7 @@ def test_a_sample_opens_only_changed_stores_and_closes_them(
     add(database, "a", 1)
     node = database._backend.node
     node.opened.close_idle(float("inf"))
+    node.opened.expire()
     before = set(node.opened.all())
     served.sample(0)
     monkeypatch.setattr(module, "REFRESH_MAX", 0)
@@ -200,13 +201,16 @@ def test_a_sample_opens_only_changed_stores_and_closes_them(
     assert served.ask(m.SumUpStores()).events == 1
     assert set(node.opened.all()) <= before
     monkeypatch.setattr(figures, "status_of", None)  # an idle store costs not even that
-    served.sample(60)
+    assert served.sample(60) == "idle"
 
 
 def test_sampling_takes_two_percent_of_a_core() -> None:
-    assert pause_s(0.001, is_watched=False, hurries=False) == 15
-    assert pause_s(0.001, is_watched=True, hurries=False) == 3
-    assert pause_s(1.0, is_watched=True, hurries=False) == 50
+    assert pause_s(0.001, "idle", is_watched=False) == 15
+    assert pause_s(0.001, "changed", is_watched=True) == 3
+    assert (
+        pause_s(1.0, "changed", is_watched=True) == pause_s(1.0, "backlog", is_watched=False) == 50
+    )
+    assert pause_s(1.0, "idle", is_watched=False) == 500
 
 
 def test_the_server_measures_its_calls(served: Server, clock: Any) -> None:

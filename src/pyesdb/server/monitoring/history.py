@@ -108,7 +108,7 @@ class History:
         """Combine series over a period. Each is given by its key and its last value."""
         step, steps = PERIODS[period]
         last = _step_of(self.now, step)
-        constants: list[float] = [0.0]
+        constants: list[float] = []
         changing: list[array[float]] = []
         since = max(since, self.began)
         for key, value in series:
@@ -120,8 +120,11 @@ class History:
             else:
                 rest = array("d", [value]) * (unchanged + 1)
                 changing.append(ring.values[period][unchanged:] + rest)
-        changing.append(array("d", [combine(constants)]) * (steps + 1))
-        values = [combine(column) for column in zip(*changing, strict=True)]
+        if constants or not changing:
+            changing.append(array("d", [combine(constants or [0.0])]) * (steps + 1))
+        values = list(
+            changing[0] if len(changing) == 1 else map(combine, zip(*changing, strict=True))
+        )
         return Trace((last - steps + 1) * step, step, values, since, self.now)
 
 
@@ -131,10 +134,8 @@ class Trace:
     def __init__(
         self, start: int, step: int, values: list[float], since: float, now: float
     ) -> None:
-        self._start, self._step, self._since = start, step, since
+        self._start, self._step, self._since, self._now = start, step, since, now
         self.values = values
-        self._times = [min(now, max(since, start + step * n)) for n in range(len(values))]
-        """The time of each value, within the time for which the series is known."""
 
     @property
     def growth(self) -> float:
@@ -159,10 +160,14 @@ class Trace:
 
     def last_rate(self) -> float | None:
         """Return the growth per minute over the last four steps, and the one in progress."""
-        return self._rate(-6, -1)
+        return self._rate(len(self.values) - 6, len(self.values) - 1)
+
+    def _time(self, index: int) -> float:
+        """Return the time of a value, within the time for which the series is known."""
+        return min(self._now, max(self._since, self._start + self._step * index))
 
     def _rate(self, first: int, last: int) -> float | None:
-        seconds = self._times[last] - self._times[first]
+        seconds = self._time(last) - self._time(first)
         if seconds <= 0:
             return None
         return max(0.0, self.values[last] - self.values[first]) * 60 / seconds

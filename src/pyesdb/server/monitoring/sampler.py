@@ -13,7 +13,7 @@ import shutil
 import threading
 import time
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from pyesdb.model.errors import DatabaseClosed, Ended, Forked
 from pyesdb.model.results import StoreFigures
@@ -31,8 +31,9 @@ if TYPE_CHECKING:
 EVERY_S, WATCHED_EVERY_S = 15.0, 3.0
 """The least time between two samples: normally, and for WATCHED_S after a request."""
 WATCHED_S = 30.0
-SHARE, HURRIED_SHARE = 0.02, 0.3
-"""The part of a core that sampling may take: normally, and while a client waits for first reads."""
+SHARE, IDLE_SHARE, HURRIED_SHARE = 0.02, 0.002, 0.3
+"""The part of a core that sampling may take: normally, if nothing changes and no client watches,
+and while a client waits for first reads."""
 FIRST_READS_S, HURRIED_FIRST_READS_S = 0.15, 0.5
 """How long one sample may spend on stores that were never read. Each of them must be opened."""
 REFRESH_MAX = 100
@@ -42,6 +43,8 @@ REFRESH_CPU_S, REFRESH_S = 0.04, 0.25
 STORE_SERIES = ("position", "events", "file_bytes")
 """The fields of `StoreFigures` that have a history. The growth of `position` is the rate."""
 
+Outcome = Literal["idle", "changed", "backlog"]
+"""What a sample found. "backlog": it read stores for the first time, and more are left."""
 OtherNodes = Callable[[float], Iterable["StoreSample"]]
 """Returns the samples of the other nodes of a cluster. The argument is `first_reads_s`."""
 
@@ -146,11 +149,11 @@ class Sampler:
     # -- the thread
 
     def _run(self) -> None:
-        ended, cost_s, has_backlog = time.monotonic(), 0.0, True
+        ended, cost_s, outcome = time.monotonic(), 0.0, "backlog"
         while not self._closed:
             is_watched = time.monotonic() - self._asked < WATCHED_S
-            hurries = is_watched and has_backlog
-            left_s = ended + pause_s(cost_s, is_watched=is_watched, hurries=hurries)
+            hurries = is_watched and outcome == "backlog"
+            left_s = ended + pause_s(cost_s, outcome, is_watched=is_watched)
             left_s -= time.monotonic()
             if left_s > 0:
                 self._wake.wait(left_s)
@@ -158,16 +161,16 @@ class Sampler:
                 continue
             began = time.thread_time()
             try:
-                has_backlog = self.sample(HURRIED_FIRST_READS_S if hurries else FIRST_READS_S)
+                outcome = self.sample(HURRIED_FIRST_READS_S if hurries else FIRST_READS_S)
             except (DatabaseClosed, Ended, Forked):
                 return
             except Exception as error:  # noqa: BLE001  (the next sample may succeed)
-                has_backlog = False
+                outcome = "changed"
                 logger.warning("the figures of the stores could not be sampled: %r", error)
             ended, cost_s = time.monotonic(), time.thread_time() - began
 
-    def sample(self, first_reads_s: float = FIRST_READS_S) -> bool:
-        """Take a sample. Returns True if it read new stores, and others are still unread."""
+    def sample(self, first_reads_s: float = FIRST_READS_S) -> Outcome:
+        """Take a sample."""
         samples = self.database.samples.all(self.database.node, first_reads_s=first_reads_s)
         found = {sample.incarnation: sample for sample in samples}
         if self._other_nodes and len(found) < self.database.node.catalog.count()[0]:
@@ -177,14 +180,17 @@ class Sampler:
         with self.mutex:
             self._follow_catalog()
             self._advance(now())
-            first_reads = 0
+            first_reads, changes = 0, 0
             for incarnation, store in self._stores.items():
                 store.update(found.get(incarnation, store.sample), self.history.now)
                 if store.sample.is_read:
                     first_reads += store.recorded is None
+                    changes += store.recorded is not store.sample.figures
                     self._record(store)
             self._record_overall(disk_free)
-            return first_reads > 0 and any(store.is_unsampled for store in self._stores.values())
+            if first_reads and any(store.is_unsampled for store in self._stores.values()):
+                return "backlog"
+            return "changed" if changes else "idle"
 
     def _advance(self, time_: float) -> None:
         """Begin a sample. The history begins again if the clock was set back."""
@@ -237,11 +243,13 @@ class Sampler:
         self._last = values
 
 
-def pause_s(cost_s: float, *, is_watched: bool, hurries: bool) -> float:
+def pause_s(cost_s: float, outcome: Outcome, *, is_watched: bool) -> float:
     """Return the time between two samples, if the last one took `cost_s` of CPU time."""
-    if hurries:
+    if not is_watched:
+        return max(EVERY_S, cost_s / (IDLE_SHARE if outcome == "idle" else SHARE))
+    if outcome == "backlog":
         return cost_s / HURRIED_SHARE - cost_s
-    return max(WATCHED_EVERY_S if is_watched else EVERY_S, cost_s / SHARE)
+    return max(WATCHED_EVERY_S, cost_s / SHARE)
 
 
 def now() -> float:

@@ -30,6 +30,9 @@ TOP = chr(0x10FFFF) * 129  # sorts after every name with the prefix: names have 
 class Walk:
     """One ordered index walk: SQL whose only open parameters are the range of positions."""
 
+    order = "position"
+    """The column by which its index is sorted."""
+
     def __init__(self, text: str, before: Sequence[Any], after: Sequence[Any] = ()) -> None:
         self.text = text
         self.before = tuple(before)
@@ -43,6 +46,8 @@ class Walk:
 
 class StreamWalk(Walk):
     """A walk along one stream. It begins with a seek: versions and positions grow together."""
+
+    order = "version"  # by position, SQLite would sort the whole stream for each page
 
     def __init__(self, stream: int, filters: "_Filters") -> None:
         super().__init__(statement("pick_stream") + filters.text, (stream,), filters.args)
@@ -172,7 +177,7 @@ class Plan:
             return []
         order = "DESC" if backwards else "ASC"
         parts = [
-            f"SELECT position FROM ({walk.text} ORDER BY d.position {order} LIMIT {limit})"
+            f"SELECT position FROM ({walk.text} ORDER BY d.{walk.order} {order} LIMIT {limit})"
             for walk in self.walks
         ]
         text = f"SELECT DISTINCT position FROM ({' UNION ALL '.join(parts)})"
