@@ -21,6 +21,7 @@ from pyesdb.demo.source import Source, store_id
 
 OPERATIONS = "operations"
 MARKER = "demo"
+LIVE = "pyesdb demo --live          # watch the flights arrive, in your browser"
 
 
 DAY = timedelta(days=1)
@@ -96,17 +97,17 @@ class Watch:
         return f"{count:,} {what} in {seconds:.2f} s ({per_second})"
 
 
-def claim(db: pyesdb.Database, source: Source) -> bool:
+def claim(db: pyesdb.Database, source: Source, *, live: bool = False) -> bool:
     """Mark the directory as the demo's. Returns whether it was marked already.
 
-    Raises UsageError for a database that is not the demo's, or has the demo of another source.
+    Raises UsageError for a database that is not the demo's, or has another kind of demo.
     Invariant: nothing is written to such a database.
     """
     stores = db.list_stores()
     if OPERATIONS in stores:
         first = db.store(OPERATIONS).read(MARKER, missing_ok=True).first()
         if first is not None:
-            return _same(first, source)
+            return _same(first, source, live=live)
     if set(stores) - {OPERATIONS, "default"} or not _empty(db, stores):
         raise click.UsageError(
             "this directory is a database, but not the demo's. Use a new directory for --data"
@@ -114,13 +115,20 @@ def claim(db: pyesdb.Database, source: Source) -> bool:
     operations = db.create_store(OPERATIONS, exist_ok=True)
     operations.append(
         MARKER,
-        pyesdb.NewEvent("DemoStarted", {"source": source.name, "title": source.title}),
+        pyesdb.NewEvent(
+            "DemoStarted", {"source": source.name, "title": source.title, "live": live}
+        ),
         expected=pyesdb.StreamState.NO_STREAM,
     )
     return False
 
 
-def _same(first: pyesdb.RecordedEvent, source: Source) -> bool:
+def _same(first: pyesdb.RecordedEvent, source: Source, *, live: bool) -> bool:
+    if first.json().get("live", False) != live:
+        raise click.UsageError(
+            f"this directory contains a demo that ran {'without' if live else 'with'} --live. Use "
+            "another directory for --data"
+        )
     if first.json()["source"] == source.name:
         return True
     raise click.UsageError(

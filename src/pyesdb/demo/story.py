@@ -15,7 +15,7 @@ from pyesdb.demo import (
     source,
 )
 from pyesdb.demo.report import Reporter, Step
-from pyesdb.demo.shared import Run, Watch, claim, count_source, directory
+from pyesdb.demo.shared import LIVE, Run, Watch, claim, count_source, directory
 
 STEPS: tuple[Callable[[Run], Step], ...] = (
     load_a_year.create_stores,
@@ -72,6 +72,7 @@ def _end(reporter: Reporter, seconds: float, wrong: int, kept: Path | None) -> N
             f"pyesdb store list --data {where}",
             f"pyesdb streams --limit 5 --store airline-ua --data {where}",
             f"pyesdb read --all --tag destination:LAX --limit 5 --store airline-ua --data {where}",
+            LIVE,
         ],
         {"seconds": seconds, "wrong_steps": wrong, "data": str(kept) if kept else None},
         "see above" if wrong else "",

@@ -19,17 +19,37 @@ from pyesdb.cli.options.settings import demo_data_option, json_option, refuse_ur
 @click.option(
     "--cluster", is_flag=True, help="Load the flights into three nodes, and kill one node half-way."
 )
+@click.option(
+    "--live", is_flag=True, help="Keep the flights arriving, and show them in the console."
+)
+@click.option(
+    "--port", type=click.IntRange(0, 65535), help="The port of --live. By default, a free one."
+)
 @click.option("--keep", is_flag=True, help="Keep the temporary directory.")
 @demo_data_option
 @refuse_url("the demo creates its own database. Omit --url")
 @json_option
-def demo(year: bool, path: Path | None, cluster: bool, keep: bool) -> int:
+def demo(
+    year: bool, path: Path | None, cluster: bool, keep: bool, live: bool, port: int | None
+) -> int:
     """Load real flights and check every figure.
 
     Needs only this package. Without --data it works in a temporary directory and removes it. A
     directory given by --data is kept, and a second run continues in it. PYESDB_DATA_DIR is
     ignored. The exit code is 1 if a figure is wrong.
+
+    --live needs the extra "server". It prints a login link, and runs until Ctrl-C.
     """
+    if live and cluster:
+        raise click.UsageError("use --live or --cluster, not both")
+    if live:
+        if not all(map(find_spec, ("uvicorn", "starlette", "jinja2"))):
+            raise click.UsageError('--live needs more packages: pip install "pyesdb[server]"')
+        from pyesdb.demo.live import run
+
+        return run(path, year=year, keep=keep, port=port or 0)
+    if port is not None:
+        raise click.UsageError("--port needs --live")
     if cluster and (find_spec("uvicorn") is None or find_spec("nats") is None):
         raise click.UsageError('--cluster needs more packages: pip install "pyesdb[cluster]"')
     from pyesdb.demo.story import tell
