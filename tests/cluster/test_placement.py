@@ -14,6 +14,8 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.placement import Placement
 from pyesdb.embedded.database import node_of
+from pyesdb.model.browsing import Previews
+from pyesdb.model.monitoring import ListStoreRows, SumUpStores
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import copies
 from pyesdb.operations.activity import sample
@@ -222,3 +224,19 @@ def test_a_call_finds_a_copy_whose_file_is_replaced_at_that_moment(
     monkeypatch.setattr(reconcile, "check_present", check_present)
     assert [event.json() for event in nodes.databases[2].store("shop").read("s")] == [0]
     assert reconcile.check_present is real
+
+
+def test_every_node_lists_and_browses_every_store(served: Served) -> None:
+    def events(client: pyesdb.Database) -> dict[str, int]:
+        rows = client._backend.administer(ListStoreRows(prefix="shop")).stores
+        return {row.store_id: row.events for row in rows}
+
+    with pyesdb.open(served.url(0)) as db:
+        db.create_store("shop").append("s", [NewEvent("E")] * 3)
+    other = served.nodes.names.index(min(set(FIVE) - hosts(served.nodes, "shop")))
+    with pyesdb.open(served.url(other)) as db:
+        until(lambda: events(db) == {"shop": 3})
+        assert db._backend.administer(SumUpStores()).events == 3
+        until(lambda: len(db.store("shop")._ask(Previews()).events) == 3)
+        db.remove_store("shop")
+        assert events(db) == {}

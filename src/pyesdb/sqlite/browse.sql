@@ -9,8 +9,8 @@ FROM event e JOIN stream s ON s.id = e.stream JOIN type t ON t.id = e.type WHERE
 
 -- name: preview
 SELECT s.name, e.version, t.name, e.type, e.id, e.created, e.time, e.content_type,
-    iif(?2 AND length(e.data), substr(e.data, 1, ?2), x''), length(e.data),
-    iif(?2 AND length(e.metadata), substr(e.metadata, 1, ?2), x''), length(e.metadata), e.tags
+    iif(length(e.data) <= ?2, e.data, NULL), length(e.data),
+    iif(length(e.metadata) <= ?2, e.metadata, NULL), length(e.metadata), e.tags
 FROM event e JOIN stream s ON s.id = e.stream JOIN type t ON t.id = e.type WHERE e.position = ?1;
 
 -- name: event_ids

@@ -1,6 +1,7 @@
 """Searches for events within a time limit, and reads previews of them."""
 
 from collections.abc import Generator
+from contextlib import closing
 from uuid import UUID
 
 from pyesdb.machine.state import ACTIVE
@@ -120,6 +121,8 @@ class Previewer:
             return None
         stream, version, type_, number, id_, created, time, content_type, *rest = rows[0]
         data, data_size, metadata, metadata_size, tags = rest
+        data = self._beginning(reader, position, "data") if data is None else data
+        metadata = self._beginning(reader, position, "metadata") if metadata is None else metadata
         self._size += len(data) + len(metadata) + len(tags) + _OTHER_BYTES + extra_bytes
         found = b.Preview(
             position=position,
@@ -139,6 +142,12 @@ class Previewer:
         )
         self.events.append(found)
         return found
+
+    def _beginning(self, reader: Reader, position: int, column: str) -> bytes:
+        """Read the first bytes of a value. With `substr`, SQLite would read all of it."""
+        opened = reader.connection.blob_open("main", "event", column, position, writeable=False)
+        with closing(opened) as blob:
+            return blob.read(self._data_bytes) if self._data_bytes else b""
 
 
 def _tags(encoded: bytes) -> tuple[str, ...]:
