@@ -9,19 +9,18 @@ from functools import wraps
 from inspect import cleandoc
 from typing import Any, TypeVar
 
-import click
 import msgspec
 from mcp.server.mcpserver import MCPServer
 from mcp.server.mcpserver.exceptions import ToolError
 from mcp.types import ToolAnnotations
 
 import pyesdb
-from pyesdb.cli.options.selection import selector_of
 from pyesdb.cli.output.documents import Subscription
 from pyesdb.cli.output.show import base64_of, fields
 from pyesdb.model import browsing as b
 from pyesdb.model.access import masked
 from pyesdb.model.encoding import is_json
+from pyesdb.model.filters import filter_selector
 from pyesdb.model.queries import Query
 from pyesdb.model.sql import VIEWS, json_rows
 
@@ -73,8 +72,6 @@ def _with_tool_errors(tool: Callable[..., str]) -> Callable[..., str]:
             return tool(**arguments)
         except pyesdb.PyesdbError as error:
             raise ToolError(f"{error.code}: {masked(str(error)):.2000}") from None
-        except click.UsageError as error:
-            raise ToolError(f"{error.message:.2000}") from None
 
     return call
 
@@ -144,7 +141,8 @@ class Tools:
         `metadata_cut`. An answer may have no events although `next` is not null. Without `stream`,
         deleted events are included until a scavenge removes them.
         """
-        chosen = selector_of({"prefix": [prefix] if prefix else (), "type": types, "tag": tags})
+        given = {"prefix": [prefix] if prefix else (), "type": types, "tag": tags}
+        chosen = filter_selector(given, pyesdb.RequestError)
         query = b.Previews(
             chosen,
             after=0 if backwards else after or 0,

@@ -52,7 +52,7 @@ def check_statement(sql: object, parameters: object) -> tuple[str, Parameters]:
         named = cast("Mapping[object, object]", parameters)
         checked = {_name(name): _parameter(value) for name, value in named.items()}
     elif isinstance(parameters, Sequence) and not isinstance(parameters, (str, bytes, bytearray)):
-        checked = [_parameter(value) for value in cast("Sequence[object]", parameters)]
+        checked = [_parameter(value) for value in parameters]
     else:
         raise InvalidSql(
             "The parameters must be a list (for ?) or a mapping (for :name), not "

@@ -13,12 +13,13 @@ import time
 from base64 import b64decode, b64encode
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
+from typing import cast
 from urllib.parse import urlsplit
 
 import msgspec
 
 from pyesdb.model.errors import InvalidConfig
-from pyesdb.model.events import RecordedEvent
+from pyesdb.model.events import RecordedEvent, exact_cloudevent
 
 SECRET_BYTES_MIN = 24
 """The scheme's lower bound."""
@@ -63,13 +64,6 @@ def signed(keys: Sequence[bytes], message_id: str, now_s: int, body: bytes) -> d
     }
 
 
-def _body(event: RecordedEvent) -> bytes:
-    found = event.to_cloudevent()
-    if "data" in found and found["data"] != event.data.decode():  # JSON keeps its digits
-        found["data"] = msgspec.Raw(event.data)
-    return msgspec.json.encode(found)
-
-
 class Endpoint:
     """An HTTP endpoint that receives events. Threads may share it."""
 
@@ -98,7 +92,8 @@ class Endpoint:
 
     def post(self, event: RecordedEvent, message_id: str) -> None:
         """Post an event. Raises EndpointDown or EventRefused unless the status is 2xx."""
-        body, end = _body(event), time.monotonic() + self._timeout_s
+        body = msgspec.json.encode(exact_cloudevent(event))
+        end = time.monotonic() + self._timeout_s
         headers = signed(self._keys, message_id, int(time.time()), body)
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
         try:
@@ -138,7 +133,7 @@ class Endpoint:
         try:
             if connection.sock is None:
                 connection.connect()
-            with _cut_at(end, connection.sock):
+            with _cut_at(end, cast(socket.socket, connection.sock)):
                 connection.request("POST", self._target, body, headers)
                 with connection.getresponse() as answer:
                     text = b""

@@ -43,7 +43,7 @@ class Request(msgspec.Struct, frozen=True):
 
     path: bytes
     key: bytes | None
-    identity: dict[str, int | str]
+    identity: dict[str, int]
     """What the file must say about itself. Another store may have taken its place."""
     sql: str
     parameters: Parameters

@@ -81,7 +81,7 @@ def _secret(path: str | None) -> tuple[str, str]:
 def _stopped_by_signals(consumer: pyesdb.Consumer) -> Generator[None]:
     """Let Ctrl-C and SIGTERM end the consumer after its requests in flight."""
     numbers = signal.SIGINT, signal.SIGTERM
-    before = [signal.signal(number, lambda *_: consumer.stop()) for number in numbers]
+    before = [signal.signal(number, lambda _n, _f: consumer.stop()) for number in numbers]
     try:
         yield
     finally:

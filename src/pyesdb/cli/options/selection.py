@@ -1,14 +1,12 @@
 """The options --stream, --prefix, --type, --tag and --payload, combined into one selector."""
 
-import json
-from collections.abc import Callable, Mapping, Sequence
-from functools import reduce
+from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 import click
 
 import pyesdb
-from pyesdb import select
+from pyesdb.model.filters import filter_selector
 
 F = TypeVar("F", bound=Callable[..., Any])
 _GIVEN = "pyesdb.selection"
@@ -54,37 +52,5 @@ def selected() -> dict[str, Sequence[str]]:
 
 def selection() -> pyesdb.Selector | None:
     """The selector of this command line: an event must match all options. None: everything."""
-    return selector_of(click.get_current_context().meta.get(_GIVEN, {}))
-
-
-def selector_of(given: Mapping[str, Sequence[str]]) -> pyesdb.Selector | None:
-    """The selector for the values of these options, by their names without dashes."""
-    parts: list[pyesdb.Selector] = []
-    if names := given.get("stream"):
-        parts.append(reduce(pyesdb.Selector.__or__, map(select.stream, names)))
-    if prefixes := given.get("prefix"):
-        parts.append(reduce(pyesdb.Selector.__or__, map(_starting_with, prefixes)))
-    if types := given.get("type"):
-        parts.append(select.event_type(*types))
-    if tags := given.get("tag"):
-        parts.append(select.tags(*tags))
-    if pairs := given.get("payload"):
-        parts.append(select.payload(dict(map(_pair, pairs))))
-    return reduce(pyesdb.Selector.__and__, parts) if parts else None
-
-
-def _starting_with(prefix: str) -> pyesdb.Selector:
-    """Select streams by the start of their names. An unset variable and * are usage errors."""
-    if not prefix or "*" in prefix:
-        raise click.UsageError(f"--prefix {prefix!r} must not be empty or contain *")
-    return select.pattern(stream=f"{prefix}*")
-
-
-def _pair(text: str) -> tuple[str, Any]:
-    path, equals, value = text.partition("=")
-    if not equals or not path:
-        raise click.UsageError(f"--payload {text!r} is not PATH=VALUE, like customer.id=42")
-    try:
-        return path, json.loads(value)
-    except (ValueError, RecursionError):
-        return path, value
+    given = click.get_current_context().meta.get(_GIVEN, {})
+    return filter_selector(given, lambda why: click.UsageError(f"--{why}"))

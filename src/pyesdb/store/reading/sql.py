@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import Protocol
 
 import msgspec
 
@@ -20,8 +21,9 @@ from pyesdb.model.keys import Key
 from pyesdb.model.queries import Sql
 from pyesdb.model.sql import SqlResult, check_statement
 from pyesdb.sqlite import cipher, sandbox
+from pyesdb.store.reader import Reader
+from pyesdb.store.reading.connections import ReaderPool
 from pyesdb.store.reading.progress import head
-from pyesdb.store.runtime import StoreRuntime
 from pyesdb.telemetry.log import logger
 
 _POLL_S = 0.05
@@ -38,9 +40,20 @@ main(int(size))
 """The child's program. It skips `pyesdb/__init__.py`, whose imports would double its start time."""
 
 
-def run_sql(
-    store: StoreRuntime, query: Sql, timeout_s: float, going: Callable[[], None]
-) -> SqlResult:
+class SqlSource(Protocol):
+    """The parts of a `StoreRuntime` that a statement needs."""
+
+    path: Path
+    incarnation: int
+    ended: PyesdbError | None
+    readers: ReaderPool
+
+    def ask(self, question: Callable[[Reader], int]) -> int:
+        """Call a question with a read connection."""
+        ...
+
+
+def run_sql(store: SqlSource, query: Sql, timeout_s: float, going: Callable[[], None]) -> SqlResult:
     """Return the result of a statement. `going` is called regularly, and may raise to cancel."""
     sql, parameters = check_statement(query.sql, query.parameters)
     end = time.monotonic() + timeout_s

@@ -1,0 +1,30 @@
+"""SQL on an encrypted store."""
+
+from __future__ import annotations
+
+import subprocess
+from typing import Any
+
+import pytest
+
+from pyesdb import NewEvent
+from tests.support.encryption.fixtures import A, Open
+
+pytestmark = pytest.mark.encryption
+
+
+def test_the_key_reaches_the_child_but_not_its_arguments(
+    open_db: Open, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    started: list[Any] = []
+    real = subprocess.Popen
+    monkeypatch.setattr(
+        subprocess, "Popen", lambda *a, **k: started.append((a, k)) or real(*a, **k)
+    )
+    store = open_db().create_store("x")
+    store.append("s", NewEvent("E", {"n": 7}))
+    assert store.sql("SELECT data->>'n' FROM events").rows == [(7,)]
+    assert started
+    assert A not in repr(started)
+    with pytest.raises(ValueError, match="not allowed"):
+        store.sql("SELECT sqlite3mc_codec_data('cipher_salt')")
