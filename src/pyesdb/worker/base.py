@@ -3,13 +3,14 @@
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, nullcontext
 from os import PathLike
+from signal import SIGTERM
 from typing import Any, TypeVar, cast
 
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import RequestError, StoreNotFound, StoreRemoved
 from pyesdb.projections.blocking import settled
 from pyesdb.worker.declared import Declaration
-from pyesdb.worker.running import Run, Waiter, stopped_by_sigterm
+from pyesdb.worker.running import Run, Waiter, stopped_by
 from pyesdb.worker.status import WorkerStatus
 
 T = TypeVar("T")
@@ -57,7 +58,7 @@ class BaseWorker(Declaration):
         try:
             if self._stop_wanted:  # checked after the line above, so that no stop is missed
                 run.stop()
-            with stopped_by_sigterm(run.stop) if timeout_s is None else nullcontext():
+            with stopped_by(SIGTERM, run.stop) if timeout_s is None else nullcontext():
                 yield run
             run.check()
         finally:

@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Literal, TypeVar, Unpack
 
 import pyesdb
@@ -24,7 +24,7 @@ CONCURRENCY_MAX = 1_000
 class Defer:
     """Return this from a consumer's handler to get the event again later; see `Consumer.defer`."""
 
-    until: datetime | pyesdb.Duration
+    until: datetime | timedelta
     """A time with a time zone, or a duration from now."""
 
 

@@ -226,14 +226,23 @@ def _pause_after(job: Job, error: Exception) -> float:
 
 
 @contextmanager
-def stopped_by_sigterm(stop: Callable[[], None]) -> Generator[None]:
-    """Call `stop` on SIGTERM, unless the application handles that signal itself."""
+def stopped_by(number: signal.Signals, stop: Callable[[], None]) -> Generator[None]:
+    """Call `stop` on a signal, unless the application handles that signal itself.
+
+    A second signal has its usual effect, in case a handler never returns.
+    """
+    before = signal.getsignal(number)
     is_main = threading.current_thread() is threading.main_thread()
-    if not is_main or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
+    if not is_main or before not in (signal.SIG_DFL, signal.default_int_handler):
         yield
         return
-    signal.signal(signal.SIGTERM, lambda _number, _frame: stop())
+
+    def handle(_number: int, _frame: object) -> None:
+        signal.signal(number, before)
+        stop()
+
+    signal.signal(number, handle)
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        signal.signal(number, before)

@@ -93,6 +93,7 @@ LINES = (
     "store verify --all --json",
     "store verify acme nothing",
     "top --once --every 1ms --json",
+    "work no_such_application:worker",
     "cluster drain d --json",
     "cluster upgrade --json",
     "cluster recover --json",
