@@ -21,7 +21,6 @@ from pyesdb.demo.source import Source, store_id
 
 OPERATIONS = "operations"
 MARKER = "demo"
-LIVE = "pyesdb demo --live          # watch the flights arrive, in your browser"
 
 
 DAY = timedelta(days=1)

@@ -1,5 +1,7 @@
 """`pyesdb demo`: runs the steps in order."""
 
+import shutil
+import sys
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
@@ -15,7 +17,7 @@ from pyesdb.demo import (
     source,
 )
 from pyesdb.demo.report import Reporter, Step
-from pyesdb.demo.shared import LIVE, Run, Watch, claim, count_source, directory
+from pyesdb.demo.shared import Run, Watch, claim, count_source, directory
 
 STEPS: tuple[Callable[[Run], Step], ...] = (
     load_a_year.create_stores,
@@ -72,9 +74,16 @@ def _end(reporter: Reporter, seconds: float, wrong: int, kept: Path | None) -> N
             f"pyesdb store list --data {where}",
             f"pyesdb streams --limit 5 --store airline-ua --data {where}",
             f"pyesdb read --all --tag destination:LAX --limit 5 --store airline-ua --data {where}",
-            LIVE,
         ],
         {"seconds": seconds, "wrong_steps": wrong, "data": str(kept) if kept else None},
         "see above" if wrong else "",
     )
     reporter.step(len(STEPS) + 1, step)
+    reporter.say(f"\nTo watch the flights arrive in your browser: {_command()} demo --live", "bold")
+
+
+def _command() -> str:
+    """Return how to run pyesdb. After `make demo`, its environment is not on the PATH."""
+    started = sys.argv[0]
+    is_off_path = Path(started).name == "pyesdb" and shutil.which("pyesdb") != started
+    return started if is_off_path else "pyesdb"

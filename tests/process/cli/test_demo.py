@@ -233,6 +233,11 @@ def test_keep_keeps_the_directory(
     assert run_here("store", "status", "airline-ua", "--data", kept).code == 0
 
 
+def test_it_ends_by_naming_the_live_demo(sample: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(story, "STEPS", ())
+    assert run_here("demo", "--source", str(sample)).lines[-1].endswith(": pyesdb demo --live")
+
+
 def test_a_directory_that_is_not_the_demos_is_left_alone(shell: Shell, sample: Path) -> None:
     shell("append", "order-1", "OrderPlaced")
     refused = shell("demo", "--source", str(sample), code=2)

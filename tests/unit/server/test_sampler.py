@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -202,6 +203,16 @@ def test_a_sample_opens_only_changed_stores_and_closes_them(
     assert set(node.opened.all()) <= before
     monkeypatch.setattr(figures, "status_of", None)  # an idle store costs not even that
     assert served.sample(60) == "idle"
+
+
+def test_requests_do_not_keep_reading_a_slow_store(
+    served: Server, database: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "REFRESH_CPU_S", 1500)
+    monkeypatch.setattr(time, "thread_time", iter([0, 0, 2000, 2000, 2000]).__next__)
+    assert served.ask(m.SumUpStores()).unsampled == 0
+    add(database, "default", 1)
+    assert served.ask(m.SumUpStores()).events == 0
 
 
 def test_sampling_takes_two_percent_of_a_core() -> None:

@@ -45,8 +45,8 @@ class SampledStore:
     """A store in the sampler's table."""
 
     __slots__ = (
-        "attention", "lag_s", "rate", "record", "recorded", "recorded_subscriptions", "sample",
-        "settings", "since", "subscriptions", "template",
+        "attention", "lag_s", "rate", "record", "recorded", "recorded_subscriptions",
+        "refresh_after", "sample", "settings", "since", "subscriptions", "template",
     )  # fmt: skip
 
     def __init__(self, record: Record, template: Template | None) -> None:
@@ -62,6 +62,8 @@ class SampledStore:
         self.since = 0.0
         """Its history before this time is not known."""
         self.rate: float | None = None
+        self.refresh_after = 0.0
+        """Requests do not sample it again before this monotonic time, because that was slow."""
         self.describe(record, template)
 
     def describe(self, record: Record, template: Template | None) -> None:

@@ -105,9 +105,14 @@ class Sampler:
             return False
         cpu_end, end = time.thread_time() + REFRESH_CPU_S, time.monotonic() + REFRESH_S
         for store in stores:
-            if time.thread_time() > cpu_end or time.monotonic() > end:
+            began = time.thread_time()
+            if began > cpu_end or time.monotonic() > end:
                 break
+            if time.monotonic() < store.refresh_after:
+                continue
             sample = self.database.samples.one(self.database.node, store.record)
+            if (cost_s := time.thread_time() - began) > REFRESH_CPU_S:
+                store.refresh_after = time.monotonic() + cost_s / SHARE
             if sample is not None:
                 with self.mutex:
                     store.update(sample, now())
