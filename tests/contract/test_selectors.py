@@ -48,6 +48,7 @@ CASES = {
     "and of or": ((S.event_type("Paid") | S.event_type("Placed")) & S.stream("order-2"), [4, 5]),
     "or of and": ((S.stream("order-1") & S.tags("vip")) | S.event_type("Left"), [2, 6]),
     "and with pattern": (S.pattern(stream="order-*") & S.tags("vip"), [2, 5]),
+    "and with a pattern of no stream": (S.pattern(stream="none-*") & S.tags("vip"), []),
     "and with payload": (S.event_type("Placed") & S.payload({"total": 10}), [4]),
     "everything and": (S.everything & S.tags("us"), [3]),
     "everything or": (S.everything | S.tags("us"), [1, 2, 3, 4, 5, 6, 7, 8]),

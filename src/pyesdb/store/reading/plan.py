@@ -122,6 +122,8 @@ class Plan:
         )
         if streams is None:
             streams, ranges = _resolve(reader, ranges)
+            if streams == []:
+                return
         few = True  # whether the walked index entries are few, or were not counted
         if tags:
             (driver, *others), few = _rarest_first(reader, [t for t in tags if t is not None])
