@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, cast
+from urllib.parse import urlsplit
 from uuid import UUID
 
 import pytest
@@ -22,6 +23,8 @@ from pyesdb.server.calls import shares
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.placement import wait_for_followers
 from tests.support.server import tools
+from tests.support.server.api import Shop, messages, ok, positions
+from tests.support.server.http import http_client
 from tests.support.server.proxy import through_proxy
 from tests.support.waiting import until
 
@@ -56,6 +59,29 @@ def test_a_linearizable_read_sees_what_was_acknowledged_on_another_node(urls: li
             written.append("s", NewEvent("E", number))
             found = list(read.read("s", consistency="linearizable"))
             assert [event.json() for event in found] == [*range(number + 1)]
+
+
+def test_a_late_node_answers_http_requests_like_the_others(urls: list[str]) -> None:
+    ports = [urlsplit(url).port or 0 for url in urls]
+    with http_client(ports[0]) as one, http_client(ports[1]) as two:
+        here, there = Shop(one, "default"), Shop(two, "default")
+        key = {"idempotency-key": "k"}
+        ok(here.append("s", "E", headers=key))
+        assert ok(there.append("s", "E", headers=key))["position"] == 1
+        for path in ("/events", "/stream/events"):
+            last = ok(here.append("s", "E"))["position"]
+            assert positions(there.get(path, stream="s"))[-1] == last
+            token = ok(here.append("s", "E"))["token"]
+            found = there.get(path, stream="s", consistency="local", at_least=token)
+            assert positions(found)[-1] == last + 1
+            ok(here.append("s", "E"))
+            cursor = here.get(path, stream="s", limit=1)["next"]
+            found = there.get(path, stream="s", consistency="local", page=cursor)
+            assert positions(found) == [*range(2, last + 3)]
+        last = ok(here.append("s", "E"))["position"]
+        with there.follow(after="end") as response:
+            first = next(messages(response))
+        assert (first["event"], first["data"]["position"]) == ("caught_up", last)
 
 
 def test_a_read_that_gets_no_confirmation_has_no_unknown_outcome(

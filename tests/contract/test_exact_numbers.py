@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import EventTypes, NewEvent
-from pyesdb.model.events import raw_metadata
+from pyesdb.model.events import exact_cloudevent, raw_metadata
 from pyesdb.model.results import stored_metadata
 
 NUMBERS = ["10.50", "1E+2", "-99999999999999999.99", "1e-400", "0.1"]
@@ -78,3 +78,25 @@ def test_a_number_that_no_reader_could_decode_is_refused() -> None:
     event = {"specversion": "1.0", "id": "1", "source": "a", "type": "T"}
     with pytest.raises(pyesdb.InvalidEvent, match="out of range"):
         NewEvent.from_cloudevent({**event, "pyesdbmetadata": '{"n": 1e400}'})
+
+
+@pytest.mark.parametrize("text", [b"nope", b"{", b"", b'"\xff"'])
+def test_raw_json_inside_data_or_metadata_is_checked(text: bytes) -> None:
+    value = {"n": [1, msgspec.Raw(text)]}
+    for arguments in ({"data": value}, {"metadata": value}):
+        with pytest.raises(pyesdb.InvalidEvent, match="is not JSON"):
+            NewEvent("T", **arguments)
+
+
+def test_metadata_that_no_reader_could_decode_is_refused() -> None:
+    with pytest.raises(pyesdb.InvalidEvent, match="out of range"):
+        NewEvent("T", metadata={"n": msgspec.Raw(b"1e400")})
+
+
+def test_extensions_of_cloudevents_keep_their_digits(own_store: Any) -> None:
+    text = f'{{"specversion":"1.0","id":"1","source":"a","type":"T","n":{TEXT}}}'
+    own_store.append("s", NewEvent.from_cloudevent(text.encode()))
+    event = own_store.read("s").first()
+    assert TEXT.encode() in raw_metadata(event)
+    assert TEXT.encode() in msgspec.json.encode(exact_cloudevent(event))
+    assert json.loads(json.dumps(event.to_cloudevent()))["n"] == json.loads(TEXT)

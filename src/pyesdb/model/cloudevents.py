@@ -108,7 +108,9 @@ def render(
     event.setdefault("datacontenttype", content_type)  # None: there was none
     if event["datacontenttype"] is None:
         del event["datacontenttype"]
-    form = event.pop("data", None) or _form(data, content_type)
+    form = event.pop("data", None)
+    if not _can_be(form, data):  # a user's metadata may claim anything
+        form = _form(data, content_type)
     if form == "json" and not exact:
         event["data"] = encoding.decode_json(data, "data")
     elif form != "none":
@@ -197,6 +199,13 @@ def _form(data: bytes, content_type: str) -> Form:
     return "base64"
 
 
+def _can_be(form: object, data: bytes) -> bool:
+    """Whether data can have this form."""
+    if form == "json":
+        return _is_json(data)
+    return form in ("none", "base64") or (form == "text" and _form(data, "text/plain") == "text")
+
+
 def _is_json(data: bytes) -> bool:
     try:
         encoding.decode_json(data, "data")
@@ -233,9 +242,9 @@ def _time(text: object) -> datetime | None:
     leap = word[16:19] == ":60"
     try:
         found = datetime.fromisoformat(word[:16] + ":59" + word[19:] if leap else word)
-    except ValueError:
+        return found + timedelta(seconds=1) if leap else found
+    except (ValueError, OverflowError):
         raise InvalidEvent(f"time must be an RFC 3339 timestamp, not {text!r:.60}") from None
-    return found + timedelta(seconds=1) if leap else found
 
 
 def _spelled(moment: datetime | None) -> str:

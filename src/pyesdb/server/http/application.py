@@ -31,17 +31,14 @@ _PRECONDITIONS = "If-Match", "If-None-Match"
 
 
 class Api:
-    """Answers the requests under /api/v1."""
+    """Answers the requests under /api/."""
 
     def __init__(self, handles: Handles) -> None:
         self._handles = handles
         by_path: dict[str, dict[str, Route]] = {}
         for route in ROUTES:
             by_path.setdefault(route.path, {})[route.method] = route
-        self._paths = [
-            (re.compile(re.sub(r"\\{(\w+)\\}", r"(?P<\1>[^/]+)", re.escape(path))), methods)
-            for path, methods in by_path.items()
-        ]
+        self._paths = [(_pattern(path), methods) for path, methods in by_path.items()]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
@@ -55,7 +52,7 @@ class Api:
 
     def _find(self, request: Request) -> tuple[Route, dict[str, str]]:
         scope = request.scope
-        path = scope["path"].removeprefix(scope.get("root_path", "")).removeprefix(PREFIX) or "/"
+        path = scope["path"].removeprefix(scope.get("root_path", ""))
         for pattern, methods in self._paths:
             if found := pattern.fullmatch(path):
                 if scope["method"] in methods:
@@ -83,6 +80,11 @@ class Api:
             arguments["body"] = await request.read(partial(_body, route, request))
         result = await request.handle.run(lambda: _call(route, request, query, arguments))
         return _response(route, request, result)
+
+
+def _pattern(path: str) -> re.Pattern[str]:
+    segments = re.sub(r"\\{(\w+)\\}", r"(?P<\1>[^/]+)", re.escape(path))
+    return re.compile(PREFIX + ("/?" if path == "/" else segments))
 
 
 def _headers(route: Route, request: Request) -> Any:

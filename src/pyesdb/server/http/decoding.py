@@ -87,7 +87,7 @@ def _parameter(hint: Any) -> _Parameter:
 @cache
 def _fields(kind: type[Any]) -> dict[str, tuple[msgspec.structs.FieldInfo, _Parameter]]:
     found = msgspec.structs.fields(kind)
-    return {field.encode_name: (field, _parameter.__wrapped__(field.type)) for field in found}
+    return {field.encode_name: (field, _parameter(field.type)) for field in found}
 
 
 def _struct(kind: type[T], pairs: Iterable[tuple[str, str]], what: str) -> T:

@@ -104,6 +104,7 @@ _PHRASES = {
     r" \(recover_store\)": " (POST /trash/{store}/recover)",
     r"open it with store\(\), or pass exist_ok=True": "choose another id",
     r"exist_ok=True keeps it unchanged, update_subscription\(\)": "PATCH",
+    r"=None\b": "=null",
     r"use update_store": "use PATCH",
     r"call thaw_store\(\)": "POST /stores/{store}/thaw",
     r"get a new handle with store\(\)": "repeat the request",

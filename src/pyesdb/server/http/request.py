@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
@@ -11,7 +10,7 @@ from msgspec.structs import replace
 from starlette.datastructures import Headers
 
 from pyesdb.model.errors import RequestError
-from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.ids import derived_uuid, uuid7_bytes
 from pyesdb.server.http.fields import KEY_BYTES_MAX
 from pyesdb.server.http.problems import with_status
 from pyesdb.server.web.bodies import read_body
@@ -111,11 +110,12 @@ def command_id_of(key: str) -> UUID:
     """Return the command id of an idempotency key. A key that is a UUID is its own id."""
     if len(key.encode()) > KEY_BYTES_MAX:
         raise RequestError(f"An Idempotency-Key may have at most {KEY_BYTES_MAX} bytes.")
-    return UUID(key) if _UUID.fullmatch(key) else derived_id(key.encode())
+    return UUID(key) if _UUID.fullmatch(key) else derived_id(key)
 
 
-def derived_id(content: bytes) -> UUID:
-    """Return a UUID of version 8 that depends only on `content`."""
-    digest = bytearray(blake2b(content, digest_size=16).digest())
-    digest[6], digest[8] = digest[6] & 0x0F | 0x80, digest[8] & 0x3F | 0x80
-    return UUID(bytes=bytes(digest))
+def derived_id(name: str) -> UUID:
+    """Return a command id that depends only on a name.
+
+    Its time is zero, so it does not disable the shortcut for the newest id (see `model.ids`).
+    """
+    return derived_uuid(bytes(6), b"", name, version=8)

@@ -13,7 +13,7 @@ from pyesdb.server.http.routes import (
     stores,
     streams,
 )
-from pyesdb.server.http.routing import Route, Routes
+from pyesdb.server.http.routing import PREFIX, Route, Routes
 
 _own = Routes("Server")
 
@@ -21,7 +21,7 @@ _own = Routes("Server")
 @_own.add("GET", "/openapi.json", right="none")
 async def get_openapi(request: Request) -> dict[str, Any]:
     """Return the OpenAPI document of this API."""
-    server = {"url": request.scope.get("root_path", "")}  # the application may be mounted
+    server = {"url": request.scope.get("root_path", "") + PREFIX}  # the server may be mounted
     return document() | {"servers": [server]}
 
 

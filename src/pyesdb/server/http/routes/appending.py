@@ -12,6 +12,7 @@ from pyesdb.model import cloudevents, limits
 from pyesdb.model import errors as e
 from pyesdb.model.appends import Append, over
 from pyesdb.model.events import NewEvent
+from pyesdb.model.ids import derived_uuid
 from pyesdb.model.names import EVENTS
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.selectors import AppendCondition
@@ -156,14 +157,11 @@ class _Converter:
     """Converts the events of a body. A repeated request must give them the same ids."""
 
     def __init__(self, command_id: UUID, body: bytes) -> None:
-        self._seed = blake2b(body, digest_size=16, key=command_id.bytes).digest()
-        self._indexes = count()
+        seed = blake2b(body, digest_size=16, key=command_id.bytes).digest()
+        self._ids = (derived_uuid(seed[:6], seed, str(index), version=8) for index in count())
 
     def __call__(self, events: list[EventToAppend]) -> list[NewEvent]:
-        return [
-            event.new_event(derived_id(self._seed + next(self._indexes).to_bytes(4)))
-            for event in events
-        ]
+        return [event.new_event(next(self._ids)) for event in events]
 
 
 @routes.add(
@@ -274,7 +272,7 @@ def _cloudevents(request: Request, stream: str | None, body: bytes) -> tuple[lis
         streams.setdefault(target, []).append(NewEvent.from_cloudevent(text))
         names.append((found.source, found.id))
     appends = [Append(name, events) for name, events in streams.items()]
-    return appends, str(derived_id(msgspec.json.encode(names)))
+    return appends, str(derived_id(msgspec.json.encode(names).decode()))
 
 
 def _structured(request: Request, body: bytes) -> bytes:

@@ -75,6 +75,9 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
         after = given
     else:
         after = "end" if given == "end" else Cursor.parse(given)
+    store = await request.handle.backend(request.store_id)
+    if query.consistency == "linearizable":  # a follower's own queries are not
+        await store.catch_up(query.timeout or store.timeout_s)
     await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
     follower = request.store.follow(filter_of(query), after=after)
     await follower.__aenter__()  # errors at the start get their status

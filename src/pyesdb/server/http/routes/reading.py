@@ -165,11 +165,16 @@ class _Rest(msgspec.Struct, array_like=True):
 
     incarnation: int
     end: Number
-    """The store's last position when the read began."""
+    """The store's last position at the time of the first page."""
     low: Number
     high: Number
-    first: Number = 0
+    first: Number
     """From the first page: the version of the stream, or the head of a read backwards."""
+
+
+async def _end(request: Request, rest: _Rest | None) -> int:
+    """Return the end of a read. Ask after its first page, because `Head` is not linearizable."""
+    return await request.ask(q.Head()) if rest is None else rest.end
 
 
 async def _resume(request: Request, read: object, cursor: str) -> _Rest:
@@ -242,8 +247,9 @@ async def read_stream(request: Request, query: StreamRead) -> Response:
             high = page.last.version - 1
         else:
             low, high = page.last.version + 1, version if high is None else min(high, version)
-        end = await request.ask(q.Head()) if rest is None else rest.end
-        following = _Rest(await request.incarnation(), end, low, high, version)
+        following = _Rest(
+            await request.incarnation(), await _end(request, rest), low, high, version
+        )
         page.fields["next"] = paging.encode_cursor(read, following)
 
     return await _answer(request, query, fill)
@@ -284,29 +290,28 @@ async def _read_store(request: Request, query: StoreRead, select: Selector | Non
     read = request.store_id, asked
 
     async def fill(page: _Page, cursor: str | None) -> None:
-        if cursor is None:
-            last = await request.ask(q.Head())
-            high = last + 1 if asked.before is None else min(asked.before, last + 1)
-            rest = _Rest(await request.incarnation(), last, asked.after, high)
+        rest = None if cursor is None else await _resume(request, read, cursor)
+        low, high = (asked.after, asked.before) if rest is None else (rest.low, rest.high)
+        part = msgspec.structs.replace(asked, after=low, before=high, limit=page.limit + 1)
+        head, reached = await _scan(request, part, page)
+        if query.backwards and rest is not None:
+            head = rest.first
+        incarnation = await request.incarnation()
+        page.fields = {"head": head, "cursor": str(Cursor(incarnation, head)), "next": None}
+        if reached is None:
+            return
+        end = await _end(request, rest)
+        if query.backwards:
+            high = reached
         else:
-            rest = await _resume(request, read, cursor)
-        part = msgspec.structs.replace(
-            asked, after=rest.low, before=rest.high, limit=page.limit + 1
-        )
-        head, is_complete = await _scan(request, part, page, rest)
-        if query.backwards:  # the first page has examined the newest position of the whole read
-            head = rest.first = head if cursor is None else rest.first
-        page.fields = {
-            "head": head,
-            "cursor": str(Cursor(rest.incarnation, head)),
-            "next": None if is_complete else paging.encode_cursor(read, rest),
-        }
+            low, high = reached, end + 1 if high is None else min(high, end + 1)
+        page.fields["next"] = paging.encode_cursor(read, _Rest(incarnation, end, low, high, head))
 
     return await _answer(request, query, fill)
 
 
-async def _scan(request: Request, read: q.ReadAll, page: _Page, rest: _Rest) -> tuple[int, bool]:
-    """Fill a page, and narrow `rest`. Return the head, and whether the read is complete."""
+async def _scan(request: Request, read: q.ReadAll, page: _Page) -> tuple[int, int | None]:
+    """Fill a page. Return its head, and the last position examined, or None at the read's end."""
     now = asyncio.get_running_loop().time
     end = now() + SCAN_S
     found = await request.ask(read)
@@ -316,16 +321,12 @@ async def _scan(request: Request, read: q.ReadAll, page: _Page, rest: _Rest) -> 
             reached = page.last.position
             break
         if found.following is None:
-            return found.head, True
+            return found.head, None
         if now() >= end:
             reached = found.following.high if read.backwards else found.following.low
             break
         found = await request.ask(q.ContinueRead(read, found.following))
-    if read.backwards:
-        rest.high = reached
-        return found.head, False
-    rest.low = reached
-    return reached, False
+    return found.head if read.backwards else reached, reached
 
 
 _STORE_ANSWERS = {JSON: StorePage, **_OTHER_ANSWERS}

@@ -1,0 +1,265 @@
+"""Appends over HTTP: expected versions, keys, conditions, CloudEvents, and changes of streams."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+from uuid import UUID, uuid4
+
+import pytest
+
+from pyesdb import NewEvent, operations
+from tests.support.crash.faults import Gate
+from tests.support.server.api import Api, Shop, api, ok, positions, problem, shop
+from tests.support.server.http import http_client
+
+__all__ = ["api", "shop"]
+STRUCTURED = {"content-type": "application/cloudevents+json; charset=utf-8"}
+BATCH = {"content-type": "application/cloudevents-batch+json"}
+
+
+def cloudevent(name: str, **more: Any) -> dict[str, Any]:
+    return {"specversion": "1.0", "source": "/till", "id": name, "type": "Sold", **more}
+
+
+def test_every_field_of_an_event_comes_back(shop: Shop) -> None:
+    given = {
+        "type": "Scanned",
+        "id": str(uuid4()),
+        "time": "2001-02-03T04:05:06.000007Z",
+        "tags": ["b", "a"],
+        "metadata": {"by": "me"},
+        "content_type": "image/png",
+        "data_base64": "AP8=",
+    }
+    result = ok(shop.send("POST", "/stream/events", {"events": [given, {"type": "E"}]}, stream="s"))
+    assert (result["version"], result["position"], result["count"]) == (1, 2, 2)
+    first, second = shop.get("/stream/events", stream="s")["events"]
+    assert first == {
+        **given,
+        "position": 1,
+        "stream": "s",
+        "version": 0,
+        "created": first["created"],
+    }
+    assert (second["data"], second["metadata"], second["time"]) == ({}, {}, second["created"])
+    assert shop.store.read("s").first().data == b"\0\xff"
+
+
+def test_an_expected_version_is_checked(shop: Shop) -> None:
+    found = problem(shop.append("s", "E", expected="exists"), 409, "wrong_expected_version")
+    assert (found["stream"], found["expected"], found["actual"]) == ("s", "exists", "no_stream")
+    missing = shop.get("/stream/events", stream="s", missing_ok=True)["version"]
+    ok(shop.append("s", "E", "E", expected=missing))
+    for stale in (missing, 0):
+        found = problem(shop.append("s", "E", expected=stale), 409, "wrong_expected_version")
+        assert found["actual"] == 1
+    assert ok(shop.append("s", "E", expected=1))["version"] == 2
+
+
+def test_an_etag_is_checked(shop: Shop) -> None:
+    problem(shop.append("s", "E", headers={"if-match": "*"}), 412, "wrong_expected_version")
+    etag = shop.append("s", "E", headers={"if-none-match": "*"}).headers["etag"]
+    for path in ("/stream", "/stream/events"):
+        assert shop.send("GET", path, stream="s").headers["etag"] == etag
+    problem(shop.append("s", "E", headers={"if-match": etag}, expected="any"), 400)
+    problem(shop.append("s", "E", headers={"if-match": "0"}), 400)
+    ok(shop.append("s", "E", headers={"if-match": f"W/{etag}"}))
+    for stale in ({"if-match": etag}, {"if-none-match": "*"}):
+        problem(shop.append("s", "E", headers=stale), 412, "wrong_expected_version")
+        refused = shop.send("DELETE", "/stream", None, stale, stream="s")
+        problem(refused, 412, "wrong_expected_version")
+    assert shop.store.version("s") == 1
+
+
+def test_an_etag_detects_a_store_that_was_created_again(api: Api, shop: Shop) -> None:
+    old = shop.append("s", "E").headers["etag"]
+    api.db.remove_store(shop.id)
+    store = api.db.create_store(shop.id)
+    new = f'"{store.append("s", NewEvent("E")).token.incarnation}.0"'
+    ok(shop.append("t", headers={"if-none-match": "*"}))
+    problem(shop.append("s", "E", headers={"if-match": old}), 412, "history_changed")
+    assert ok(shop.append("s", "E", headers={"if-match": new}))["version"] == 1
+
+
+def test_a_cached_store_does_not_refuse_the_etag_of_its_successor(api: Api, shop: Shop) -> None:
+    shop.append("s", "E")
+    api.db.remove_store(shop.id)
+    token = api.db.create_store(shop.id).append("s", NewEvent("E")).token
+    ok(shop.append("s", "E", headers={"if-match": f'"{token.incarnation}.0"'}))
+
+
+def test_a_repeated_key_stores_nothing(shop: Shop) -> None:
+    key = {"idempotency-key": "order 7 für Zoë".encode()}
+    assert shop.get("/outcome", key="order 7 für Zoë") == {"state": "unknown", "result": None}
+    first = ok(shop.append("s", "A", "A", headers=key))
+    ok(shop.append("s", "B"))
+    again = ok(shop.append("s", "A", "A", headers=key))
+    assert again == {**first, "duplicate": True, "token": again["token"]}
+    problem(shop.append("s", "C", headers=key), 422, "command_mismatch")
+    problem(shop.append("t", "A", "A", headers=key), 422, "command_mismatch")
+    assert len({event.id for event in shop.store.read_all()}) == shop.store.stats().events == 3
+    outcome = shop.get("/outcome", key="order 7 für Zoë")
+    assert (outcome["state"], outcome["result"]["results"][0]["version"]) == ("applied", 1)
+    problem(shop.append("s", "A", headers={"idempotency-key": "é".encode() * 128}), 400)
+
+
+def test_a_key_that_is_a_uuid_is_the_command_id(shop: Shop) -> None:
+    stored, refused = uuid4(), uuid4()
+    shop.append("s", "E", headers={"idempotency-key": str(stored)})
+    shop.append("s", "E", headers={"idempotency-key": str(refused)}, expected=7)
+    assert shop.store.outcome(stored).position == 1
+    assert shop.get("/outcome", key=str(refused))["state"] == "not_applied"
+
+
+def test_equal_appends_without_a_key_are_all_stored(shop: Shop) -> None:
+    assert [ok(shop.append("s", "E"))["version"] for _ in range(2)] == [0, 1]
+
+
+def test_an_unknown_outcome_names_the_key(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    body = {"events": [{"type": "E"}]}
+    ok(shop.append("other", "E"))
+    gate = Gate(monkeypatch)
+    try:
+        while response := shop.send("POST", "/stream/events", body, stream="s", timeout=0.2):
+            if response.status_code != 503:  # a busy machine may not even begin the commit in time
+                break
+    finally:
+        gate.go_on.set()
+    found = problem(response, 504, "outcome_unknown")
+    assert f"Idempotency-Key: {UUID(found['key'])}" in found["detail"]
+    ok(shop.send("POST", "/stream/events", body, {"idempotency-key": found["key"]}, stream="s"))
+    assert shop.store.version("s") == 0
+
+
+def test_several_streams_are_appended_together(shop: Shop) -> None:
+    events = [{"type": "E"}]
+    appends: list[Any] = [{"stream": "a", "events": events}, {"stream": None, "events": events}]
+    guarded = [*appends, {"stream": "b", "events": [], "expected": "exists"}]
+    problem(shop.send("POST", "/events", {"appends": guarded}), 409, "wrong_expected_version")
+    problem(shop.send("POST", "/events", {"appends": appends}, stream="a"), 400)
+    for duplicate in (False, True):
+        found = ok(shop.send("POST", "/events", {"appends": appends}, {"idempotency-key": "k"}))
+        assert [each["stream"] for each in found["results"]] == ["a", "$events"]
+        assert (found["position"], found["duplicate"]) == (2, duplicate)
+    assert len({event.id for event in shop.store.read_all()}) == 2
+
+
+def test_a_condition_uses_the_head_of_a_read(shop: Shop) -> None:
+    shop.store.append(None, NewEvent("Booked", tags=["seat:1"]))
+    select = [{"types": ["Booked"], "tags": ["seat:1"]}]
+    head = ok(shop.send("POST", "/read", {"select": select}))["head"]
+    condition = {"fail_if_events_match": select, "after": head}
+    shop.store.append(None, NewEvent("Booked", tags=["seat:2"]))
+    ok(shop.append("s", "E", condition=condition))
+    shop.store.append(None, NewEvent("Booked", tags=["seat:1"]))
+    assert (
+        problem(shop.append("s", "E", condition=condition), 409, "condition_failed")["position"]
+        == 4
+    )
+    refused = shop.send(
+        "POST",
+        "/events",
+        {"appends": [{"stream": "t", "events": [{"type": "E"}]}], "condition": condition},
+    )
+    problem(refused, 409, "condition_failed")
+    unchecked = {"fail_if_events_match": [{"payload": {"a": 1}}]}
+    problem(shop.append("s", "E", condition=unchecked), 400, "invalid_selector")
+
+
+def test_a_token_that_only_writes_can_resume(api: Api, shop: Shop) -> None:
+    token = operations.add_token(api.db, "writer", stores=[shop.id], may=["write"])
+    with http_client(api.port, token) as client:
+        own, tracking = Shop(client, shop.id), {"source": "a/b #1?", "position": 7}
+        assert own.get("/tracked", source="a/b #1?")["position"] is None
+        etag = own.append("s", "E", tracking=tracking, headers={"idempotency-key": "k"}).headers[
+            "etag"
+        ]
+        found = problem(own.append("s", "E", tracking=tracking), 409, "tracking_conflict")
+        assert found["recorded"] == own.get("/tracked", source="a/b #1?")["position"] == 7
+        assert own.get("/outcome", key="k")["state"] == "applied"
+        ok(own.append("s", "E", headers={"if-match": etag}))
+        problem(own.append("s", "E", headers={"if-match": '"1.1"'}), 412, "history_changed")
+        problem(own.send("GET", "/events"), 403, "access_denied")
+
+
+def test_limits_have_their_statuses(api: Api, shop: Shop) -> None:
+    large = {"events": [{"type": "E", "data": "x" * (1 << 20)}]}
+    found = problem(shop.send("POST", "/stream/events", large, stream="s"), 413, "limit_exceeded")
+    assert (found["setting"], found["limit"]) == ("max_event_bytes", 1 << 20)
+    problem(shop.append("s", *["E"] * 10_001), 413, "limit_exceeded")
+    api.db.update_store(shop.id, max_events=1)
+    assert problem(shop.append("s", "E", "E"), 422, "limit_exceeded")["setting"] == "max_events"
+
+
+def test_a_structured_cloudevent_is_stored_once_and_comes_back(shop: Shop) -> None:
+    text = json.dumps(cloudevent("1", subject="s", rate="R", data="D"))
+    text = text.replace('"R"', "0.10").replace('"D"', "[1.10]")
+    for duplicate in (False, True):
+        assert ok(shop.send("POST", "/events", text, STRUCTURED))["duplicate"] is duplicate
+        shop.append("s", "Other")
+    response = shop.send("GET", "/events/1", format="cloudevents")
+    assert json.loads(response.text, parse_float=str) == json.loads(text, parse_float=str)
+    changed = shop.send("POST", "/events", cloudevent("1", subject="s"), STRUCTURED)
+    problem(changed, 422, "command_mismatch")
+
+
+def test_a_batch_goes_to_the_streams_of_its_subjects(shop: Shop) -> None:
+    batch = [cloudevent("1", subject="a"), cloudevent("2"), cloudevent("3", subject="a")]
+    results = ok(shop.send("POST", "/events", batch, BATCH))["results"]
+    assert [(each["stream"], each["count"]) for each in results] == [("a", 2), ("$events", 1)]
+    results = ok(shop.send("POST", "/events", batch[:2], BATCH, stream="b"))["results"]
+    assert [(each["stream"], each["count"]) for each in results] == [("b", 2)]
+    assert ok(shop.send("POST", "/events", [], BATCH))["results"] == []
+    page = shop.get("/stream/events", stream="a", format="cloudevents")
+    assert page == {"events": [batch[0], batch[2]], "version": 1, "next": None}
+    late = cloudevent("5", time="9999-12-31T23:59:60Z")
+    for bad in (3, cloudevent("5", specversion="0.3"), cloudevent("5", subject=5), late):
+        assert shop.send("POST", "/events", [cloudevent("4"), bad], BATCH).status_code == 400
+    assert shop.store.stats().events == 5
+
+
+@pytest.mark.parametrize(
+    ("content_type", "data", "member"),
+    [
+        ("application/json", b'{"a": 1.10}', {"data": {"a": 1.1}}),
+        ("text/plain", "ä\n".encode(), {"data": "ä\n"}),
+        ("image/png", b"\0\xff", {"data_base64": "AP8="}),
+    ],
+)
+def test_a_binary_cloudevent(shop: Shop, content_type: str, data: bytes, member: Any) -> None:
+    event = cloudevent("1", subject="a/b #1?")
+    headers = {f"ce-{name}": value for name, value in event.items()}
+    headers |= {"ce-subject": "a%2Fb%20%231?", "content-type": content_type}
+    ok(shop.send("POST", "/events", data, headers))
+    assert shop.store.read("a/b #1?").first().data == data
+    found = shop.get("/events/1", format="cloudevents")
+    assert found == {**event, "datacontenttype": content_type, **member}
+    problem(shop.send("POST", "/events", b"", headers | {"ce-data": "1"}), 400, "invalid_event")
+
+
+def test_a_stream_is_configured_and_truncated(shop: Shop) -> None:
+    problem(shop.send("GET", "/stream", stream="s"), 404, "stream_not_found")
+    shop.append("s", "A", "B", "C", "D")
+    changes = '{"max_count": 3, "max_age": 3600, "custom": {"rate": 1.10}}'
+    assert ok(shop.send("PATCH", "/stream", changes, stream="s"))["count"] == 3
+    response = shop.send("PATCH", "/stream", {"max_age": None}, stream="s")
+    assert (ok(response)["max_age"], ok(response)["max_count"]) == (None, 3)
+    assert '{"rate": 1.10}' in response.text
+    assert ok(shop.send("PATCH", "/stream", {"custom": None}, stream="s"))["custom"] == {}
+    problem(shop.send("PATCH", "/stream", {"custom": 3}, stream="s"), 400, "invalid_event")
+    found = ok(shop.send("POST", "/stream/truncate", {"before_version": 3}, stream="s"))
+    assert found == shop.get("/stream", stream="s")
+    assert positions(shop.get("/stream/events", stream="s")) == [4]
+
+
+def test_a_stream_is_deleted_once_for_each_key(shop: Shop) -> None:
+    shop.append("s", "E")
+    problem(shop.send("DELETE", "/stream", stream="s", expected=4), 409, "wrong_expected_version")
+    key = {"idempotency-key": "k"}
+    assert ok(shop.send("DELETE", "/stream", None, key, stream="s"))["state"] == "deleted"
+    problem(shop.send("GET", "/stream/events", stream="s"), 404, "stream_deleted")
+    shop.append("s", "E")
+    assert ok(shop.send("DELETE", "/stream", None, key, stream="s"))["state"] == "active"
+    assert ok(shop.send("DELETE", "/stream", stream="s", tombstone=True))["state"] == "tombstoned"
+    problem(shop.append("s", "E"), 410, "stream_tombstoned")
