@@ -19,6 +19,7 @@ from pyesdb.cli.commands.bench import bench
 from pyesdb.cli.commands.cluster import cluster
 from pyesdb.cli.commands.completion import completion
 from pyesdb.cli.commands.config import config
+from pyesdb.cli.commands.console import console
 from pyesdb.cli.commands.demo import demo
 from pyesdb.cli.commands.doctor import doctor
 from pyesdb.cli.commands.key import key, rekey
@@ -155,6 +156,6 @@ for _command in (*lifecycle.COMMANDS, *copies.COMMANDS, stats, template, verify,
 sub.add_command(push)
 for _command in (
     demo, store, append, read, tail, streams, stream, sub, snapshot, export, import_, audit, config,
-    doctor, bench, key, schema, completion, serve, cluster, access, top, work, sql, mcp,
+    doctor, bench, key, schema, completion, serve, console, cluster, access, top, work, sql, mcp,
 ):  # fmt: skip
     main.add_command(_command)

@@ -88,4 +88,4 @@ def test_every_command_is_shown(tmp_path: Path) -> None:
         "cluster verify",
         "cluster dev",
     ]
-    assert set(missing) == {"demo", "serve", "sub push", "mcp", "work", *of_clusters}
+    assert set(missing) == {"demo", "serve", "console", "sub push", "mcp", "work", *of_clusters}

@@ -114,6 +114,7 @@ ELSEWHERE = {
     "completion bash": "no database",
     "config example": "no database",
     "config show": "the server",
+    "console": "the server's machine",
     "demo": "its own database",
     "doctor": "the server's machine",
     "key new": "no database",

@@ -50,6 +50,14 @@ def test_a_login_never_leads_to_another_site(server: HttpServer, target: str) ->
     assert answer.headers["location"] == "/"
 
 
+@pytest.mark.parametrize(("sent", "root"), [("/a/b/", "/a/b"), ("//other.example", ""), ("a", "")])
+def test_a_proxy_names_the_prefix_that_it_removed(admin: Browser, sent: str, root: str) -> None:
+    admin.client.headers["x-forwarded-prefix"] = sent
+    page = admin.get("/stores/default/streams")
+    assert page.link("Events") == f"{root}/stores/default"
+    assert page.link("With deleted") == f"{root}/stores/default/streams?show=all"
+
+
 @pytest.mark.parametrize("proxy", [{}, {"x-forwarded-proto": "https"}])
 def test_the_cookie_is_strict_and_has_no_token(server: HttpServer, proxy: dict[str, str]) -> None:
     with browser(server.port) as user:
@@ -87,7 +95,7 @@ def test_a_session_ends_with_its_token(server: HttpServer, db: pyesdb.Database) 
 
 def test_the_cookie_opens_only_the_console(admin: Browser) -> None:
     assert admin.client.get("/metrics").status_code == 401
-    assert admin.client.get("/api/v1/stores/default/events").status_code == 401
+    assert admin.client.get("/api/v1/").status_code == 401
 
 
 @pytest.mark.parametrize("origin", [None, "null", "http://127.0.0.1:1", "https://other.example"])

@@ -89,8 +89,8 @@ WITH_CIPHERS = {"store rekey"}
 """tests/unit/encryption/test_cli.py runs it and holds what it prints against its type."""
 
 
-ENDLESS = {"serve", "cluster dev"}
-"""tests/process/cli/test_process.py and tests/cluster/test_local_cluster.py start and end them."""
+ENDLESS = {"serve", "console", "cluster dev"}
+"""Tests in tests/process and tests/cluster start and end them."""
 
 OF_A_CLUSTER = {
     "cluster drain",

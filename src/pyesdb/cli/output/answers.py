@@ -31,6 +31,7 @@ ANSWERS: dict[str, type[msgspec.Struct]] = {
     "read": d.Event,
     "tail": d.Event,
     "serve": d.Serving,
+    "console": d.Serving,
     "snapshot delete": d.SnapshotDeleted,
     "snapshot list": d.Snapshot,
     "snapshot record": d.Snapshot,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pkgutil
+import re
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -45,6 +46,7 @@ _STATUSES = (
     (e.StoreFrozen, 409), (e.Ended, 410), (e.RateLimited, 429), (e.Unavailable, 503),
     (e.OutcomeUnknown, 504),
 )  # fmt: skip
+_PREFIX = re.compile(rb"(/[\w~-][\w.~-]*)+")
 _AT_LEAST_S = 2.0
 Handler = Callable[[Visit], Awaitable[Response]]
 
@@ -79,7 +81,7 @@ class Console:
             if match is Match.FULL:
                 handler, scope = run, {**scope, **parameters}
                 break
-        request = Request(scope)
+        request = Request(_with_prefix(scope))
         visit = Visit(request, Cookies(request, self._key), self._handles.options)
         try:
             if request.method == "POST":
@@ -137,6 +139,13 @@ class Console:
             return await _show(visit, result)
         frame.leave_message(visit, result)
         return RedirectResponse(result.url, 303)
+
+
+def _with_prefix(scope: Scope) -> Scope:
+    """Restore the prefix that a proxy has removed from the path, so that links contain it."""
+    sent = dict(scope["headers"]).get(b"x-forwarded-prefix", b"").removesuffix(b"/")
+    prefix = sent.decode() if _PREFIX.fullmatch(sent) else ""
+    return {**scope, **{name: prefix + scope.get(name, "") for name in ("root_path", "path")}}
 
 
 async def _show(visit: Visit, view: View, status: int = 200) -> Response:

@@ -10,11 +10,10 @@ import json
 import math
 import re
 from functools import reduce
-from operator import and_, or_
 from typing import Any, NamedTuple
 
 from pyesdb.model.errors import InvalidSelector
-from pyesdb.model.selectors import Selector, select
+from pyesdb.model.selectors import Query, Selector, select
 
 CHARACTERS_MAX, TERMS_MAX = 2_000, 20
 _QUOTED = r'"(?:[^"\\]|\\.)*+"'
@@ -104,8 +103,8 @@ def groups(terms: list[Term]) -> list[list[Term]]:
 
 def selector(terms: list[Term]) -> Selector | None:
     """Combine terms into a selector, or None for all events. Raises InvalidSelector."""
-    parts = [reduce(or_, [term.selector() for term in group]) for group in groups(terms)]
-    return reduce(and_, parts) if parts else None
+    parts = [Query(term.selector() for term in group) for group in groups(terms)]
+    return reduce(Selector.__and__, parts) if parts else None
 
 
 def spelled(kind: str, name: str) -> str:

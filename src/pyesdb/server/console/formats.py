@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime, timedelta, tzinfo
 
 from markupsafe import Markup, escape
@@ -10,6 +11,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.wording import visible
 from pyesdb.telemetry import clock
 
+_TYPE_CHARACTERS_MAX = 24
 _SIZES = ("KiB", "MiB", "GiB", "TiB")
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))
 
@@ -25,6 +27,15 @@ def shown(value: object) -> object:
 def bdi(text: object) -> Markup:
     """Return a user's text in an element that keeps its direction from affecting its neighbours."""
     return Markup("<bdi>{}</bdi>").format(shown(str(text)))
+
+
+def short_type(name: str) -> str:
+    """Shorten a long qualified type from the left, because its last part tells it from others."""
+    starts = [found.end() for found in re.finditer(r"[.:/](?=.)", name)]
+    if len(name) <= _TYPE_CHARACTERS_MAX or not starts:
+        return name
+    start = next((at for at in starts if len(name) - at < _TYPE_CHARACTERS_MAX), starts[-1])
+    return f"…{name[start:]}"
 
 
 def verbatim(text: object) -> Markup:
@@ -58,7 +69,7 @@ def duration(length: float | timedelta, units: int = 1) -> str:
     """Format seconds or a timedelta with its largest units: "14 min", or "2 h 54 min" with two."""
     left = length.total_seconds() if isinstance(length, timedelta) else length
     if 0 < left < 1:
-        return f"{left * 1000:.0f} ms" if left >= 0.001 else "<1 ms"
+        return f"{number(left * 1000)} ms" if left >= 0.001 else f"{left * 1e6:.0f} µs"
     parts: list[str] = []
     for seconds, unit in [each for each in _UNITS if each[0] <= left][:units]:
         count, left = divmod(left, seconds)

@@ -49,6 +49,7 @@ def environment() -> jinja2.Environment:
     filters = (
         formats.bdi, formats.verbatim, formats.sentence, formats.number, formats.size,
         formats.duration, formats.ago, formats.age_s, formats.colour, formats.period,
+        formats.short_type,
         wording.counted,
     )  # fmt: skip
     tables: Any = found

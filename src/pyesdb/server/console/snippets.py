@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING
 
@@ -96,7 +97,9 @@ def read(visit: Visit) -> dict[str, str]:
     return found
 
 
-def _read_in_python(visit: Visit, stream: str, terms: list[Term], bounds: dict[str, object]) -> str:
+def _read_in_python(
+    visit: Visit, stream: str, terms: list[Term], bounds: Mapping[str, object]
+) -> str:
     imports = "import pyesdb\nfrom pyesdb import select" if terms else "import pyesdb"
     if any(isinstance(value, datetime) for value in bounds.values()):
         imports = f"from datetime import datetime\n\n{imports}"

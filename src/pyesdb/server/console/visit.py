@@ -12,7 +12,6 @@ from zoneinfo import ZoneInfo
 
 from pyesdb.model import limits
 from pyesdb.model.errors import PyesdbError, RequestError, StoreRemoved, Unauthenticated
-from pyesdb.model.names import SYSTEM
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -158,9 +157,8 @@ class Visit(Values):
         return identity.may(right, store_id) if store_id else right in identity.rights
 
     def can_change(self, right: Right, store_id: str | None = None) -> bool:
-        """Like `may`, but False in a read-only console and for the catalog."""
-        is_writable = not self.options.read_only and (store_id or self.store_id) != SYSTEM
-        return is_writable and self.may(right, store_id)
+        """Like `may`, but False in a read-only console."""
+        return not self.options.read_only and self.may(right, store_id)
 
     @property
     def db(self) -> AsyncDatabase:
