@@ -20,6 +20,7 @@ import msgspec
 
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.events import RecordedEvent, exact_cloudevent
+from pyesdb.telemetry.clock import now_us
 
 SECRET_BYTES_MIN = 24
 """The scheme's lower bound."""
@@ -94,7 +95,7 @@ class Endpoint:
         """Post an event. Raises EndpointDown or EventRefused unless the status is 2xx."""
         body = msgspec.json.encode(exact_cloudevent(event))
         end = time.monotonic() + self._timeout_s
-        headers = signed(self._keys, message_id, int(time.time()), body)
+        headers = signed(self._keys, message_id, now_us() // 1_000_000, body)
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
         try:
             status, text = self._send(headers, body, end)

@@ -10,6 +10,7 @@ from pyesdb.server.http.routes import (
     appending,
     following,
     reading,
+    sql,
     stores,
     streams,
 )
@@ -33,6 +34,7 @@ ROUTES: list[Route] = [
     *reading.routes,
     *following.routes,
     *streams.routes,
+    *sql.routes,
 ]
 
 
