@@ -1,10 +1,11 @@
 """The declaration of a projection: its name, its selector and its handlers. It runs nothing."""
 
+import copy
 import inspect
 import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, Self, TypeVar
 
 import pyesdb
 
@@ -31,6 +32,8 @@ class Declared:
     """The declaration of a projection, the same for both halves: see `Projection`."""
 
     is_async = False
+    resumes = False
+    """Whether `setup` is skipped if the read model has a checkpoint; see `resuming`."""
 
     def __init__(
         self, name: str, select: pyesdb.Selector | None = None, *, batch: int = 500
@@ -129,6 +132,15 @@ class Declared:
             self._active.discard(projector)
 
     # -- used by the engine
+
+    def resuming(self) -> Self:
+        """A copy for a worker's later turns in a store, which does not repeat `setup`.
+
+        In PostgreSQL, even CREATE INDEX IF NOT EXISTS waits for the transactions of all stores.
+        """
+        found = copy.copy(self)
+        found.resumes = True
+        return found
 
     def selector(self) -> pyesdb.Selector:
         """The given selector, else one for all types with a handler. Raises RequestError."""

@@ -304,10 +304,12 @@ class Work:
             self._at = 0 if found is None else found.position
             return
         try:
-            await checkpoint.make_table()
-            if self._declared.setup_hook is not None:
-                await self._hook(self._declared.setup_hook, "setup")
-            found = await checkpoint.read()
+            found = await checkpoint.read() if self._declared.resumes else None
+            if found is None:
+                await checkpoint.make_table()
+                if self._declared.setup_hook is not None:
+                    await self._hook(self._declared.setup_hook, "setup")
+                found = await checkpoint.read()
             if found is not None and not rebuilding:
                 self._check_history(found, self._history)
             if found is None or not rebuilding:  # a rebuild takes it in its own transaction

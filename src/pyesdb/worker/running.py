@@ -23,6 +23,7 @@ from pyesdb.model.errors import (
     StoreFrozen,
     StoreNotFound,
     StoreRemoved,
+    StoreStarting,
     Unavailable,
 )
 from pyesdb.model.results import StoreReport
@@ -41,8 +42,8 @@ REPORT_S = 0.01
 
 Waiter = SyncWaiter | AsyncWaiter
 _OUTAGES = Unavailable, OutcomeUnknown
-_LEAVING = StoreFrozen, StoreNotFound, StoreRemoved
-"""Errors that are no failure, because the next report removes the store."""
+_PASSING = StoreFrozen, StoreNotFound, StoreRemoved, StoreStarting
+"""Errors that are not logged: the next report removes the store, or the store is ready soon."""
 
 
 class Run:
@@ -213,7 +214,7 @@ def _pause_after(job: Job, error: Exception) -> float:
     before = job.failure
     failure = note_failure(job, error)
     is_outage = isinstance(error, _OUTAGES)
-    if not isinstance(error, _LEAVING) and (before is None or before.error != failure.error):
+    if not isinstance(error, _PASSING) and (before is None or before.error != failure.error):
         logger.warning(
             "%r failed in store %r, and will be tried again: %s",
             failure.name,

@@ -57,8 +57,10 @@ class Job:
     failure: Failure | None = None
     seen: int | None = None
     """The entry or position up to which the job has nothing to do before `due`."""
+    late: int = 0
+    """The number of consecutive turns in which the replica lacked the tenant's `entry`."""
     prepared: bool = False
-    """Whether the store is known to have the consumer's subscription."""
+    """Whether the subscription is known to exist, or the projection's `setup` has run."""
 
 
 class Schedule:

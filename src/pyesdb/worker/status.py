@@ -9,7 +9,7 @@ class Failure:
     """A consumer or a projection (`name`) that fails in one store.
 
     `error`: the type and the text of the last error. `since`: when the first of `count` consecutive
-    errors occurred. The failure ends with the next success.
+    errors occurred. The failure ends with the next success, or when no failed event is left.
     """
 
     store_id: str

@@ -18,7 +18,7 @@ from pyesdb.model.errors import (
     SubscriptionAlreadyExists,
     SubscriptionNotFound,
 )
-from pyesdb.model.subscriptions import DeliveredEvent, checked_settings
+from pyesdb.model.subscriptions import DeliveredEvent, SubscriptionInfo, checked_settings
 from pyesdb.projections.blocking import entered, left, settled
 from pyesdb.telemetry.clock import now_us
 from pyesdb.worker.declared import ConsumerPlan, Declaration, Defer, ProjectionPlan
@@ -31,8 +31,8 @@ KEEP_S = 1.0
 """A consumer stays open if its next turn is due within this time."""
 BUSY_S = 0.25
 """The pause while another process runs a projection. That process may die before it finishes."""
-LATE_S = 0.05
-"""The pause while a replica lacks a log entry that was reported."""
+LATE_S, LATE_MAX_S = 0.02, 1.0
+"""The pause while a replica lacks a log entry that was reported. It grows with each turn."""
 WAIT_MAX_S = 3600.0
 """The longest wait for an event that is due later. The clock may be corrected in the meantime."""
 
@@ -97,7 +97,7 @@ class Turns:
                 if isinstance(plan, ConsumerPlan):
                     wait_s = await self._consume(job, plan, store)
                 else:
-                    wait_s = await self._project(plan, store)
+                    wait_s = await self._project(job, plan, store)
                 due = time.monotonic() + wait_s
         except BaseException as error:
             job.seen, job.prepared, tenant.store = None, False, None
@@ -105,7 +105,8 @@ class Turns:
             raise
         if job not in self._handlers_failed:
             job.failure = None
-        return min(due, time.monotonic() + LATE_S) if reached.applied < entry else due
+        job.late = job.late + 1 if reached.applied < entry else 0
+        return min(due, time.monotonic() + min(LATE_MAX_S, LATE_S * job.late)) if job.late else due
 
     # -- consumers
 
@@ -122,15 +123,23 @@ class Turns:
             if isinstance(found, DeliveredEvent):
                 await self._handle(job, consumer, found, lambda event: plan.handler(store, event))
             elif found > 0:
-                if self._strict:
-                    info = await settled(store.subscription_info(plan.name))
-                    found = min(found, BUSY_S) if info.lag or info.in_flight else inf
-                if found > KEEP_S:
-                    await self._close(job)
-                return found if found == inf else min(found, WAIT_MAX_S)
+                return await self._rest(job, store, found)
             if time.monotonic() >= end:
                 break
         return 0.0
+
+    async def _rest(self, job: Job, store: Any, wait_s: float) -> float:
+        """End the turn of a consumer that has no event, and return the time until its next turn."""
+        if self._strict or (job in self._handlers_failed and wait_s > KEEP_S):
+            info: SubscriptionInfo = await settled(store.subscription_info(job.plan.name))
+            pending = info.lag or info.in_flight
+            if self._strict:
+                wait_s = min(wait_s, BUSY_S) if pending else inf
+            elif not (pending or info.parked):  # another process has settled the failed event
+                self._handlers_failed.discard(job)
+        if wait_s > KEEP_S:
+            await self._close(job)
+        return wait_s if wait_s == inf else min(wait_s, WAIT_MAX_S)
 
     async def _handle(
         self,
@@ -175,8 +184,9 @@ class Turns:
 
     # -- projections
 
-    async def _project(self, plan: ProjectionPlan, store: Any) -> float:
-        projector = plan.projection.projector(store, plan.into(store.id))
+    async def _project(self, job: Job, plan: ProjectionPlan, store: Any) -> float:
+        projection = plan.projection.resuming() if job.prepared else plan.projection
+        projector = projection.projector(store, plan.into(store.id))
         end = time.monotonic() + TURN_S
 
         def after_batch(_done: int, _total: int) -> None:
@@ -192,6 +202,7 @@ class Turns:
             return BUSY_S
         finally:
             self._projectors.discard(projector)
+        job.prepared = True
         return 0.0 if status.lag else inf
 
 

@@ -91,6 +91,17 @@ def test_a_failing_handler_is_retried_parked_and_reported(rig: Harness) -> None:
         rig.until(lambda: ("t-bad", 1) in rig.handled and not worker.status().failures)
 
 
+def test_a_failure_ends_when_its_event_is_discarded(local: Harness) -> None:
+    store, worker = local.db.create_store("t-1"), local.worker()
+    worker.consumer("notes", E, max_retries=0)(lambda *_: 1 / 0)
+    write(store)
+    with local.running(worker):
+        local.until(lambda: any(info.parked for info in store.subscriptions()))
+        assert worker.status().failures
+        store.discard_parked("notes")
+        local.until(lambda: not worker.status().failures)
+
+
 def test_a_failing_projection_is_tried_again(rig: Harness) -> None:
     folder, worker = rig.folder / "missing", rig.worker(concurrency=1)
     worker.projection(

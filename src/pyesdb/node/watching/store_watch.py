@@ -1,7 +1,7 @@
 """Records which stores were created, removed, frozen or written, for workers that serve many.
 
-Each change gets the next number, and only the newest number of each store is kept. A reader's
-cursor is the last number that it has seen, so a slow reader costs no memory. A cursor of another
+Each change gets a higher number, and only the newest number of each store is kept. A reader's
+cursor is the number at its last report, so a slow reader costs no memory. A cursor of another
 process or node is answered with all stores.
 
 Invariant: after a change has become visible, listeners are called, and `report` includes the store.
@@ -10,6 +10,7 @@ Invariant: after a change has become visible, listeners are called, and `report`
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable
 from itertools import takewhile
 
@@ -24,7 +25,7 @@ from pyesdb.node.context import Context
 from pyesdb.node.watching.written_files import WrittenFiles
 from pyesdb.telemetry.log import logger
 
-CHECK_S = 0.025
+CHECK_S = 0.05
 """How often the thread takes the system's notices and checks for a change of the catalog."""
 RETRY_S = 1.0
 
@@ -69,7 +70,7 @@ class StoreWatch:
             complete = request.cursor[:8] != self._epoch
             after = 0 if complete else int.from_bytes(request.cursor[8:])
             with self._mutex:
-                numbers, last = self._numbers, self._last
+                numbers, last = self._numbers, self._next_number()
                 ids = list(takewhile(lambda id_: numbers[id_] > after, reversed(numbers)))
         found = [
             self._described(records[id_], tags)
@@ -88,14 +89,18 @@ class StoreWatch:
         state = "frozen" if record.frozen else "running"
         return WatchedStore(record.store_id, record.incarnation, state, entry)
 
+    def _next_number(self) -> int:
+        """Numbers are times, because a count would show a tenant how busy the others are."""
+        self._last = max(self._last + 1, time.monotonic_ns())
+        return self._last
+
     def _note(self, store_id: str) -> None:
         if store_id == SYSTEM:
             self._catalog_changed = True
             return
         with self._mutex:
-            self._last += 1
             self._numbers.pop(store_id, None)
-            self._numbers[store_id] = self._last
+            self._numbers[store_id] = self._next_number()
         self.changed.notify()
         for listener in list(self.listeners):
             listener(store_id)

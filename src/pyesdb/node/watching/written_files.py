@@ -14,8 +14,8 @@ from pyesdb.node.upkeep.inotify import Notices
 from pyesdb.node.upkeep.stamps import content_stamp
 from pyesdb.telemetry.clock import now_us
 
-POLLED = 50
-"""How many stores without notices one call polls."""
+POLLED_MAX, POLL_EVERY = 100, 5
+"""One call polls a fifth of the stores without notices, but at most this many."""
 _FINE_NS, _COARSE_NS = 20_000_000, 2_000_000_000
 """Two writes within this time may get the same time stamp: usually, and with whole seconds."""
 
@@ -45,7 +45,8 @@ class WrittenFiles:
 
     def written(self) -> list[str]:
         """Return the stores that may have new commits since the last call."""
-        due = {*self._notices.take(), *self._unsettled, *islice(self._polled, POLLED)}
+        polled = islice(self._polled, min(POLLED_MAX, len(self._polled) // POLL_EVERY + 1))
+        due = {*self._notices.take(), *self._unsettled, *polled}
         return [store_id for store_id in due if self._check(store_id)]
 
     def _check(self, store_id: str) -> bool:

@@ -1,0 +1,56 @@
+"""A worker that is connected to one node serves the stores of all nodes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.worker import Worker
+from tests.support.cluster.placement import hosts
+from tests.support.cluster.served import Served
+from tests.support.worker.harness import Harness
+
+pytestmark = pytest.mark.slow
+
+
+def store_elsewhere(served: Served, db: Any) -> Any:
+    """A new store without a replica on the first node."""
+    for number in range(100):
+        store = db.create_store(f"t-{number}")
+        served.nodes.catch_up()
+        if "a" not in hosts(served.nodes, store.id):
+            return store
+    raise AssertionError
+
+
+@pytest.mark.parametrize("republished", [True, False])
+def test_a_store_without_a_replica_on_the_node_is_served(
+    served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, republished: bool
+) -> None:
+    with pyesdb.open(served.url(1), timeout=60) as db:
+        rig, worker = Harness(db, None, tmp_path, is_async=False), Worker(served.url(0))
+        worker.consumer("notes", select.everything)(rig.note)
+        worker.projection(rig.projection(), into=rig.into)
+        with rig.running(worker):
+            rig.until(lambda: worker.status().stores)
+            store = store_elsewhere(served, db)
+            if not republished:  # only the periodic comparison of the logs reports entries
+                first, heard_of = served.nodes.replications[0], Replication._heard_of
+                compare = Replication._compare_last_entry
+
+                def comparing(stream: Any) -> None:
+                    first._heard_of = lambda *entry: heard_of(first, *entry)
+                    compare(first, stream)
+                    first._heard_of = lambda *_: None
+
+                monkeypatch.setattr(first, "_compare_last_entry", comparing)
+                first._heard_of = lambda *_: None
+            for position in (1, 2, 3):
+                rig.until(lambda: not worker.status().busy and store.subscriptions())
+                store.append("s", NewEvent("E"))
+                rig.until(lambda: len(rig.handled) == rig.count(store.id) == position)  # noqa: B023

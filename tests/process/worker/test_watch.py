@@ -1,0 +1,134 @@
+"""The watch of all stores: what it reports, to whom, and that it misses nothing."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.embedded.database import node_of
+from pyesdb.model.administration import ChangedStores
+from pyesdb.node.upkeep.inotify import Notices
+from pyesdb.node.watching import written_files
+from pyesdb.node.watching.written_files import WrittenFiles
+from pyesdb.operations import add_token, remove_token
+from pyesdb.server.access.rights import Identity
+from pyesdb.sqlite.locks import LockFile
+from pyesdb.worker import Worker
+from tests.support.server.proxy import through_proxy
+from tests.support.server.tools import serving
+from tests.support.waiting import until
+from tests.support.worker.harness import Harness
+
+APPEND = """
+import sys, pyesdb
+with pyesdb.open(sys.argv[1]) as db:
+    for store_id in sys.argv[2:]:
+        db.create_store(store_id, exist_ok=True).append("s", pyesdb.NewEvent("E"))
+"""
+
+
+def report(db: Any, cursor: bytes = b"") -> tuple[bytes, bool, dict[str, str]]:
+    found = db._backend.administer(ChangedStores("", (), cursor))
+    return found.cursor, found.complete, {one.store_id: one.state for one in found.stores}
+
+
+def test_a_token_gets_the_changes_of_its_own_stores() -> None:
+    reader = Identity("reader", ("t-*",), frozenset({"read"}))
+    with (
+        pyesdb.open(":memory:") as db,
+        serving(db, authenticate=lambda _: reader) as server,
+        pyesdb.open(server.url()) as client,
+    ):
+        for store_id in ("t-idle", "t-written", "t-frozen", "t-removed", "secret"):
+            db.create_store(store_id)
+        cursor, complete, stores = report(client)
+        assert (complete, len(stores), "secret" in stores) == (True, 4, False)
+        for store_id in ("t-written", "secret"):
+            db.store(store_id).append("s", NewEvent("E"))
+        db.freeze_store("t-frozen")
+        db.remove_store("t-removed")
+        db.create_store("t-new")
+        cursor, complete, stores = report(client, cursor)
+        assert not complete
+        assert stores == {
+            "t-written": "running", "t-frozen": "frozen", "t-removed": "gone", "t-new": "running"
+        }  # fmt: skip
+        assert report(client, cursor)[1:] == (False, {})
+        foreign = bytes(8) + cursor[8:]
+        assert report(client, foreign)[1:] == report(client)[1:]
+        assert len(report(client, foreign)[2]) == 4
+
+
+@pytest.mark.parametrize("notices", [True, False])
+def test_writes_of_another_process_wake_the_worker(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, *, notices: bool
+) -> None:
+    if not notices:
+        monkeypatch.setattr(Notices, "add", lambda *_: False)
+    local.db.create_store("t-old").append("s", NewEvent("E"))
+    worker = local.worker()
+    worker.consumer("notes", select.everything)(local.note)
+    with local.running(worker):
+        local.until(lambda: local.handled and not worker.status().busy)
+        subprocess.run([sys.executable, "-c", APPEND, local.target, "t-old", "t-new"], check=True)
+        local.until(lambda: len(local.handled) == 3)
+
+
+@pytest.mark.parametrize("reason", ["locked", "recent"])
+def test_a_store_is_reported_again_when_its_commit_must_be_visible(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch, reason: str
+) -> None:
+    """A commit becomes visible without a further change of the files."""
+    pending: list[str] = []
+    monkeypatch.setattr(LockFile, "holder", lambda _: 1 if "locked" in pending else None)
+    monkeypatch.setattr(written_files, "_is_recent", lambda _: "recent" in pending)
+    with pyesdb.open(data_dir) as db:
+        files = WrittenFiles(node_of(db))
+        files.add("default")
+        pending.append(reason)
+        os.utime(node_of(db).layout.file("default"), (1, 1))
+        assert [files.written(), files.written()] == [["default"], []]
+        pending.clear()
+        assert [files.written(), files.written()] == [["default"], []]
+        files.close()
+
+
+def test_nothing_is_missed_while_the_connection_is_lost(local: Harness) -> None:
+    store = local.db.create_store("t-old")
+    store.append("s", NewEvent("E"))
+    with (
+        serving(local.db, authenticate=lambda _: Identity("worker")) as server,
+        through_proxy(server.port) as proxy,
+    ):
+        worker = Worker(proxy.url, prefix="t-")
+        worker.projection(local.projection(), into=local.into)  # it causes no notices itself
+        with local.running(worker):
+            local.until(lambda: local.count("t-old") and not worker.status().busy)
+            proxy.hold()
+            store.append("s", NewEvent("E"))
+            local.db.create_store("t-new").append("s", NewEvent("E"))
+            proxy.cut()
+            proxy.release()
+            local.until(lambda: (local.count("t-old"), local.count("t-new")) == (2, 1))
+            store.append("s", NewEvent("E"))
+            local.until(lambda: local.count("t-old") == 3)
+        until(lambda: not node_of(local.db).watch.listeners)
+
+
+def test_a_removed_token_ends_the_worker(local: Harness) -> None:
+    local.db.create_store("t-1")
+    token = add_token(local.db, "worker", stores=["t-*"], may=["read", "write"])
+    with serving(local.db) as server:
+        worker = Worker(server.url(token))
+        worker.consumer("notes", select.everything)(local.note)
+        with pytest.raises(pyesdb.Unauthenticated), local.running(worker) as run:  # noqa: PT012
+            local.until(lambda: worker.status().stores)
+            remove_token(local.db, "worker")
+            run.result()

@@ -1,0 +1,84 @@
+"""The order of turns, with a clock that the tests pass in."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Any
+
+from pyesdb.model.results import StoreReport, WatchedStore
+from pyesdb.worker.schedule import BACKLOG_EVERY, OPEN_MAX, OPEN_S, Job, Schedule, Tenant
+
+PLAN: Any = object()
+
+
+def report(schedule: Schedule, *store_ids: str, complete: bool = False) -> None:
+    stores = [WatchedStore(store_id, 1, "running") for store_id in store_ids]
+    schedule.update(StoreReport(b"", complete, stores))
+
+
+def started(*store_ids: str) -> Schedule:
+    schedule = Schedule([PLAN])
+    report(schedule, *store_ids, complete=True)
+    return schedule
+
+
+def take(schedule: Schedule, now: float = 0) -> Job:
+    job = schedule.take(now)
+    assert isinstance(job, Job)
+    return job
+
+
+def test_a_change_during_a_turn_causes_another_turn_after_it() -> None:
+    schedule = started("a")
+    job = take(schedule)
+    report(schedule, "a")
+    assert schedule.take(0) is None
+    schedule.done(job, 0, inf)
+    schedule.done(take(schedule), 0, inf)
+    assert schedule.take(0) is None
+
+
+def test_a_job_gets_a_turn_when_it_is_due() -> None:
+    schedule = started("a")
+    for _ in range(500):
+        schedule.done(take(schedule), 0, 1.5)
+        report(schedule, "a")
+    schedule.done(take(schedule), 0, 1.0)
+    assert len(schedule._timers) < 200
+    assert (schedule.next_time(), schedule.take(0.9)) == (1.0, None)
+    schedule.done(take(schedule, 1.0), 1.0, inf)
+    assert schedule.take(1.5) is None
+
+
+def test_changes_do_not_shorten_the_pause_of_a_failed_job() -> None:
+    schedule = started("a")
+    job = take(schedule)
+    report(schedule, "a")
+    schedule.done(job, 0, 1.0, paused=True)
+    report(schedule, "a")
+    assert schedule.take(0.9) is None
+    assert schedule.take(1.0) is job
+
+
+def test_changed_stores_go_first_but_the_backlog_advances() -> None:
+    schedule = started(*"abcdefgh")
+    report(schedule, *"efgh", "new")
+    order = [take(schedule).tenant.store_id for _ in range(BACKLOG_EVERY + 2)]
+    assert order == ["new", "e", "f", "a", "g", "h"]
+
+
+def test_a_complete_report_drops_the_stores_that_it_lacks() -> None:
+    schedule = started("a", "b")
+    report(schedule, "b", complete=True)
+    assert (schedule.status().stores, take(schedule).tenant.gone) == (1, True)
+
+
+def test_few_stores_stay_open_and_none_for_long() -> None:
+    schedule = started(*map(str, range(OPEN_MAX + 1)))
+    for _ in range(OPEN_MAX + 1):
+        schedule.done(take(schedule), 0, inf)
+    first = schedule.take(0)
+    assert isinstance(first, Tenant)
+    assert (first.store_id, schedule.take(0), schedule.next_time()) == ("0", None, OPEN_S)
+    assert all(isinstance(schedule.take(OPEN_S), Tenant) for _ in range(OPEN_MAX))
+    assert schedule.next_time() == inf
