@@ -124,6 +124,7 @@ def configured(application: App, listener: Listener) -> uvicorn.Config:
         application,
         log_config=None,
         access_log=False,
+        server_header=False,
         ws=websockets_of(listener),
         ws_max_size=FRAME_BYTES_MAX,
         ws_per_message_deflate=False,

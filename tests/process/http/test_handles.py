@@ -10,6 +10,7 @@ from typing import Any
 
 import httpx
 import pytest
+from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from pyesdb import NewEvent, operations
 from pyesdb.server.access.rights import Identity
@@ -157,6 +158,18 @@ def test_a_disconnect_cancels_the_request(
         assert site.active == 1
     until(lambda: not site.active)
     until(lambda: site.service.shared.shares._connections == 1)  # the handle
+
+
+def test_a_disconnect_cancels_the_request_under_another_asgi_server(
+    server: Serving, site: SmallSite, token: str
+) -> None:
+    until(lambda: server._server.started)
+    server._server.config.http_protocol_class = H11Protocol
+    shares = site.service.shared.shares
+    with raw_request(server.port, "GET /wait", token):
+        until(lambda: site.service.callers)
+        assert (site.active, shares._connections) == (1, 2)
+    until(lambda: not site.active and shares._connections == 1)
 
 
 def test_other_origins_are_refused_with_the_authentication_of_an_application(database: Any) -> None:

@@ -48,7 +48,8 @@ class SmallSite:
             return Response(error.code, 400)
         return found if isinstance(found, Response) else JSONResponse(found)
 
-    async def do(self, handle: Handle, _: Request) -> Any:
+    async def do(self, handle: Handle, request: Request) -> Any:
+        await read_body(request.scope)
         assert self.work is not None
         return await self.work(handle)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, TypedDict, Unpack
 from urllib.parse import urlsplit
@@ -200,6 +201,7 @@ def _name(host: str) -> str:
         return ""
 
 
+@lru_cache(maxsize=16)  # each HTTP request asks, and parsing is slow
 def _is_address(host: str) -> bool:
     name = _name(host)
     if name == "localhost":

@@ -52,6 +52,8 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
 
         uvicorn reads ahead for each request of a client that pipelines, without a limit.
         """
+        self.is_writable = True
+        """False while a send must wait for the client to read."""
         self._traffic: Traffic | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._is_discarding = False
@@ -75,9 +77,21 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
             if self._is_websocket():
                 self._release()
 
+    def pause_writing(self) -> None:
+        """Note that the send buffer is full."""
+        self.is_writable = False
+        super().pause_writing()
+
+    def resume_writing(self) -> None:
+        """Note that the send buffer has room."""
+        self.is_writable = True
+        super().resume_writing()
+
     def connection_lost(self, exc: Exception | None) -> None:
-        """Stop counting the connection in its token's share."""
+        """Cancel the request, and stop counting the connection in its token's share."""
         super().connection_lost(exc)
+        if self._exchange is not None:
+            self._exchange.cancel()
         self._release()
 
     def _is_websocket(self) -> bool:
@@ -109,6 +123,8 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
         """Stop waiting for a request."""
         self._exchange = exchange
         self._stop_timer()
+        if self._lost.is_set():
+            asyncio.get_running_loop().call_soon(exchange.cancel)
 
     def _stop_timer(self) -> None:
         if self._timer is not None:

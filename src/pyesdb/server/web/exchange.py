@@ -27,6 +27,7 @@ class Connection(Protocol):
     """The connection of a request. `HttpConnection` documents these members."""
 
     backlog: int
+    is_writable: bool
 
     def admit(self, traffic: Traffic) -> None: ...  # noqa: D102
     def request_began(self, exchange: Exchange) -> None: ...  # noqa: D102
@@ -55,8 +56,6 @@ class Exchange:
         """The whole body, once `bodies.read_body` has read it."""
         self._loop = asyncio.get_running_loop()
         self._limit = asyncio.timeout(None)
-        self._listening: asyncio.Task[None] | None = None
-        self._received: asyncio.Queue[Message] = asyncio.Queue(1)
         self._has_unread_body = any(
             name == b"transfer-encoding" or (name == b"content-length" and value != b"0")
             for name, value in scope["headers"]
@@ -80,8 +79,6 @@ class Exchange:
                 await self._connection.abort()
         finally:
             self._is_over = True
-            if self._listening is not None:
-                self._listening.cancel()
             self.cleanup.close()
 
     def admit(self, traffic: Traffic) -> None:
@@ -91,8 +88,8 @@ class Exchange:
         else:  # other ASGI servers do not reveal their connections
             traffic.join()
             self.cleanup.callback(traffic.leave)
+            self._listen()
         self.traffic = traffic
-        self._listen()
 
     def cancel(self, delay_s: float = 0) -> None:
         """Cancel the request's task, unless the response ends within the delay."""
@@ -101,22 +98,27 @@ class Exchange:
             self._limit.reschedule(when)
 
     async def receive(self) -> Message:
-        """Return the next part of the request's body."""
-        self._listen()
-        return await self._received.get()
+        """Return the next part of the request's body. A disconnect cancels the request instead."""
+        message = await self._receive()
+        if message["type"] != "http.request":
+            self.cancel()
+            await self._loop.create_future()
+        self._has_unread_body = message.get("more_body", False)
+        if self._connection is not None:
+            self._connection.backlog -= len(message.get("body", b""))
+        return message
 
     def _listen(self) -> None:
-        """Begin to receive from the client, so that a disconnect cancels the request."""
-        if self._listening is None:
-            self._listening = asyncio.create_task(self._receive_all())
+        """Receive on a task from now on, because ASGI reports a disconnect only to a receiver."""
+        receive, received = self._receive, asyncio.Queue["Message"](1)
 
-    async def _receive_all(self) -> None:
-        while (message := await self._receive())["type"] == "http.request":
-            self._has_unread_body = message.get("more_body", False)
-            if self._connection is not None:
-                self._connection.backlog -= len(message.get("body", b""))
-            await self._received.put(message)
-        self.cancel()
+        async def listen() -> None:
+            while (message := await receive())["type"] == "http.request":
+                await received.put(message)
+            self.cancel()
+
+        self._receive = received.get
+        self.cleanup.callback(asyncio.create_task(listen()).cancel)
 
     async def _send_message(self, message: Message) -> None:
         if message["type"] == "http.response.start":
@@ -150,6 +152,9 @@ class Exchange:
         return {**message, "headers": [*message.get("headers", ()), (b"connection", b"close")]}
 
     async def _send_part(self, message: Message) -> None:
+        if self._connection is not None and self._connection.is_writable:  # it needs no timer
+            await self._send(message)
+            return
         self._stalled = self._loop.call_later(STALLED_S, self._check_stalled, self._loop.time())
         try:
             await self._send(message)

@@ -35,8 +35,8 @@ class Traffic:
 
     async def start(self) -> None:
         """Wait before a request. One starts in each turn of the loop, so that turns stay short."""
-        async with self._starts:
-            await asyncio.sleep(0)
+        await self._starts.acquire()
+        asyncio.get_running_loop().call_soon(self._starts.release)
 
     async def step(self) -> None:
         """Wait before a step of large work. The token's steps take turns, and yield to others."""
