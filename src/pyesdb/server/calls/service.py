@@ -77,7 +77,9 @@ class Service:
                 self.shared.refusals.add(asyncio.get_running_loop(), UNKNOWN, host, str(error))
             shown = self.shared.paths.error(error, None)
             raise shown from (None if shown is error else error)
-        return identity._replace(host=identity.host or host)
+        # The application may have passed lists, but an identity must be hashable.
+        stores, rights = tuple(identity.stores), frozenset(identity.rights)
+        return identity._replace(stores=stores, rights=rights, host=identity.host or host)
 
     def _has_current_tokens(self) -> bool:
         return self._refreshed in self.shared.database.node.system.changes.head.waiting

@@ -305,7 +305,8 @@ class Shares:
         if share.connections >= max(1, self.connections_max // 2):
             raise Unavailable(
                 f"the clients of {identity.name!r} have {share.connections:,} connections, half of "
-                "the server's limit: use one database object for all threads of a process"
+                "the server's limit: close unused connections, and share one database object "
+                "among the threads of a process"
             )
         share.calls_per_second = identity.calls_per_second
         share.connections += 1

@@ -6,6 +6,7 @@ Get the request's handle first, so that the token is checked and the body counts
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pyesdb.model import limits
@@ -42,7 +43,7 @@ async def read_body(scope: Scope, limit: int = BODY_BYTES_MAX) -> bytes:
         share.taken -= counted
 
     if share is not None:
-        exchange.cleanup.callback(release, share)
+        exchange.at_end.append(partial(release, share))
     while more:
         part, more = await _next_part(scope, end)
         _check_size(len(body) + len(part), limit)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from pyesdb.model import limits
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pyesdb.server.asgi import Application, Message, Receive, Scope, Send
     from pyesdb.server.web.traffic import Traffic
 
@@ -48,7 +50,7 @@ class Exchange:
         self._scope, self._receive, self._send = scope, receive, send
         offered = scope.get("state", {}).get(CONNECTION)
         self._connection: Connection | None = offered and offered()
-        self.cleanup = ExitStack()
+        self.at_end: list[Callable[[], object]] = []
         """Callbacks that run after the response has ended."""
         self.traffic: Traffic | None = None
         """The traffic of the client's token, once the token is accepted."""
@@ -68,7 +70,7 @@ class Exchange:
         if self._connection is not None:
             self._connection.request_began(self)
             self._connection.backlog -= _head_size(self._scope)
-            self.cleanup.callback(self._connection.request_ended, self)
+            self.at_end.append(partial(self._connection.request_ended, self))
         try:
             async with self._limit:
                 await application({**self._scope, _KEY: self}, self.receive, self._send_message)
@@ -79,7 +81,8 @@ class Exchange:
                 await self._connection.abort()
         finally:
             self._is_over = True
-            self.cleanup.close()
+            while self.at_end:
+                self.at_end.pop()()
 
     def admit(self, traffic: Traffic) -> None:
         """Count the request's connection for a token. Raises Unavailable if it has too many."""
@@ -87,7 +90,7 @@ class Exchange:
             self._connection.admit(traffic)
         else:  # other ASGI servers do not reveal their connections
             traffic.join()
-            self.cleanup.callback(traffic.leave)
+            self.at_end.append(traffic.leave)
             self._listen()
         self.traffic = traffic
 
@@ -118,7 +121,7 @@ class Exchange:
             self.cancel()
 
         self._receive = received.get
-        self.cleanup.callback(asyncio.create_task(listen()).cancel)
+        self.at_end.append(asyncio.create_task(listen()).cancel)
 
     async def _send_message(self, message: Message) -> None:
         if message["type"] == "http.response.start":

@@ -176,16 +176,12 @@ class Handles:
         exchange, handle = exchange_of(scope), self._handle(identity, linearizable=linearizable)
         if exchange not in handle.exchanges:
             handle.exchanges.add(exchange)
-            exchange.cleanup.callback(self._release, handle, exchange)
+            exchange.at_end.append(partial(self._release, handle, exchange))
         if timer := self._idle.pop(handle, None):
             timer.cancel()
         return handle
 
     def _handle(self, identity: Identity, *, linearizable: bool) -> Handle:
-        # An application's `authenticate` may have passed lists, which cannot be part of a key.
-        identity = identity._replace(
-            stores=tuple(identity.stores), rights=frozenset(identity.rights)
-        )
         key = identity, linearizable
         handle = self._open.get(key)
         if handle is None or not handle.is_open:
