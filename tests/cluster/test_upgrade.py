@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import sys
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import UpgradeCluster
-from pyesdb.model.commands import RaiseMachine, required
+from pyesdb.model.commands import Nack, RaiseMachine, Settle, required, with_digest
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.store.reading import answers
 from tests.support.cli.fixtures import run_here
@@ -54,6 +55,7 @@ def versions(nodes: Nodes, store_id: str) -> set[int]:
 def test_nothing_is_raised_until_all_nodes_know_it_and_the_operator_says_so(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    nodes.raise_machine()
     know_later(monkeypatch.setattr)
     nodes.close()
     nodes.open()
@@ -91,6 +93,7 @@ def test_a_backup_of_a_later_version_is_restored_only_after_the_upgrade(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nodes of the former release could not copy that store."""
+    nodes.raise_machine()
     know_later(monkeypatch.setattr)
     with pyesdb.open(tmp_path / "other") as other:
         other.create_store("shop")
@@ -133,6 +136,27 @@ def test_a_running_node_ends_at_an_entry_of_the_catalog_that_it_does_not_know(no
         watch.check()
         watch.check()
     assert sent == [signal.SIGTERM]
+
+
+def test_no_event_is_deferred_before_the_upgrade(nodes: Nodes) -> None:
+    """The entry would halt the nodes of the last release."""
+    store = nodes.databases[0].create_store("shop")
+    store.append("s", NewEvent("E"))
+    store.save_subscription("sub", pyesdb.select.everything)
+    with store.consume("sub") as consumer:
+        event = consumer.get(60)
+        with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
+            consumer.defer(event, until=timedelta(hours=1))
+    unchecked = with_digest(Settle, bytes(16), 1, 0, bytes(16), (), (Nack(1, "defer", "", 0),))
+    with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
+        node_of(nodes.databases[0]).runtime("shop").submit(unchecked, 60)
+    assert versions(nodes, "shop") == {2}
+
+    overview(nodes).answer(UpgradeCluster())
+    with store.consume("sub") as consumer:
+        consumer.defer(consumer.get(60), until=timedelta(hours=1))
+    assert versions(nodes, "shop") == {TODAY}
+    assert [db.store("shop").subscription_info("sub").deferred for db in nodes.databases] == [1] * 3
 
 
 def test_a_release_that_names_no_machine_version_knows_the_second() -> None:

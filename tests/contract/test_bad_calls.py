@@ -13,6 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, AppendCondition, Query, select
+from pyesdb.node.directory import FORMAT
 from tests.support.contract.tools import everything, named, new_events, one, output_of
 
 NAN, INF = float("nan"), float("inf")
@@ -243,7 +244,7 @@ def test_a_directory_of_a_newer_format_is_refused_and_left_alone(
     open_db(data_dir, durability="os").close()
     marker = data_dir / "pyesdb.json"
     text = marker.read_text()
-    newer = text.replace('"format":2', '"format":999')
+    newer = text.replace(f'"format":{FORMAT}', '"format":999')
     marker.write_text(newer)
     with pytest.raises(pyesdb.NewerFormat) as caught:
         open_db(data_dir)

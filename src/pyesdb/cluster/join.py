@@ -24,6 +24,7 @@ from pyesdb.api.sync.database import Database
 from pyesdb.cluster.admin.lost_logs import REPORT_EVERY_S, Recovery
 from pyesdb.cluster.admin.status import Overview
 from pyesdb.cluster.admin.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
+from pyesdb.cluster.admin.upgrade import begin_at_first_version
 from pyesdb.cluster.logs.catalog_log import (
     DATABASE,
     answer_others,
@@ -60,6 +61,7 @@ from pyesdb.telemetry.log import logger
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
     from pyesdb.config.load import Config
+    from pyesdb.node.node import Node
 
 FORMING_S = 600.0
 """How long a new node waits for the others."""
@@ -165,9 +167,16 @@ def join(
             Scrubbing(node, placement).running(),
             overview.running(),
         ):
-            zones.record()
+            _record(node, replication, zones, is_new=known is None)
             yield Joined(database, overview, peers, recovery, heartbeats)
         catalog.raise_reason()
+
+
+def _record(node: Node, replication: Replication, zones: Zones, *, is_new: bool) -> None:
+    """Write what a starting node adds to the catalog."""
+    if is_new:
+        begin_at_first_version(node, replication)
+    zones.record()
 
 
 def _watch_clock(checks: Checks, heartbeats: Heartbeats, moving: MovingLogs) -> None:

@@ -4,13 +4,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from msgspec.structs import replace
+
 from pyesdb.concurrency.changes import Changes
 from pyesdb.model.administration import Job, Scavenge, Verify
 from pyesdb.model.commands import AppendEvents, Command, SetStreamMetadata
 from pyesdb.model.errors import Corrupt, PyesdbError
 from pyesdb.model.events import Origin
 from pyesdb.model.outcomes import Outcome
-from pyesdb.model.queries import Query, ReadAll, ReadStream, Sql
+from pyesdb.model.queries import Poll, Query, ReadAll, ReadStream, Sql
 from pyesdb.model.results import ScavengeResult, VerifyResult
 from pyesdb.model.sql import SqlResult
 from pyesdb.model.versions import Token
@@ -110,7 +112,10 @@ class EmbeddedStore:
         if query.__class__ is Sql:
             return cast(T, self.sql(cast(Sql, query), timeout_s))
         runtime = self.runtime
-        return runtime.ask(partial(answer, self._source, runtime.clock, query))
+        found = runtime.ask(partial(answer, self._source, runtime.clock, query))
+        if query.__class__ is Poll and found is not None:  # the file is raised only by the claim
+            found = replace(found, defers=runtime.applier.defers)
+        return cast(T, found)
 
     def sql(
         self, query: Sql, timeout_s: float | None, going: Callable[[], None] = lambda: None

@@ -102,4 +102,6 @@ def raise_machine(tx: Tx, command: RaiseMachine) -> Done:
         raise newer_machine(command.version)
     if command.version > tx.meta["machine"]:
         tx.set_meta("machine", command.version)
+        if tx.defers:
+            tx.run("index_deliveries")  # a file of an older release lacks some of these indexes
     return Done(tx.meta["machine"])

@@ -11,17 +11,19 @@ Invariants: every event up to the cursor is either acknowledged or has a row her
 command does not grow with the number of parked or waiting events.
 """
 
-from collections.abc import Iterable
 from itertools import pairwise
 from typing import Any
 
+from pyesdb.machine.deferring import defer, wake
 from pyesdb.machine.refusals import over_limit, refuse
 from pyesdb.machine.subscriptions import (
     DUE,
     IN_FLIGHT,
+    OVERDUE,
     PARKED,
     WAITING,
     Subscription,
+    earliest,
     named,
     numbered,
 )
@@ -47,6 +49,7 @@ class Deliveries:
         self.found = found
         self.tx: Tx = found.tx
         self.rules = found.kept
+        self.set_heads = found.set_heads
         self.held: dict[int, tuple[int, bytes, int]] = {
             position: (stream, consumer, attempt)
             for position, stream, consumer, attempt in self.tx.all("deliveries_in_flight", found.id)
@@ -62,12 +65,6 @@ class Deliveries:
         """The state of an event that is tried again, before `set_heads` runs for its stream."""
         return WAITING if self.rules.in_order else DUE
 
-    def set_heads(self, streams: Iterable[int]) -> None:
-        """Make the first queued event of each stream due."""
-        if self.rules.in_order:
-            for stream in sorted(set(streams)):
-                self.found.set_head(stream)
-
     # -- settling and releasing
 
     def settle(self, consumer: bytes, acks: tuple[int, ...], nacks: tuple[c.Nack, ...]) -> int:
@@ -75,9 +72,8 @@ class Deliveries:
         own = [p for p in acks if p in self.held and self.held[p][1] == consumer]
         if own:
             self.tx.find("drop_owed", own, self.found.id)
-        for position in own:
-            self.held.pop(position, None)
         known = set(own)
+        acknowledged = [self.held.pop(position)[0] for position in sorted(known)]
         counted = len(known)
         if counted < len(acks):
             self.settle_late(consumer, [p for p in acks if p not in known])
@@ -91,6 +87,8 @@ class Deliveries:
             streams.append(kept[0])
             self._nack(nack, kept)
         self.set_heads(streams)
+        if acknowledged:
+            self.found.acknowledged(acknowledged)
         return counted
 
     def settle_late(self, consumer: bytes, acks: list[int]) -> None:
@@ -98,7 +96,8 @@ class Deliveries:
 
         If another consumer holds such an event now, it keeps it, as `DONE`, until it settles or
         loses the event; later events of the stream wait for that. An ack of a consumer that never
-        held the event is ignored: another consumer holds it for the first time.
+        held the event is ignored: another consumer holds it for the first time. A deferred event
+        stays deferred, because a later delivery has asked for that.
         """
         done: list[int] = []
         streams: list[int] = []
@@ -109,7 +108,7 @@ class Deliveries:
                 if attempt > 1:
                     self.tx.run("set_attempt", DONE, self.found.id, position)
                     self.held[position] = stream, holder, DONE
-            elif attempt > 1 or holder == consumer or state == PARKED:
+            elif state < OVERDUE and (attempt > 1 or holder == consumer or state == PARKED):
                 done.append(position)
                 streams.append(stream)
         self.many("drop_owed", done)
@@ -119,6 +118,9 @@ class Deliveries:
         stream, _, attempt = kept
         if nack.action == "skip" or attempt == DONE:
             self.tx.find("drop_owed", [nack.position], self.found.id)
+            return
+        if nack.action == "defer":
+            defer(self.found, nack.position, stream, nack.due)
             return
         if nack.action == "return":
             self.tx.find("give_back", [nack.position], self.queued, self.found.id)
@@ -241,13 +243,11 @@ class ClaimHandler(Deliveries):
         """Deliver the events that wait for the one just delivered, up to the first obstacle."""
         if not self.free:
             return
-        parked = None
-        if self.rules.parks_streams:
-            parked = self.tx.all("stream_queue", self.found.id, stream)[0][1]
+        barrier = earliest(*self.found.queue(stream)[2:])
         run: list[tuple[Any, ...]] = []
         for row in self.tx.all("waiting_run", self.found.id, stream, self.free):
             position, _, _, _, lost, due = row
-            barred = parked is not None and position > parked
+            barred = barrier is not None and position > barrier
             if barred or (lost != NO_CONSUMER and not self.command.together) or due > self.tx.now:
                 break
             run.append(row)
@@ -321,6 +321,7 @@ def claim(tx: Tx, command: c.Claim) -> Done | Refused:
     if untidy(tx, found.id):  # the claim does some of it, so a consumer that tries again helps
         work(tx)
         return Done([epoch, found.cursor, handler.counted, [], 0, [], False])
+    wake(found)
     taken, waiting = 0, list[int]()
     cursor = found.cursor
     if handler.due() and command.cursor == cursor:
@@ -346,8 +347,9 @@ def settle(tx: Tx, command: c.Settle) -> Done | Refused:
         return Done(0)
     if not command.nacks:
         dropped = tx.find("drop_acked", command.acks, found.id, command.consumer)
+        found.acknowledged(stream for _, stream in dropped)
         if len(dropped) < len(command.acks):
-            held = {position for (position,) in dropped}
+            held = {position for position, _ in dropped}
             late = [position for position in command.acks if position not in held]
             Deliveries(found).settle_late(command.consumer, late)
         return Done(len(dropped))

@@ -6,11 +6,14 @@ from typing import Any
 
 import msgspec
 
-MACHINE_VERSION = 2
-"""The rules of this code. History: 1, the first; 2, see DESIGN.md.
+MACHINE_VERSION = 3
+"""The rules of this code. History: 1, the first; 2, see DESIGN.md; 3, deferred events.
 
-Files of version 1 are readable, and are raised to version 2 by the first new entry.
+Files of older versions are readable. The first new entry raises them: to this version outside a
+cluster, and to the cluster's version inside one.
 """
+DEFERS_SINCE = 3
+"""The first version with deferred events."""
 
 ACTIVE, DELETED, TOMBSTONED = 0, 1, 2
 

@@ -2,6 +2,7 @@
 
 from pyesdb.machine.refusals import deleted, not_found, tombstoned, wrong_version
 from pyesdb.machine.state import ACTIVE, DELETED, TOMBSTONED, Stream
+from pyesdb.machine.tidy import drop_deferred
 from pyesdb.machine.transaction import Tx
 from pyesdb.model.commands import DeleteStream, Expire, SetStreamMetadata, TruncateStream
 from pyesdb.model.outcomes import Done, Refused
@@ -25,6 +26,7 @@ def delete(tx: Tx, command: DeleteStream) -> Done | Refused:
     stream.first = stream.last + 1
     tx.touch(command.stream, stream)
     tx.run("drop_stream_snapshots", command.stream)
+    drop_deferred(tx, stream.id)
     return Done()
 
 

@@ -5,6 +5,8 @@ each reset raises. So acks of a claim from before a reset, or from an older subs
 name, have no effect. Undelivered and unacknowledged events are in `machine.deliveries`.
 """
 
+from collections.abc import Callable, Iterable
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -15,7 +17,9 @@ from pyesdb.model.outcomes import Refused
 from pyesdb.model.selectors import Clause
 from pyesdb.model.subscriptions import Kept
 
-DUE, IN_FLIGHT, PARKED, WAITING = 0, 1, 2, 3
+DUE, IN_FLIGHT, PARKED, WAITING, OVERDUE, DEFERRED = range(6)
+WAKE_ROWS = 256
+"""How many deferred events one step puts into their queues."""
 
 _clauses = msgspec.msgpack.Decoder(tuple[Clause, ...])
 _kept = msgspec.msgpack.Decoder(Kept)
@@ -37,21 +41,60 @@ class Subscription:
         self.kept = kept
         self.tx.run("set_subscription", _encode(kept), self.id)
 
-    def set_head(self, stream: int) -> None:
-        """Make the first queued event of a stream due, unless it is after a parked event.
+    def queue(self, stream: int) -> tuple[int | None, int | None, int | None, int | None]:
+        """Return four positions of a stream's queue, each None if there is no such event.
+
+        They are the first DUE event, the first WAITING event, the first parked event that blocks
+        the stream, and the turn of the first OVERDUE event: the cursor when its time had come.
+        """
+        due, parked, waiting, turn = self.tx.all("stream_queue", self.id, stream)[0]
+        return due, waiting, parked if self.kept.parks_streams else None, turn
+
+    def set_heads(self, streams: Iterable[int]) -> None:
+        """Make the first queued event of each stream due, unless it must wait.
 
         Invariant after every command: of the DUE and WAITING events of a stream the first is DUE
-        and the others are WAITING; all are WAITING after a parked one.
+        and the others are WAITING. All are WAITING after a parked event, and past the turn of an
+        OVERDUE event. An event is OVERDUE only while its stream has an event that is in flight,
+        parked, or queued up to its turn.
         """
-        due, parked, waiting = self.tx.all("stream_queue", self.id, stream)[0]
-        if due is None and waiting is None:
+        if not self.kept.in_order:
             return
-        first = waiting if due is None or (waiting is not None and waiting < due) else due
-        barred = self.kept.parks_streams and parked is not None and parked < first
+
+        @cache
+        def busy() -> set[int]:
+            return {row[1] for row in self.tx.all("deliveries_in_flight", self.id)}
+
+        for stream in sorted(set(streams)):
+            self._set_head(stream, busy)
+
+    def _set_head(self, stream: int, busy: Callable[[], set[int]]) -> None:
+        due, waiting, parked, turn = self.queue(stream)
+        first = earliest(due, waiting)
+        has_turn = turn is not None and (first is None or first > turn)
+        if has_turn and parked is None and stream not in busy():
+            rows = self.tx.all("overdue_deliveries", self.id, stream, WAKE_ROWS)
+            self.tx.find("queue_overdue", [row[0] for row in rows], WAITING, self.id)
+            due, waiting, parked, turn = self.queue(stream)
+            first = earliest(due, waiting)
+        if first is None:
+            return
+        barrier = earliest(parked, turn)
+        barred = barrier is not None and barrier < first
         if due is not None and (barred or due != first):
             self.tx.run("set_delivery_state", WAITING, self.id, due)
         if not barred and waiting == first:
             self.tx.run("set_delivery_state", DUE, self.id, first)
+
+    def acknowledged(self, streams: Iterable[int]) -> None:
+        """Queue the OVERDUE events that waited only for acknowledged events of these streams."""
+        if self.tx.defers and self.tx.all("any_overdue", self.id):
+            self.set_heads(streams)
+
+
+def earliest(one: int | None, other: int | None) -> int | None:
+    """The lower of two positions that may be None."""
+    return other if one is None or (other is not None and other < one) else one
 
 
 def decode_clauses(encoded: bytes) -> tuple[Clause, ...]:

@@ -7,9 +7,10 @@ entries do the rest.
     tidy index <path>            index the values of a path, or drop its index
     tidy deliveries <number>     delete the deliveries of a subscription that was removed or reset
     tidy order <number>          queue the deliveries of a subscription by its new settings
+    tidy deferred <stream>       delete the deferred events of a stream that was deleted
 
 Invariants: an index is used only when nothing is left to do for it. A subscription delivers nothing
-while something is left to do for it.
+while something is left to do for it, or while deferred events of a deleted stream are left.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,7 +20,7 @@ import msgspec
 
 from pyesdb.machine.append import payload_rows
 from pyesdb.machine.state import Settings
-from pyesdb.machine.subscriptions import DUE, WAITING, Subscription, numbered
+from pyesdb.machine.subscriptions import DUE, OVERDUE, WAITING, Subscription, numbered
 from pyesdb.machine.transaction import TIDY, Tx
 from pyesdb.model.encoding import is_json
 from pyesdb.model.outcomes import Done, Refused
@@ -31,6 +32,7 @@ _EVENT = 4
 _EVENTS = 64
 """Events in memory at once. Each may have a megabyte."""
 _INDEX, _DROP, _ORDER = f"{TIDY}index ", f"{TIDY}deliveries ", f"{TIDY}order "
+_DEFERRED = f"{TIDY}deferred "
 
 
 class IndexWork(msgspec.Struct, array_like=True):
@@ -71,6 +73,8 @@ def work(tx: Tx) -> None:
 
 
 def _step_of(key: str) -> Callable[[Tx, str, int], int]:
+    if key.startswith(_DEFERRED):
+        return _drop_deferred
     return _index if key.startswith(_INDEX) else _drop if key.startswith(_DROP) else _order
 
 
@@ -158,6 +162,13 @@ def order(tx: Tx, number: int, state: int | None) -> None:
     work(tx)
 
 
+def drop_deferred(tx: Tx, stream: int) -> None:
+    """A stream was deleted: drop its deferred events in all subscriptions."""
+    if tx.defers and tx.all("deferred_of_stream", stream, 1):
+        tx.set_meta(f"{_DEFERRED}{stream}", 1)
+        work(tx)
+
+
 def dropping(tx: Tx, number: int) -> bool:
     """Whether deliveries of before a reset are left."""
     return f"{_DROP}{number}" in tx.meta
@@ -165,7 +176,8 @@ def dropping(tx: Tx, number: int) -> bool:
 
 def untidy(tx: Tx, number: int) -> bool:
     """Whether something is left to do for a subscription."""
-    return bool(tx.todo) and (dropping(tx, number) or f"{_ORDER}{number}" in tx.meta)
+    own = f"{_DROP}{number}", f"{_ORDER}{number}"
+    return any(key in own or key.startswith(_DEFERRED) for key in tx.todo)
 
 
 def _drop(tx: Tx, key: str, most: int) -> int:
@@ -173,6 +185,19 @@ def _drop(tx: Tx, key: str, most: int) -> int:
     rows = tx.all("next_deliveries", number, 0, most)
     if rows:
         tx.find("drop_owed", [row[0] for row in rows], number)
+    if len(rows) < most:
+        tx.drop_meta(key)
+    return len(rows)
+
+
+def _drop_deferred(tx: Tx, key: str, most: int) -> int:
+    stream = int(key.removeprefix(_DEFERRED))
+    rows = tx.all("deferred_of_stream", stream, most)
+    for number in sorted({number for number, _ in rows}):
+        tx.find("drop_owed", [position for owner, position in rows if owner == number], number)
+        found = numbered(tx, number)
+        if isinstance(found, Subscription):  # later events may have waited for an overdue one
+            found.set_heads([stream])
     if len(rows) < most:
         tx.drop_meta(key)
     return len(rows)
@@ -200,6 +225,9 @@ def _set_states(found: Subscription, todo: OrderWork, state: int, most: int) -> 
     rows = found.tx.all("next_deliveries", found.id, todo.after, most)
     queued = [position for position, before in rows if before in (DUE, WAITING)]
     found.tx.find("set_states", queued, state, found.id)
+    if state == DUE:
+        overdue = [position for position, before in rows if before == OVERDUE]
+        found.tx.find("queue_overdue", overdue, DUE, found.id)
     if len(rows) < most:
         todo.state = None
     else:
@@ -210,7 +238,7 @@ def _set_states(found: Subscription, todo: OrderWork, state: int, most: int) -> 
 def _set_heads(found: Subscription, todo: OrderWork, most: int) -> int:
     count = max(1, most // _EVENT)
     streams = found.tx.all("queued_streams", found.id, todo.stream, count)
-    for (stream,) in streams:
-        found.set_head(stream)
-        todo.stream = stream
+    found.set_heads(stream for (stream,) in streams)
+    if streams:
+        todo.stream = streams[-1][0]
     return most if len(streams) == count else _EVENT * len(streams)

@@ -13,6 +13,7 @@ import msgspec
 
 from pyesdb.machine.erased import KEY, erased_name
 from pyesdb.machine.state import (
+    DEFERS_SINCE,
     MACHINE_VERSION,
     Settings,
     Stream,
@@ -113,6 +114,11 @@ class Tx:
     def store(self) -> tuple[object, object]:
         """The database and the incarnation of the store."""
         return self.meta.get("database"), self.meta.get("incarnation")
+
+    @property
+    def defers(self) -> bool:
+        """Whether the store may have deferred events, and so has their index."""
+        return self.meta["machine"] >= DEFERS_SINCE
 
     def _read_settings(self) -> None:
         raw = self.meta.get("settings")

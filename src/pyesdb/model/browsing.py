@@ -255,7 +255,7 @@ class Delivery(msgspec.Struct, frozen=True):
 
     position: int
     subscription: str
-    state: Literal["due", "in_flight", "parked", "waiting"]
+    state: Literal["due", "in_flight", "parked", "waiting", "deferred"]
     attempts: int
     reason: str
     parked: datetime | None

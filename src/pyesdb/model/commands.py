@@ -214,19 +214,21 @@ class RemoveSubscription(Base, frozen=True, tag="remove_subscription"):
 
 
 class ResetSubscription(Base, frozen=True, tag="reset_subscription"):
-    """Start again after a position. Events in flight and parked events are dropped."""
+    """Start again after a position. Events in flight, parked and deferred are dropped."""
 
     name: str
     after: int
 
 
-NACKS = "retry", "park", "skip", "return"
+NACKS = "retry", "park", "skip", "return", "defer"
 """The actions of a nack."""
 
 
 class Nack(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A negative acknowledgement. `action` is retry, park, skip, or return (no attempt counts: the
-    event was not delivered, or no consumer could handle it). `due` is the delay in microseconds.
+    """A negative acknowledgement. `action` is retry, park, skip, return (no attempt counts: the
+    event was not delivered, or no consumer could handle it), or defer (since machine version 3).
+
+    `due` is in microseconds: the time for defer, and the delay for the other actions.
     """
 
     position: int
@@ -350,6 +352,11 @@ def decode_entry(data: bytes) -> Entry:
         raise NewerFormat(
             f"this entry was written by a newer release: {error}: upgrade pyesdb"
         ) from None
+
+
+def defers(command: Command) -> bool:
+    """Whether a command defers an event. A node of machine version 2 cannot decode it."""
+    return isinstance(command, (Claim, Settle)) and any(n.action == "defer" for n in command.nacks)
 
 
 def stream_append(stream: str, expected: int, events: list[Record]) -> StreamAppend:

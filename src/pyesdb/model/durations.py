@@ -31,6 +31,15 @@ def to_us(moment: object, what: str = "time") -> int:
     return us
 
 
+def time_us(value: object, what: str, now_us: int) -> int:
+    """Microseconds since 1970 of an aware datetime, or of a timedelta from now; at least 0."""
+    if isinstance(value, timedelta):
+        return max(0, min(_LAST, now_us + value // _US))
+    if not isinstance(value, datetime):
+        raise RequestError(f"{what} must be a datetime or a timedelta, not {value!r:.60}")
+    return max(0, to_us(value, what))
+
+
 def to_datetime(us: int) -> datetime:
     """The UTC datetime of microseconds since 1970."""
     return _EPOCH + timedelta(microseconds=us)

@@ -300,6 +300,8 @@ class PollResult(msgspec.Struct, frozen=True):
     idle: bool
     """Whether there is nothing to claim for any consumer."""
     wait_s: float | None
+    defers: bool = False
+    """Whether the store accepts deferred events. An older server omits this field."""
 
 
 class Poll(Query[PollResult | None], frozen=True):

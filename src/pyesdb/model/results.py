@@ -178,6 +178,7 @@ class SubscriptionFigures(msgspec.Struct, frozen=True):
     in_flight: int
     parked: int
     consumers: int
+    deferred: int = 0
 
 
 class StoreFigures(msgspec.Struct, frozen=True):

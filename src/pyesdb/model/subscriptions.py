@@ -10,7 +10,7 @@ from msgspec.structs import astuple
 
 from pyesdb.model import limits
 from pyesdb.model.durations import Duration, seconds
-from pyesdb.model.errors import InvalidConfig
+from pyesdb.model.errors import InvalidConfig, NewerFormat
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.selectors import Selector
 
@@ -76,7 +76,8 @@ class SubscriptionInfo(msgspec.Struct, frozen=True):
     the positions after it, selected or not, plus the events before it that wait for a retry or for
     other events of their stream; events blocked by a parked event do not count. `in_flight`: events
     that are delivered but not settled. `consumers`: the number of consumers that hold events.
-    `oldest_unacked`: since when the oldest event in flight has been held.
+    `oldest_unacked`: since when the oldest event in flight has been held. `deferred`: events
+    that were deferred, and that no consumer has found due yet.
     """
 
     name: str
@@ -88,6 +89,7 @@ class SubscriptionInfo(msgspec.Struct, frozen=True):
     parked: int
     consumers: int
     oldest_unacked: datetime | None
+    deferred: int = 0
 
 
 class ParkedEvent(msgspec.Struct, frozen=True):
@@ -127,6 +129,15 @@ _make: Any = DeliveredEvent
 def delivered(event: RecordedEvent, attempt: int, reason: str, lease: Lease) -> DeliveredEvent:
     """Convert an event into a delivered one."""
     return _make(*astuple(event), attempt, reason, lease)
+
+
+def cannot_defer() -> NewerFormat:
+    """The error for a store whose machine version has no deferred events."""
+    return NewerFormat(
+        "This store cannot defer events yet, because it follows machine version 2. The event was "
+        "not deferred. Upgrade the server. In a cluster, upgrade all nodes, then run `pyesdb "
+        "cluster upgrade`."
+    )
 
 
 def _retries(value: object) -> int:

@@ -33,11 +33,14 @@ from pyesdb.sqlite.errors import translate, typed_errors
 from pyesdb.sqlite.flushing import write_synced
 from pyesdb.sqlite.locks import LockFile, command_of
 
-FORMAT = 2
-"""The format of a directory. History: 1, the first; 2, its stores follow machine version 2."""
-CLUSTERED = 100 + FORMAT
-"""The format of the directory of a cluster's node. Otherwise it is as `FORMAT`. Programs that open
-directories, also older ones, refuse it: they would write past the shared logs."""
+FORMAT = 3
+"""The format of a directory. Its stores follow the machine version of the same number, at most."""
+CLUSTERED = 102
+"""The format of the directory of a cluster's node. Programs that open directories, also older ones,
+refuse it: they would write past the shared logs.
+
+It does not change with `FORMAT`, so that a node can return to the previous release. After `pyesdb
+cluster upgrade`, the catalog's machine version keeps that release out."""
 CLUSTER_FILES = "cluster.json", "log"
 """What a cluster keeps in the directory of its node, besides the stores."""
 REBUILD = (

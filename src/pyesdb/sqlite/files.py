@@ -43,7 +43,8 @@ MACHINE = 2
 """The machine version that a new file begins with, and to which an older file is raised at once.
 
 A release with a later version leaves this as it is, because nodes of both releases must make the
-same file. `cluster.admin.upgrade` raises the version of a cluster.
+same file. `Applier.due` raises it: to today's version outside a cluster, and otherwise to the
+version that `cluster.admin.upgrade` has set.
 """
 
 VFS = "cksmvfs"

@@ -253,7 +253,7 @@ SELECT min((SELECT min(d.position) FROM delivery d WHERE d.subscription = s.id))
 SELECT id, name, clauses, cursor FROM subscription ORDER BY id;
 
 -- name: owes
-SELECT 1 FROM delivery WHERE subscription = ? AND position = ?;
+SELECT 1 FROM delivery WHERE subscription = ? AND position = ? AND state <> 5;
 
 -- name: add_subscription
 INSERT INTO subscription (id, name, clauses, settings, cursor, created) VALUES (?, ?, ?, ?, ?, ?);
@@ -265,6 +265,8 @@ CREATE INDEX IF NOT EXISTS delivery_due ON delivery (subscription, due, position
 CREATE INDEX IF NOT EXISTS delivery_parked ON delivery (subscription, position) WHERE state = 2;
 CREATE INDEX IF NOT EXISTS delivery_behind ON delivery (subscription, stream, state, position)
     WHERE state <> 1;
+CREATE INDEX IF NOT EXISTS delivery_deferred ON delivery (subscription, state, due, position)
+    WHERE state >= 4;
 DROP INDEX IF EXISTS delivery_by_stream;
 
 -- name: set_subscription
@@ -290,7 +292,7 @@ UPDATE delivery SET due = due + ? WHERE subscription = ? AND state = 1;
 
 -- name: queued_streams
 SELECT DISTINCT stream FROM delivery INDEXED BY delivery_behind
-WHERE subscription = ? AND state <> 1 AND state IN (0, 3) AND stream > ? ORDER BY stream LIMIT ?;
+WHERE subscription = ? AND state <> 1 AND state IN (0, 3, 4) AND stream > ? ORDER BY stream LIMIT ?;
 
 -- name: deliveries_in_flight
 SELECT position, stream, consumer, attempt FROM delivery WHERE subscription = ? AND state = 1;
@@ -316,7 +318,10 @@ SELECT (SELECT min(position) FROM delivery
     (SELECT min(position) FROM delivery
         WHERE subscription = ?1 AND stream = ?2 AND state <> 1 AND state = 2),
     (SELECT min(position) FROM delivery
-        WHERE subscription = ?1 AND stream = ?2 AND state <> 1 AND state = 3);
+        WHERE subscription = ?1 AND stream = ?2 AND state <> 1 AND state = 3),
+    (SELECT due FROM delivery INDEXED BY delivery_behind
+        WHERE subscription = ?1 AND stream = ?2 AND state <> 1 AND state = 4
+        ORDER BY position LIMIT 1);
 
 -- name: waiting_run
 SELECT position, stream, attempt, reason, consumer, due FROM delivery INDEXED BY delivery_behind
@@ -324,11 +329,11 @@ WHERE subscription = ? AND stream = ? AND state <> 1 AND state = 3 ORDER BY posi
 
 -- name: streams_queued
 SELECT id FROM stream WHERE EXISTS (SELECT 1 FROM delivery d WHERE d.subscription = ?
-    AND d.stream = stream.id AND d.state <> 1 AND d.state IN (0, 3)) AND id IN (?);
+    AND d.stream = stream.id AND d.state <> 1 AND d.state IN (0, 3, 4)) AND id IN (?);
 
 -- name: streams_behind
 SELECT id FROM stream WHERE EXISTS (SELECT 1 FROM delivery d WHERE d.subscription = ?
-    AND d.stream = stream.id AND d.state <> 1) AND id IN (?);
+    AND d.stream = stream.id AND d.state <> 1 AND d.state < 5) AND id IN (?);
 
 -- name: event_streams
 SELECT position, stream FROM event WHERE position IN (?);
@@ -367,7 +372,45 @@ UPDATE delivery SET state = ?, due = 0, attempt = 0 WHERE subscription = ? AND p
 
 -- name: drop_acked
 DELETE FROM delivery WHERE subscription = ? AND consumer = ? AND +state = 1 AND position IN (?)
-RETURNING position;
+RETURNING position, stream;
 
 -- name: drop_owed
 DELETE FROM delivery WHERE subscription = ? AND position IN (?);
+
+-- name: stream_state
+SELECT state FROM stream WHERE id = ?;
+
+-- name: defer_delivery
+UPDATE delivery SET state = 5, consumer = x'', due = ?, attempt = attempt - 1
+WHERE subscription = ? AND position = ?;
+
+-- name: deferred_until
+SELECT position, stream FROM delivery INDEXED BY delivery_deferred
+WHERE subscription = ? AND state >= 4 AND state = 5 AND due <= ? ORDER BY due, position LIMIT ?;
+
+-- name: set_due
+UPDATE delivery SET state = 0 WHERE subscription = ? AND position IN (?);
+
+-- name: set_overdue
+UPDATE delivery SET state = 4, due = ? WHERE subscription = ? AND position IN (?);
+
+-- name: any_overdue
+SELECT 1 FROM delivery INDEXED BY delivery_deferred
+WHERE subscription = ? AND state >= 4 AND state = 4 LIMIT 1;
+
+-- name: overdue_deliveries
+SELECT position FROM delivery INDEXED BY delivery_behind
+WHERE subscription = ? AND stream = ? AND state <> 1 AND state = 4 ORDER BY position LIMIT ?;
+
+-- name: queue_overdue
+UPDATE delivery SET state = ?, due = 0 WHERE subscription = ? AND position IN (?);
+
+-- name: deferred_of_stream
+SELECT subscription, position FROM delivery INDEXED BY delivery_behind
+WHERE subscription IN (SELECT id FROM subscription) AND stream = ? AND state <> 1 AND state >= 4
+ORDER BY subscription, state, position LIMIT ?;
+
+-- name: drop_deferred
+DELETE FROM delivery INDEXED BY delivery_behind
+WHERE subscription IN (SELECT id FROM subscription) AND stream = ? AND state <> 1 AND state = 5
+    AND position <= ?;

@@ -183,6 +183,15 @@ SELECT EXISTS (SELECT 1 FROM stream WHERE max_age IS NOT NULL);
 SELECT (SELECT min(due) FROM delivery WHERE subscription = ?1 AND state = 0 AND due > ?2),
     (SELECT min(due) FROM delivery WHERE subscription = ?1 AND state = 1);
 
+-- name: next_deferred
+-- A file before machine version 3 has no deferred events, and may lack their index.
+SELECT iif((SELECT value FROM meta WHERE key = 'machine') < 3, NULL,
+    (SELECT min(due) FROM delivery WHERE subscription = ? AND state >= 4 AND state = 5));
+
+-- name: subscription_deferred
+SELECT count(*) FROM delivery WHERE subscription = ?1 AND state >= 4 AND state = 5
+    AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1);
+
 -- name: subscription_names
 SELECT name FROM subscription ORDER BY name;
 
@@ -192,15 +201,15 @@ WHERE subscription = ? AND state = 1;
 
 -- name: subscription_queued
 SELECT count(*) FROM delivery INDEXED BY delivery_behind
-WHERE subscription = ?1 AND state <> 1 AND state IN (0, 3)
+WHERE subscription = ?1 AND state <> 1 AND state IN (0, 3, 4)
     AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1);
 
 -- name: subscription_barred
 SELECT count(*) FROM (SELECT stream, min(position) AS first FROM delivery INDEXED BY delivery_parked
     WHERE subscription = ?1 AND state = 2 GROUP BY stream) p
 CROSS JOIN delivery d INDEXED BY delivery_behind
-    ON d.subscription = ?1 AND d.stream = p.stream AND d.state <> 1 AND d.state = 3
-    AND d.position > p.first
+    ON d.subscription = ?1 AND d.stream = p.stream AND d.state <> 1 AND d.state IN (3, 4)
+    AND (d.position > p.first OR d.state = 4)
 WHERE NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1);
 
 -- name: subscription_parked

@@ -111,9 +111,11 @@ CREATE TABLE delivery (             -- what a subscription owes: everything betw
     subscription INTEGER NOT NULL,
     position INTEGER NOT NULL,
     stream INTEGER NOT NULL,
-    state INTEGER NOT NULL,         -- 0 due, 1 in flight, 2 parked, 3 waiting behind its stream
+    state INTEGER NOT NULL,         -- 0 due, 1 in flight, 2 parked, 3 waiting behind its stream,
+                                    -- 4 overdue, 5 deferred
     consumer BLOB NOT NULL,         -- in flight: who holds it; due, waiting: who was lost with it
-    due INTEGER NOT NULL,           -- due: not before; in flight: end of the lease; parked: when
+    due INTEGER NOT NULL,           -- due: not before; in flight: end of the lease; parked: when;
+                                    -- deferred: until; overdue: its turn, a position
     attempt INTEGER NOT NULL,
     reason TEXT NOT NULL,
     PRIMARY KEY (subscription, position)
@@ -123,6 +125,7 @@ CREATE INDEX delivery_in_flight ON delivery
 CREATE INDEX delivery_due ON delivery (subscription, due, position) WHERE state = 0;
 CREATE INDEX delivery_parked ON delivery (subscription, position) WHERE state = 2;
 CREATE INDEX delivery_behind ON delivery (subscription, stream, state, position) WHERE state <> 1;
+CREATE INDEX delivery_deferred ON delivery (subscription, state, due, position) WHERE state >= 4;
 
 CREATE VIEW events (position, stream, version, type, id, created, time, content_type, data, metadata,
     tags) AS

@@ -20,10 +20,10 @@ from tests.support.unpacking import unpack
 HOOKS = ["catalog upgraded", "directory upgraded"]
 
 
-@pytest.fixture
-def written(tmp_path: Path) -> Path:
-    """A directory of the first release."""
-    with tarfile.open(HERE / "format-1.tar.xz") as tar:
+@pytest.fixture(params=[1, 2])
+def written(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    """A directory of each release."""
+    with tarfile.open(HERE / f"format-{request.param}.tar.xz") as tar:
         unpack(tar, tmp_path)
     return tmp_path / "data"
 

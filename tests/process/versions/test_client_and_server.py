@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
@@ -14,7 +15,6 @@ import pytest
 import pyesdb
 from pyesdb.model.browsing import Previews
 from pyesdb.model.monitoring import SumUpStores
-from pyesdb.operations import add_token
 from tests.support.cluster.ports import free_ports
 from tests.support.versions.fixtures import Process, Raised, Sources, Start
 
@@ -24,12 +24,15 @@ PAIRS = [("latest", "today"), ("today", "latest")]
 class Server:
     """`pyesdb serve` of one version at a time, always on the same directory and port."""
 
-    def __init__(self, data: Path, sources: Sources) -> None:
+    def __init__(self, data: Path, sources: Sources, latest: Process) -> None:
         self._data, self._sources = data, sources
         self._process: subprocess.Popen[str] | None = None
         (self.port,) = free_ports(1)
-        with pyesdb.open(data) as db:
-            self.token = add_token(db, "root", stores=["*"], may=["admin"])
+        latest(
+            f"from pyesdb.operations import add_token; db = open({str(data)!r})"
+        )  # in its format
+        self.token = latest("add_token(db, 'root', stores=['*'], may=['admin'])")
+        latest("db.close()")
 
     def url(self, token: str = "") -> str:
         return f"pyesdb://{token or self.token}@127.0.0.1:{self.port}"
@@ -57,8 +60,8 @@ class Server:
 
 
 @pytest.fixture
-def server(data_dir: Path, sources: Sources) -> Iterator[Server]:
-    made = Server(data_dir, sources)
+def server(data_dir: Path, sources: Sources, start: Start) -> Iterator[Server]:
+    made = Server(data_dir, sources, start("latest"))
     yield made
     made.kill()
 
@@ -144,13 +147,13 @@ def test_every_kind_of_call(
 
 
 @pytest.mark.parametrize("client_version", ["latest", "today"])
-def test_a_follower_continues_over_an_upgrade_of_its_server_and_the_way_back(
+def test_a_follower_continues_over_an_upgrade_of_its_server(
     server: Server, connect: Callable[[str], Process], client_version: str
 ) -> None:
     server.start("latest")
     client = connect(client_version)
     client("shop = db.create_store('shop'); follower = shop.follow()")
-    for number, version in enumerate(["", "today", "latest"]):
+    for number, version in enumerate(["", "today"]):
         if version:
             server.kill()
             server.start(version)
@@ -181,3 +184,30 @@ def test_a_released_server_refuses_a_new_query_or_request_clearly(server: Server
         with pytest.raises(pyesdb.NewerFormat, match="too old for the call SumUpStores"):
             db._backend.administer(SumUpStores())
         assert db.store().append("s", pyesdb.NewEvent("E")).version == 0
+
+
+def test_a_released_server_cannot_defer_and_a_released_consumer_gets_deferred_events(
+    server: Server, connect: Callable[[str], Process]
+) -> None:
+    server.start("latest")
+    with pyesdb.open(server.url(), timeout=60) as db:
+        store = db.store()
+        store.append("s", [pyesdb.NewEvent("E", n) for n in range(4)])
+        store.save_subscription("sub", pyesdb.select.everything)
+        with store.consume("sub") as consumer:
+            event = consumer.get(60)
+            with pytest.raises(pyesdb.NewerFormat, match="Upgrade the server"):
+                consumer.defer(event, until=timedelta(days=1))
+            consumer.ack(event)
+        assert store.subscription_info("sub").deferred == 0
+        server.kill()
+        server.start("today")
+        with store.consume("sub") as consumer:
+            consumer.defer(consumer.get(60), until=datetime.max.replace(tzinfo=UTC))
+            consumer.defer(consumer.get(60), until=timedelta(seconds=0.3))
+
+    client = connect("latest")
+    client("consumer = db.store().consume('sub'); got = set()")
+    client("for _ in 'ab': event = consumer.get(60); got.add(event.json()); consumer.ack(event)")
+    assert client("got, consumer.get(0.01)") == ({2, 3}, None)
+    assert client("consumer.flush(), db.store().subscription_info('sub').lag") == (None, 0)

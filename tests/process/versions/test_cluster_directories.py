@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import shutil
 import time
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -75,6 +77,11 @@ def cluster(tmp_path: Path, sources: Sources) -> Iterator[Mixed]:
         made.stop()
 
 
+def defer_one(store: pyesdb.Store) -> None:
+    with store.consume("sub") as consumer:
+        consumer.defer(consumer.get(60), until=timedelta(days=1))
+
+
 def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed) -> None:
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
         cursor = db.store("released-a").read("s").to_list()[0].cursor
@@ -87,10 +94,25 @@ def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed) -> None:
     ):
         assert next(follower).type == "released-b"
 
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        store = db.store("released-a")
+        store.save_subscription("sub", pyesdb.select.everything)
+        with pytest.raises(pyesdb.NewerFormat, match="pyesdb cluster upgrade"):
+            defer_one(store)
+        cluster.wait_for("upgrade")
+        defer_one(store)
+        assert store.subscription_info("sub").deferred == 1
+    cluster.check()
+
 
 @pytest.mark.slow
 def test_one_node_after_the_other_is_upgraded_and_one_goes_back(cluster: Mixed) -> None:
     for version, name in ("today", "a"), ("today", "b"), ("today", "c"), ("latest", "b"):
         cluster.run(version, name)
         cluster.write(f"{version}-{name}")
+    cluster.check()
+    cluster.running.pop("b").stop()
+    shutil.rmtree(cluster.folder / "b")
+    cluster.run("latest", "b")  # it copies all stores from nodes of today
+    cluster.write("copied")
     cluster.check()

@@ -7,6 +7,7 @@ import sqlite3
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -211,27 +212,31 @@ def test_everything_is_restored_from_its_backups(data_dir: Path) -> None:
         whole(after)
 
 
-def test_the_latest_release_shares_a_directory_with_today(start: Start, data_dir: Path) -> None:
-    """Both have it open. Each uses the stores, backups and cursors of the other one."""
-    processes = start("latest"), start("today")
-    for process in processes:
-        process(f"import pickle; db = open({str(data_dir)!r}, durability='os')")
-    for maker, user in processes, processes[::-1]:
-        name, backup = maker.name, f"{data_dir}.{maker.name}"
-        maker(f"db.create_store({name!r}).append('s', NewEvent('E', 0))")
-        cursor = maker(f"pickle.dumps(db.store({name!r}).read('s').first().cursor)")
-        maker(f"db.backup_store({name!r}, {backup!r})")
-        assert user(f"db.store({name!r}).append('s', NewEvent('E', 1)).version") == 1
-        user(f"cursor = pickle.loads({cursor!r})")
-        user(f"with db.store({name!r}).follow(after=cursor) as follower: event = next(follower)")
-        assert user("event.json()") == 1
-        assert user(f"db.restore_backup({backup!r}, as_='{name}-again').version('s')") == 0
-        user(f"db.remove_store({name!r})")
-        assert maker(f"db.recover_store({name!r}).version('s')") == 1
-    for process in processes:
-        process("from pyesdb.operations import verify_catalog")
-        assert process("verify_catalog(db).problems") == ()
-        process("db.close()")
+def test_the_latest_release_and_today_take_turns_with_a_directory(
+    start: Start, data_dir: Path
+) -> None:
+    """Today reads beside it, upgrades the directory after it, and is then refused by it."""
+    latest, backup = start("latest"), f"{data_dir}.backup"
+    latest(f"db = open({str(data_dir)!r}, durability='os'); store = db.store()")
+    latest("store.append('s', NewEvent('E')); store.save_subscription('sub', select.everything)")
+    with pytest.raises(pyesdb.DatabaseLocked, match="Nothing was changed"):
+        pyesdb.open(data_dir)
+    with pyesdb.open(data_dir, read_only=True) as db:
+        assert db.store().subscription_info("sub").lag == 1
+    latest("db.close()")
+    with pyesdb.open(data_dir) as db:
+        with db.store().consume("sub") as consumer:  # the store's first entry of version 3
+            consumer.defer(consumer.get(60), until=timedelta(days=1))
+        assert db.store().subscription_info("sub").deferred == 1
+        db.backup_store("default", backup)
+        whole(db)
+    for read_only in True, False:
+        with pytest.raises(Raised, match=r"NewerFormat: .*upgrade pyesdb"):
+            latest(f"open({str(data_dir)!r}, read_only={read_only})")
+    latest(f"db = open({f'{data_dir}.other'!r}, durability='os')")
+    with pytest.raises(Raised, match=r"NewerFormat: .*upgrade pyesdb"):
+        latest(f"db.restore_backup({backup!r}, as_='x')")
+    latest("db.close()")
 
 
 @pytest.mark.parametrize("older", ["older"], indirect=True)

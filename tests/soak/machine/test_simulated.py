@@ -13,6 +13,7 @@ import pytest
 
 from pyesdb import select
 from pyesdb.log.contract import Batch, Log, Standing, State
+from pyesdb.machine.subscriptions import DEFERRED, OVERDUE
 from pyesdb.model import commands as c
 from pyesdb.model.commands import stamped
 from pyesdb.model.limits import EXPIRES_US
@@ -108,6 +109,21 @@ def some_command(random: Random, number: int) -> c.Command:
             return some_append(random, number, stream)
 
 
+def some_delivery(random: Random, number: int, cursor: int, head: int) -> c.Command:
+    """A command of one of two consumers of subscription 1, for positions up to `head`."""
+    id_, consumer = number.to_bytes(16), random.choice((b"a", b"b"))
+    if random.random() < 0.5:
+        new = tuple(range(cursor + 1, head + 1))
+        return c.with_digest(c.Claim, id_, 1, 0, consumer, cursor, head, new, 9)
+    actions = ("defer", "defer", "retry", "skip")
+    nacks = tuple(
+        c.Nack(position, action, "", START + (number + 5) * SECOND if action == "defer" else 0)
+        for position, action in ((p, random.choice(actions)) for p in range(1, head + 1))
+        if random.random() < 0.7
+    )
+    return c.with_digest(c.Settle, id_, 1, 0, consumer, (), nacks)
+
+
 def some_append(random: Random, number: int, stream: str) -> c.AppendEvents:
     new = [
         (
@@ -160,6 +176,37 @@ def test_all_files_end_equal(tmp_path: Path, seed: int, rates: str) -> None:
         assert member.outcomes == members[0].outcomes
         member.applier.close()
     once_each(members[0].outcomes)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_all_files_defer_alike(tmp_path: Path, seed: int) -> None:
+    random = Random(seed)
+    clock = Clock(random)
+    sim = SharedLog(seed, clock, FAULTS["usual"])
+    members = [Member(sim, tmp_path / f"{n}.db") for n in range(3)]
+    members[0].propose(c.with_digest(c.RaiseMachine, b"raise", 3), clock.now)
+    members[0].propose(c.with_digest(c.SaveSubscription, b"save", "sub", (), 0, {}), clock.now)
+    sim.settle()
+    states: set[int] = set()
+    for number in range(1, 400):
+        chosen = random.choice(members)
+        clock.now += SECOND
+        tx = members[0].applier._tx
+        assert tx is not None
+        states.update(row[1] for row in tx.all("next_deliveries", 1, 0, 1000))
+        cursor = tx.all("subscription_at", 1)[0][3]
+        command = some_delivery(random, number, cursor, tx.state.position)
+        chosen.propose(some_command(random, number) if number % 2 else command, clock.now)
+        for _ in range(random.randrange(5)):
+            sim.step()
+        if chosen is not members[0] and random.random() < 0.05:
+            chosen.applier.close()
+    sim.settle()
+    assert {OVERDUE, DEFERRED} <= states
+    assert len({member.end() for member in members}) == 1
+    for member in members:
+        assert member.outcomes == members[0].outcomes
+        member.applier.close()
 
 
 def once_each(outcomes: dict[bytes, list[Outcome]]) -> None:

@@ -27,7 +27,9 @@ from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
 from pyesdb.embedded.database import node_of, open_directory
+from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.model.administration import ListCopies
+from pyesdb.model.commands import RaiseMachine, required
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
 from pyesdb.node import directory
@@ -108,6 +110,12 @@ class Nodes:
                 self.base / name, create=False, read_only=False, replication=replication, **given
             )
             self.databases.append(Database(backend))
+
+    def raise_machine(self) -> None:
+        """Let all nodes follow today's machine version, as the nodes of a new cluster do."""
+        raising = required(RaiseMachine, (self.identity, 0), MACHINE_VERSION, MACHINE_VERSION)
+        for database in self.databases:
+            node_of(database).system.submit(raising, 60)
 
     def close(self) -> None:
         for database in self.databases:

@@ -12,6 +12,10 @@ A line is a command; the lines below it that start with "    " are what comes ou
     snapshot SOURCE STREAM VERSION TEXT     forget SOURCE STREAM [VERSION]
     configure [NAME=N ...]                  freeze | thaw | seal | unseal | barrier
     wait SECONDS | back SECONDS | reopen    show STREAM | events | snapshots
+    machine VERSION                         subscribe | update [NAME=VALUE ...] | reset POSITION
+    claim CONSUMER [LIMIT]                  ack | retry | park CONSUMER POSITION...
+    defer CONSUMER POSITION SECONDS         tick | replay | discard | deliveries
+    settle CONSUMER ACKED SKIPPED
 """
 
 from __future__ import annotations
@@ -27,11 +31,12 @@ from pyesdb import Selector, select
 from pyesdb.model import commands as c
 from pyesdb.model.outcomes import Appended, Done, Outcome, Refused
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
-from tests.support.machine.lab import SECOND, Lab, event
+from tests.support.machine.lab import SECOND, Lab, event, value
 
 FOLDER = Path(__file__).with_name("scenarios")
 EXPECTED = {"any": ANY, "none": NO_STREAM, "exists": EXISTS}
 STATES = ("active", "deleted", "tombstoned")
+DELIVERIES = ("due", "in flight", "parked", "waiting", "overdue", "deferred")
 SELECT: dict[str, Callable[[str], Selector]] = {
     "type": select.event_type,
     "tag": select.tags,
@@ -67,6 +72,7 @@ class Player:
     def __init__(self, path: Path) -> None:
         self.lab = Lab(path)
         self.event_ids = 1000
+        self.epoch = 0
 
     def play(self, line: str) -> list[str]:
         """The outcome of a line."""
@@ -197,6 +203,68 @@ class Player:
     def do_snapshots(self, *_: object) -> list[str]:
         rows = self.lab.rows("SELECT stream, source, version, data FROM snapshot ORDER BY 1, 2, 3")
         return [f"{s}@{version} by {source}: {data.decode()}" for s, source, version, data in rows]
+
+    # -- the subscription "sub", which selects everything
+
+    def do_machine(self, args: list[str], _: dict[str, str]) -> Outcome:
+        return self.lab.do(c.RaiseMachine, int(args[0]))
+
+    def do_subscribe(self, _: list[str], options: dict[str, str]) -> Outcome:
+        return self.lab.do(c.SaveSubscription, "sub", (), 0, _rules(options))
+
+    def do_update(self, _: list[str], options: dict[str, str]) -> Outcome:
+        return self.lab.do(c.UpdateSubscription, "sub", _rules(options))
+
+    def do_reset(self, args: list[str], _: dict[str, str]) -> Outcome:
+        self.epoch += 1
+        return self.lab.do(c.ResetSubscription, "sub", int(args[0]))
+
+    def do_claim(self, args: list[str], _: dict[str, str]) -> list[str]:
+        cursor = self.lab.rows("SELECT cursor FROM subscription")[0][0]
+        rows = self.lab.rows("SELECT position FROM event WHERE position > ?", cursor)
+        new = tuple(position for (position,) in rows)
+        place = 1, self.epoch, args[0].encode(), cursor, max(new, default=cursor)
+        limit = int(args[1]) if len(args) > 1 else 100
+        _, _, _, again, taken, waiting, _ = value(self.lab.do(c.Claim, *place, new, limit))
+        given = [f"{position} (again, attempt {attempt})" for position, attempt, _ in again]
+        given += [str(position) for position in new[:taken] if position not in waiting]
+        return [", ".join(given) or "nothing"]
+
+    def _settle(self, consumer: str, acks: list[int], nacks: list[c.Nack]) -> Outcome:
+        return self.lab.do(c.Settle, 1, self.epoch, consumer.encode(), tuple(acks), tuple(nacks))
+
+    def do_ack(self, args: list[str], _: dict[str, str]) -> Outcome:
+        return self._settle(args[0], [int(text) for text in args[1:]], [])
+
+    def do_settle(self, args: list[str], _: dict[str, str]) -> Outcome:
+        return self._settle(args[0], [int(args[1])], [c.Nack(int(args[2]), "skip", "", 0)])
+
+    def do_retry(self, args: list[str], _: dict[str, str]) -> Outcome:
+        return self._settle(args[0], [], [c.Nack(int(text), "retry", "", 0) for text in args[1:]])
+
+    def do_park(self, args: list[str], _: dict[str, str]) -> Outcome:
+        return self._settle(args[0], [], [c.Nack(int(text), "park", "", 0) for text in args[1:]])
+
+    def do_defer(self, args: list[str], _: dict[str, str]) -> Outcome:
+        until = self.lab.now + (1 + int(args[2])) * SECOND
+        return self._settle(args[0], [], [c.Nack(int(args[1]), "defer", "", until)])
+
+    def do_tick(self, *_: object) -> Outcome:
+        return self.lab.do(c.Tick, 1)
+
+    def do_replay(self, *_: object) -> Outcome:
+        return self.lab.do(c.Unpark, "sub", True, None, 0, 100)
+
+    def do_discard(self, *_: object) -> Outcome:
+        return self.lab.do(c.Unpark, "sub", False, None, 0, 100)
+
+    def do_deliveries(self, *_: object) -> list[str]:
+        rows = self.lab.rows("SELECT position, state FROM delivery ORDER BY position")
+        return [", ".join(f"{position} {DELIVERIES[state]}" for position, state in rows) or "none"]
+
+
+def _rules(options: dict[str, str]) -> dict[str, Any]:
+    return {key: int(text) if text.isdigit() else text for key, text in options.items()}
 
 
 def played(text: str, path: Path) -> str:

@@ -1,7 +1,8 @@
 """A state machine of persistent subscriptions: what must hold, whatever consumers do.
 
 Nothing is lost; nothing is delivered after its ack was durable; the order of a stream holds over
-consumers and retries; never more than the window is in flight. The model knows of each event what a
+consumers and retries; never more than the window is in flight. A deferred event never comes early,
+nor beside an event of its stream that was delivered meanwhile. The model knows of each event what a
 user knows: with whom it is, and whether it is done.
 """
 
@@ -9,7 +10,7 @@ from __future__ import annotations
 
 import shutil
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from typing import Any, ClassVar
 
@@ -32,6 +33,7 @@ MAX_RETRIES = 2
 WINDOW = 4
 
 OPEN, SAID, DONE, PARKED = "open", "said", "done", "parked"
+DEFERRED, DROPPED = "deferred", "dropped"
 
 
 class Seen:
@@ -40,10 +42,13 @@ class Seen:
     def __init__(self, stream: str) -> None:
         self.stream = stream
         self.state: Any = OPEN
-        """OPEN, SAID (its ack may be durable), DONE, PARKED, or the consumer that has it."""
+        """OPEN, SAID (its ack may be durable), DONE, PARKED, DEFERRED, DROPPED (a scavenge may have
+        removed it while it was deferred), or the consumer that has it."""
         self.until = 0
         self.asked = False
         """Whether a user parked it."""
+        self.not_before = 0
+        """The time to which it was deferred."""
 
 
 class Consumers(RuleBasedStateMachine):
@@ -65,6 +70,7 @@ class Consumers(RuleBasedStateMachine):
         self.store = self.db.store()
         self.events: dict[int, Seen] = {}
         self.hidden = False
+        self.truncated: set[str] = set()
         self.consumers: dict[str, Any] = {}
         self.hands: dict[str, dict[int, Any]] = {}
         self.parks_streams = self.settings.get("on_poison", "park_stream") == "park_stream"
@@ -108,8 +114,12 @@ class Consumers(RuleBasedStateMachine):
     def hide_and_scavenge(self, stream: str) -> None:
         if self.store.exists(stream):
             self.store.truncate_stream(stream, before_version=10_000)
+            self.truncated.add(stream)
             self.store.scavenge()
             self.hidden = True  # what a reset would deliver may be reclaimed
+            for seen in self.events.values():
+                if seen.state == DEFERRED and seen.stream in self.truncated:
+                    seen.state = DROPPED
 
     # -- consuming
 
@@ -147,6 +157,9 @@ class Consumers(RuleBasedStateMachine):
         assert seen.state not in (DONE, PARKED), (event, seen.state)
         if seen.state in KEYS or seen.state == "dead":
             assert self.late(seen), f"{event} is with {seen.state}, and comes to {key}"
+        assert self.now >= seen.not_before, f"{event} comes before its time"
+        if self.in_order and seen.state in (DEFERRED, DROPPED):
+            self.check_alone(event)
         if self.in_order:
             for position, other in self.events.items():
                 if position < event.position and other.stream == event.stream:
@@ -155,7 +168,18 @@ class Consumers(RuleBasedStateMachine):
         seen.state, seen.until = key, self.now + LEASE_S * 1_000_000_000
         self.hands[key][event.position] = event
 
+    def check_alone(self, event: Any) -> None:
+        """No later event of the stream is in flight or parked when a deferred event comes."""
+        for position, other in self.events.items():
+            if position > event.position and other.stream == event.stream:
+                held = other.state in (*KEYS, "dead") and not self.late(other)
+                parked = other.state == PARKED and self.parks_streams
+                assert not held, f"{event} comes beside {position}, which is with {other.state}"
+                assert not parked, f"{event} overtakes the parked event {position}"
+
     def check_before(self, key: str, event: Any, position: int, other: Seen) -> None:
+        if other.state in (DEFERRED, DROPPED):
+            return
         if other.state == SAID:  # else it would not have come
             other.state = DONE
         if other.state == PARKED and not self.parks_streams:
@@ -215,6 +239,26 @@ class Consumers(RuleBasedStateMachine):
         if self.in_order and (action == "retry" or self.parks_streams) and action != "skip":
             self.recall(position)
 
+    @rule(
+        key=st.sampled_from(KEYS),
+        which=st.integers(0, WINDOW),
+        seconds=st.sampled_from([0, 0, 5, 60]),
+    )
+    def defer(self, key: str, which: int, seconds: int) -> None:
+        if not self.holding(key):
+            return
+        position = self.holding(key)[which % len(self.holding(key))]
+        event, seen = self.hands[key].pop(position), self.events[position]
+        before = self.store.subscription_info("sub").deferred
+        self.consumers[key].defer(event, until=timedelta(seconds=seconds))
+        self.consumers[key].ack(event)  # as `handling` does
+        self.consumers[key].flush()
+        if self.store.subscription_info("sub").deferred > before:
+            seen.state, seen.not_before = DEFERRED, self.now + seconds * 1_000_000_000
+        elif seen.state == key:  # it was taken back, or acknowledged late
+            assert self.late(seen) or event.attempt > 1 or self.in_order
+            seen.state = SAID if event.attempt > 1 else OPEN
+
     def recall(self, position: int) -> None:
         """What follows in the stream comes again behind it, also what is in somebody's hands."""
         stream = self.events[position].stream
@@ -270,7 +314,7 @@ class Consumers(RuleBasedStateMachine):
         after = max(0, head - back)
         self.store.reset_subscription("sub", after=after)
         for position, seen in self.events.items():
-            seen.state = OPEN if position > after else DONE
+            seen.state, seen.not_before = OPEN if position > after else DONE, 0
         self.hands = {key: {} for key in self.consumers}
 
     @rule()
@@ -284,7 +328,9 @@ class Consumers(RuleBasedStateMachine):
         for position, parked in self.parked().items():
             seen = self.events[position]
             if seen.state != PARKED:
-                assert seen.state in (OPEN, "dead", SAID) or self.late(seen), seen.state
+                assert seen.state in (OPEN, "dead", SAID, DEFERRED, DROPPED) or self.late(seen), (
+                    seen.state
+                )
                 assert parked.attempts > MAX_RETRIES
                 seen.state = PARKED
 
@@ -325,10 +371,14 @@ class Consumers(RuleBasedStateMachine):
                 consumer.ack(self.hands["x"].pop(event.position))
                 consumer.flush()
                 self.events[event.position].state = DONE
-        left = {p: seen.state for p, seen in self.events.items() if seen.state not in (DONE, SAID)}
+        left = {
+            p: seen.state
+            for p, seen in self.events.items()
+            if seen.state not in (DONE, SAID, DROPPED)
+        }
         assert not left, left
         info = self.store.subscription_info("sub")
-        assert (info.in_flight, info.parked) == (0, 0)
+        assert (info.in_flight, info.parked, info.deferred) == (0, 0, 0)
 
 
 class ParkingStreams(Consumers):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import tarfile
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -23,8 +24,12 @@ from tests.support.verify.tools import told
 FORMATS = [int(path.stem.removeprefix("format-")) for path in sorted(HERE.glob("format-*.json"))]
 
 
-def test_the_format_of_today_is_among_them() -> None:
-    assert directory.FORMAT in FORMATS
+UNRELEASED = [3]
+"""A format that may still change. Its last change writes its fixture, and empties this list."""
+
+
+def test_every_released_format_is_among_them() -> None:
+    assert list(range(1, directory.FORMAT + 1)) == FORMATS + UNRELEASED
 
 
 @pytest.fixture(params=FORMATS)
@@ -85,6 +90,19 @@ def test_it_takes_persistent_subscriptions(golden: tuple[Path, dict[str, Any]]) 
             assert set(got) <= set(wanted)
             assert [parked.event.position for parked in store.parked("sub")] == [wanted[0]]
             assert store.verify().ok
+
+
+def test_it_takes_deferred_events(golden: tuple[Path, dict[str, Any]]) -> None:
+    """Its file lacks their index until its machine version is raised."""
+    with pyesdb.open(golden[0], read_only=True) as db:
+        assert all(info.deferred == 0 for info in db.store().subscriptions())
+    with pyesdb.open(golden[0]) as db:
+        store = db.store()
+        store.save_subscription("sub", pyesdb.select.stream("order-1"))
+        with store.consume("sub") as consumer:
+            consumer.defer(consumer.get(60), until=timedelta(days=1))
+        assert store.subscription_info("sub").deferred == 1
+        assert store.verify().ok
 
 
 def test_appends_go_on_where_it_ended(golden: tuple[Path, dict[str, Any]]) -> None:

@@ -320,7 +320,7 @@ def test_a_file_with_a_newer_machine_is_refused_and_not_touched(lab: Lab) -> Non
     with pytest.raises(NewerFormat, match="upgrade"):
         lab.append("s")
     lab.close()
-    change_file(lab.path, f"UPDATE meta SET value = {MACHINE_VERSION} WHERE key = 'machine'")
+    change_file(lab.path, f"UPDATE meta SET value = {files.MACHINE} WHERE key = 'machine'")
     assert stored(lab.append("s"))[1] == 1
 
 

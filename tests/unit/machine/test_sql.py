@@ -131,6 +131,11 @@ INDEXES = {
     "due_deliveries": "delivery_due (subscription=? AND due<?)",
     "parked_deliveries": "delivery_parked (subscription=? AND position>?)",
     "waiting_run": "delivery_behind (subscription=? AND stream=? AND state=?)",
+    "next_deferred": "delivery_deferred (subscription=? AND state=?)",
+    "subscription_deferred": "delivery_deferred (subscription=? AND state=?)",
+    "deferred_until": "delivery_deferred (subscription=? AND state=? AND due<?)",
+    "deferred_of_stream": "delivery_behind (subscription=? AND stream=? AND state>?)",
+    "drop_deferred": "delivery_behind (subscription=? AND stream=? AND state=? AND position<?)",
     "owed_positions": "PRIMARY KEY (subscription=?)",
     "newest_snapshot": "sqlite_autoindex_snapshot_1",
     "visible_from": "sqlite_autoindex_stream_1",
@@ -154,7 +159,7 @@ def test_each_statement_uses_the_index_that_is_meant(planned: Any, name: str) ->
 
 SEVERAL = {
     "streams_queued": "delivery_behind (subscription=? AND stream=? AND state=?)",
-    "streams_behind": "delivery_behind (subscription=? AND stream=?)",
+    "streams_behind": "delivery_behind (subscription=? AND stream=? AND state<?)",
     "parked_at": "PRIMARY KEY (subscription=? AND position=?)",
     "drop_acked": "PRIMARY KEY (subscription=? AND position=?)",
     "drop_owed": "PRIMARY KEY (subscription=? AND position=?)",
@@ -178,6 +183,9 @@ def test_the_queue_of_a_stream_is_three_look_ups(planned: Any) -> None:
 
 
 ORDERED = [
+    "deferred_until",
+    "deferred_of_stream",
+    "overdue_deliveries",
     "due_deliveries",
     "late_deliveries",
     "parked_deliveries",

@@ -55,6 +55,8 @@ def alike(old: Any, new: Any) -> bool:
     match old, new:
         case (list(), list()):
             return len(old) <= len(new) and all(map(alike, old, new))
+        case ({"held_by": _}, {"bytes": int()}) if old["bytes"] != new["bytes"] > 0:
+            return alike(old | {"bytes": new["bytes"]}, new)  # it depends on the pages of the file
         case (dict(), dict()):
             return all(name in new and alike(value, new[name]) for name, value in old.items())
         case (bytes(), bytes()) if len(old) == len(new) == 16:  # an id

@@ -3,6 +3,7 @@
 import asyncio
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable
+from datetime import datetime, timedelta
 from inspect import isawaitable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self
@@ -163,6 +164,10 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
     ) -> None:
         """See `Consumer.nack`."""
         self._started().nack(event, action, reason, delay)
+
+    def defer(self, event: DeliveredEvent, *, until: datetime | timedelta) -> None:
+        """See `Consumer.defer`."""
+        self._started().defer(event, until)
 
     async def flush(self) -> None:
         """See `Consumer.flush`."""

@@ -28,7 +28,7 @@ from pyesdb.concurrency.signals import Signal, Waiter
 from pyesdb.model import commands as c
 from pyesdb.model import queries as q
 from pyesdb.model.checks import check_one_of
-from pyesdb.model.durations import delay_us
+from pyesdb.model.durations import delay_us, time_us
 from pyesdb.model.errors import (
     DeadlineExceeded,
     Ended,
@@ -40,7 +40,8 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.selectors import restriction
-from pyesdb.model.subscriptions import DeliveredEvent
+from pyesdb.model.subscriptions import DeliveredEvent, cannot_defer
+from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
 WARN_EVERY_S = 60.0
@@ -92,6 +93,8 @@ class ConsumerSteps(Claims):
         self.kept = row.kept
         self._selector = restriction(row.select)
         self._share = share
+        self._defers = False
+        """Whether the store accepted deferred events at the last poll."""
         self._check_open = check_open
         self.stopped = self.closed = False
         self.handled_at = -inf
@@ -281,6 +284,7 @@ class ConsumerSteps(Claims):
         if found.kept != self.kept:
             self.in_flight.use(found.kept)
             self.kept = found.kept
+        self._defers = found.defers
         self.cursor, self.scanned = found.cursor, found.scanned
         if found.events:  # they are not claimed yet
             self.scanned = found.events[0].position - 1
@@ -367,6 +371,16 @@ class ConsumerSteps(Claims):
         if delay is not None and action != "retry":
             raise RequestError(f"only a retry can have a delay, not {action!r}")
         self.in_flight.nack(event, str(action), reason, delay_us(delay))
+        self._settled()
+
+    def defer(self, event: object, until: object) -> None:
+        """Deliver an event again at a time, and do not count this attempt."""
+        self._check_not_closed()
+        self.own(event)
+        until_us = time_us(until, "until", now_us())
+        if not self._defers:  # an older server would refuse the whole batch, with its acks
+            raise cannot_defer()
+        self.in_flight.defer(event, until_us)
         self._settled()
 
     def give_back(self, event: object, reason: str, delay: float) -> None:

@@ -16,6 +16,8 @@ from collections.abc import Callable, Collection, Iterable
 from math import inf
 from typing import NamedTuple
 
+from msgspec.structs import force_setattr
+
 from pyesdb.model.commands import Nack
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import CLAIM_EVENTS_MAX, REASON_CHARACTERS_MAX
@@ -26,6 +28,7 @@ from pyesdb.telemetry.clock import now_us
 Owner = object
 """The thread or task that holds an event."""
 
+_NO_EPOCH = -1
 _LATE_MAX = 20_000
 _REASONS_MAX = 500_000
 """The maximum total length of the nack reasons in one batch.
@@ -185,7 +188,11 @@ class InFlight:
         found = [self.own(event) for event in events]  # pyright: ignore[reportUnknownVariableType]
         with self._mutex:
             for event in found:
-                if not self._is_handled_again(event) and self._settle(event):
+                if (
+                    self._is_current(event)
+                    and not self._is_handled_again(event)
+                    and self._settle(event)
+                ):
                     self._acks.append(event.position)
             self._note_unsent()
 
@@ -226,6 +233,8 @@ class InFlight:
         """
         last = self.own(event)
         with self._mutex:
+            if not self._is_current(last):
+                return
             held = self.held.get(last.position) or self._late.get(last.position)
             if held is None:
                 done = [last.position] if self._settle(last) else list[int]()
@@ -239,8 +248,7 @@ class InFlight:
             for position in done:
                 self._note_time(self._late.get(position) or self.held.get(position))
                 self._release(position)
-            if last._lease.epoch == self.lease.epoch:  # pyright: ignore[reportPrivateUsage]
-                self._acks += done
+            self._acks += done
             self._note_unsent()
 
     def nack(self, event: object, action: str, reason: str, delay_us: int) -> None:
@@ -272,6 +280,16 @@ class InFlight:
                     self._nacks += [Nack(e.position, "return", "", 0) for e in following]
             self._note_unsent()
 
+    def defer(self, event: object, until_us: int) -> None:
+        """Defer an event, and make later acks and nacks of this delivery ineffective.
+
+        The next delivery has the same attempt, so the ack at the end of a `handling` block could
+        otherwise settle that delivery.
+        """
+        found = self.own(event)
+        self.nack(found, "defer", "", until_us)
+        force_setattr(found, "_lease", Lease(self.lease.consumer, _NO_EPOCH))
+
     def skip_missing(self, positions: Iterable[int]) -> None:
         """Acknowledge claimed events that no longer exist."""
         with self._mutex:
@@ -296,9 +314,11 @@ class InFlight:
 
         Return False if it was already settled, or was delivered before the subscription was reset.
         """
-        if event._lease.epoch != self.lease.epoch:  # pyright: ignore[reportPrivateUsage]
-            return False
-        return self._release(event.position)
+        return self._is_current(event) and self._release(event.position)
+
+    def _is_current(self, event: DeliveredEvent) -> bool:
+        """Return False if the event was deferred, or was delivered before a reset."""
+        return event._lease.epoch == self.lease.epoch  # pyright: ignore[reportPrivateUsage]
 
     def _release(self, position: int) -> bool:
         self._done.discard(position)

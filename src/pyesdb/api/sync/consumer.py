@@ -9,6 +9,7 @@ import threading
 import time
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator
+from datetime import datetime, timedelta
 from threading import current_thread
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self
@@ -309,6 +310,17 @@ class Consumer(Iterator[DeliveredEvent]):
     ) -> None:
         """Reject an event: retry it (after `delay` seconds), park it or skip it."""
         self._steps.nack(event, action, reason, delay)
+
+    def defer(self, event: DeliveredEvent, *, until: datetime | timedelta) -> None:
+        """Settle an event for now, and deliver it again at `until`: a time, or a time from now.
+
+        No attempt counts, and later events of the stream do not wait. When the time has come, the
+        event waits for the events of its stream that are in flight or parked. Like `ack`, this does
+        not block. A later ack or nack of this delivery, also by `handling`, has no effect.
+
+        Raises NewerFormat if the server or the cluster has not been upgraded to support this.
+        """
+        self._steps.defer(event, until)
 
     def flush(self) -> None:
         """Wait until all earlier acks and nacks are durable. Raises an error if storing fails."""

@@ -155,7 +155,7 @@ class Subscribing(StoreCalls):
         return self.subscription_info(name)
 
     def remove_subscription(self, name: str, *, missing_ok: bool = False) -> None:
-        """Remove a subscription, and its records of in-flight events and parked events.
+        """Remove a subscription, and its records of in-flight, parked and deferred events.
 
         The subscription's consumers raise SubscriptionRemoved.
         """
@@ -166,7 +166,7 @@ class Subscribing(StoreCalls):
                 raise
 
     def reset_subscription(self, name: str, *, after: int | Literal["end"]) -> SubscriptionInfo:
-        """Restart a subscription after a position, and forget its in-flight and parked events."""
+        """Restart a subscription after a position. Drops in-flight, parked and deferred events."""
         self._submit(requests.reset_subscription(name, after))
         return self.subscription_info(name)
 

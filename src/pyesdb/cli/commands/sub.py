@@ -139,7 +139,7 @@ def list_subscriptions() -> None:
         found = db.store(current().store).subscriptions()
     show.documents(
         map(_document, found),
-        "subscription", "position", "lag", "in_flight", "parked", "consumers",
+        "subscription", "position", "lag", "in_flight", "parked", "consumers", "deferred",
     )  # fmt: skip
 
 
@@ -188,7 +188,8 @@ def _print_progress(found: pyesdb.SubscriptionInfo, before: pyesdb.SubscriptionI
     oldest = "" if found.oldest_unacked is None else f", oldest {people.when(found.oldest_unacked)}"
     click.echo(
         f"position {found.position:,}{moved}, lag {found.lag:,}, in flight {found.in_flight:,} "
-        f"with {found.consumers} consumers{oldest}, parked {found.parked:,}"
+        f"with {found.consumers} consumers{oldest}, parked {found.parked:,}, "
+        f"deferred {found.deferred:,}"
     )
 
 
@@ -206,10 +207,12 @@ def _print_progress(found: pyesdb.SubscriptionInfo, before: pyesdb.SubscriptionI
 def reset(name: str, after: int | Literal["end"], yes: bool) -> None:
     """Deliver again, starting after a position.
 
-    Events in flight and parked events are dropped.
+    Events in flight, parked events and deferred events are dropped.
     """
     show.confirm(
-        f"Deliver {name} again, starting after {after}? Its parked events are dropped.", yes=yes
+        f"Deliver {name} again, starting after {after}? Its parked and deferred events are "
+        "dropped.",
+        yes=yes,
     )
     with database() as db:
         _say(db.store(current().store).reset_subscription(name, after=after))
@@ -220,7 +223,7 @@ def reset(name: str, after: int | Literal["end"], yes: bool) -> None:
 @yes_option
 @common_options
 def remove(name: str, yes: bool) -> None:
-    """Remove a subscription and its parked events.
+    """Remove a subscription with its parked and deferred events.
 
     Its consumers end, and its events in flight are dropped.
     """

@@ -72,6 +72,7 @@ class Subscriber(Document):
     in_flight: int
     parked: int
     consumers: int
+    deferred: int
 
 
 class StoreActivity(Document):
@@ -435,6 +436,7 @@ class Subscription(Document):
     in_flight: int
     parked: int
     consumers: int
+    deferred: int
     oldest_unacked: datetime | None
     settings: Mapping[str, Any]
 

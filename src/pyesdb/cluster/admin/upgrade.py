@@ -3,25 +3,29 @@
 The cluster's version is the catalog's version. Each store is upgraded with its next command,
 through its own log (`Applier.due`), so all its replicas switch rules at the same entry.
 
-Invariant: a node raises the catalog's version only at an operator's request.
+Invariant: a node raises the catalog's version only at an operator's request, or to the version that
+all nodes supported when they formed a new cluster.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pyesdb.cluster.logs.catalog_log import MACHINE, find_catalog
 from pyesdb.cluster.peers import answers_of
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import DescribeServer
 from pyesdb.model.commands import RaiseMachine, required
-from pyesdb.model.errors import ConflictError, Unavailable
+from pyesdb.model.errors import ConflictError, PyesdbError, Unavailable
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
+    from pyesdb.cluster.logs.replication import Replication
     from pyesdb.cluster.members import Cluster
     from pyesdb.cluster.peers import Peers
+    from pyesdb.node.node import Node
 
 _ASK_S = 5.0
 _TIMEOUT_S = 15.0
@@ -45,9 +49,25 @@ def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrad
             "it"
         )
     if newest > before:
-        node.system.submit(required(RaiseMachine, (node.database, 0), newest, newest), _TIMEOUT_S)
-        logger.info("the cluster follows machine version %d now", newest)
+        _raise(node, newest)
     return ClusterUpgrade(before, newest)
+
+
+def begin_at_first_version(node: Node, replication: Replication) -> None:
+    """On a new node: raise the catalog to the version with which the cluster was formed."""
+    try:
+        version = int((find_catalog(replication) or {}).get(MACHINE, 0))
+        if version > node.machine():
+            _raise(node, version)
+    except PyesdbError as error:
+        logger.warning(
+            "the machine version was not raised; run `pyesdb cluster upgrade`: %s", error
+        )
+
+
+def _raise(node: Node, version: int) -> None:
+    node.system.submit(required(RaiseMachine, (node.database, 0), version, version), _TIMEOUT_S)
+    logger.info("the cluster follows machine version %d now", version)
 
 
 def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, ServerState]:

@@ -15,10 +15,12 @@ import msgspec
 
 from pyesdb.cluster.logs.replication import BEGINS
 from pyesdb.cluster.nats.connection import API_S, NO_STREAM, NatsConnection, StreamError
+from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.node.catalog.incarnations import random_beginning
 from pyesdb.node.directory import is_database
+from pyesdb.sqlite import files
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
@@ -32,6 +34,8 @@ if TYPE_CHECKING:
 
 DATABASE = "database"
 """The key of the database identity in the log's metadata."""
+MACHINE = "machine"
+"""The key of the machine version that all nodes supported when they formed the cluster."""
 _SUBJECT = "pyesdb.nodes"
 _ANSWER_S = 2.0
 _AGAIN_S = 0.5
@@ -46,13 +50,15 @@ class Presence(msgspec.Struct):
     has_stores: bool
     takes_over: bool
     """True if a new cluster should start with this node's stores, even if they have been lost."""
+    machine: int = files.MACHINE
+    """The highest machine version that the node supports. Older releases omit it."""
 
 
 def answer_others(connection: NatsConnection, cluster: Cluster, base: Path) -> None:
     """Start answering other nodes that ask whether this node has, or should have, stores."""
 
     async def answer(message: Msg) -> None:
-        presence = Presence(cluster.node, is_database(base), cluster.take_over)
+        presence = Presence(cluster.node, is_database(base), cluster.take_over, MACHINE_VERSION)
         await message.respond(msgspec.json.encode(presence))
 
     connection.call(connection.subscribe(_SUBJECT, answer), API_S)
@@ -115,7 +121,7 @@ def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
         replication.delete(log.incarnation)
 
 
-def _make_catalog(replication: Replication, cluster: Cluster) -> str:
+def _make_catalog(replication: Replication, cluster: Cluster, others: list[Presence]) -> str:
     """Create the catalog's log for an empty database, and return the database identity."""
     if left := left_logs(replication):
         first = cluster.members[0].name
@@ -125,7 +131,8 @@ def _make_catalog(replication: Replication, cluster: Cluster) -> str:
                 "of that node"
             )
         delete_logs(replication, left)
-    facts = {DATABASE: str(uuid4()), BEGINS: str(random_beginning())}
+    machine = min([MACHINE_VERSION, *[other.machine for other in others]])
+    facts = {DATABASE: str(uuid4()), BEGINS: str(random_beginning()), MACHINE: str(machine)}
     return replication.create(SYSTEM, 0, 1, facts)[DATABASE]  # each node writes entry 1 itself
 
 
@@ -146,7 +153,7 @@ def find_or_make_catalog(
             others = _others(connection, cluster, end - time.monotonic())
             having = [one.node for one in others if one.has_stores or one.takes_over]
             if not having:
-                return _make_catalog(replication, cluster)
+                return _make_catalog(replication, cluster, others)
             if having != said and time.monotonic() >= patient:
                 logger.info(
                     "waiting for the logs of the stores on %s. If they are lost, `pyesdb cluster "

@@ -16,6 +16,8 @@ import os
 import msgspec
 
 from pyesdb.config import settings as table
+from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.model.commands import RaiseMachine, required
 from pyesdb.model.errors import DatabaseLocked
 from pyesdb.model.names import SYSTEM
 from pyesdb.node.context import Context
@@ -106,7 +108,8 @@ def _upgrade(node: Context, lock: LockFile) -> None:
         keys = node.keys.of(SYSTEM)
         CopyCheck(path, node.lock_file(SYSTEM), keys).check()
         durability = table.effective(node.base, SYSTEM, {}, {}, {}).durability
-        commit.commit_into(path, [], keys, durability=durability)  # the applier adds the rest
+        raising = required(RaiseMachine, (node.database, 0), MACHINE_VERSION, MACHINE_VERSION)
+        commit.commit_into(path, [raising], keys, durability=durability)
         reconcile.hook("catalog upgraded")
     elif any(not name.startswith(".") for name in os.listdir(node.layout.stores)):
         raise lost(path)

@@ -250,6 +250,7 @@ def _of_subscriptions(shown: list[StoreFigures]) -> Iterator[Metric]:
         "lag": "Events and positions that are not delivered yet.",
         "in_flight": "Events that consumers have.",
         "parked": "Events that could not be handled.",
+        "deferred": "Events that are to be delivered again at a later time.",
         "consumers": "Consumers that have events.",
     }
     pairs = [(store.store_id, found) for store in shown for found in store.subscriptions]

@@ -21,6 +21,9 @@ from pyesdb.store.reading.read import AllRead, OneConnection, Source, build
 PIECES = 16
 """Pieces of the store that one poll examines at most. Each is as large as a page can grow."""
 
+_LONGEST_WAIT_US = 3_600_000_000
+"""A consumer polls again after this time, because a deferred event may be centuries away."""
+
 Row = tuple[Any, ...]
 
 
@@ -37,7 +40,9 @@ def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.P
         free = kept.window - len(in_flight) + wanted.settling
         next_due, next_late = reader.all("next_times", wanted.number, now)[0]
         rows = reader.all("due_deliveries", wanted.number, now, len(in_flight) + 1)
-        due = free > 0 and _may_have(rows, wanted, kept, in_flight)
+        deferred = reader.all("next_deferred", wanted.number)[0][0] if free > 0 else None
+        wakes = deferred is not None and deferred <= now  # the claim puts it into its queue
+        due = wakes or (free > 0 and _may_have(rows, wanted, kept, in_flight))
         scanned = max(cursor, wanted.scanned) if cursor == wanted.cursor else cursor
         events: list[RecordedEvent] = []
         more = False
@@ -57,6 +62,8 @@ def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.P
             else:
                 scanned, more = page.scanned_to, not page.over
     times = [moment for moment in (next_due, next_late) if moment is not None]
+    if deferred is not None:
+        times.append(min(deferred, now + _LONGEST_WAIT_US))
     return q.PollResult(
         kept=kept,
         cursor=cursor,
@@ -66,7 +73,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.P
         due=due,
         late=next_late is not None and next_late <= now,
         full=free <= 0,
-        idle=not (rows or events or more) and free > 0,
+        idle=not (rows or events or more or wakes) and free > 0,
         wait_s=clock.wait_us(now, min(times)) / 1_000_000 if times else None,
     )
 

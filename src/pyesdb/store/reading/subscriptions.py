@@ -43,6 +43,7 @@ def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionI
         parked=parked,
         consumers=consumers,
         oldest_unacked=None if due is None else to_datetime(due - kept.ack_timeout),
+        deferred=reader.all("subscription_deferred", number)[0][0],
     )
 
 

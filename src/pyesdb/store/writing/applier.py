@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from pyesdb.concurrency.signals import Head, Signal
 from pyesdb.log.clock import LogClock
 from pyesdb.machine import Tx, apply
+from pyesdb.machine.state import DEFERS_SINCE
 from pyesdb.model.commands import (
     Barrier,
     Command,
@@ -99,6 +100,8 @@ class Applier:
         """The machine version of the file, as far as it was read. Kept while it is closed."""
         self.catalog: Applier | None = None
         """In a cluster: that of the catalog, whose machine version this store must follow."""
+        self.least_machine = files.MACHINE
+        """The machine version that this store must follow if `catalog` is None."""
         self._opened_with = durability
         self._connection: files.Connection | None = None
         self._tx: Tx | None = None
@@ -286,13 +289,24 @@ class Applier:
         """Whether large work of an earlier entry is left to do (`machine.tidy`)."""
         return self._tx is not None and bool(self._tx.todo)
 
+    @property
+    def next_machine(self) -> int:
+        """The machine version under which the next command is applied."""
+        wanted = self.least_machine if self.catalog is None else self.catalog.machine
+        return max(self.machine, wanted)
+
+    @property
+    def defers(self) -> bool:
+        """Whether the next command may defer events."""
+        return self.next_machine >= DEFERS_SINCE
+
     def due(self) -> list[Command]:
         """Commands that must precede all others: an upgrade, and what changed in the catalog."""
         wanted, tx = self.control, self._tx
         if tx is None:
             return []
         found: list[Command] = []
-        machine = files.MACHINE if self.catalog is None else self.catalog.machine
+        machine = self.next_machine
         if tx.meta["machine"] < machine:
             found.append(required(RaiseMachine, tx.store, machine, machine))
         if wanted is not None and wanted.revision > tx.meta.get("revision", 0):

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 
 from pyesdb.concurrency.threads import run_despite_signals, run_on_thread, start_thread
 from pyesdb.log.contract import State
+from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.model import limits
 from pyesdb.model.commands import Barrier, Command, Entry, with_digest
 from pyesdb.model.errors import DeadlineExceeded, Internal, PyesdbError
@@ -233,6 +234,7 @@ class WriteQueue(WaitingCalls):
     ) -> None:
         super().__init__()
         self._applier = applier
+        applier.least_machine = MACHINE_VERSION  # no other node has to agree
         self._lock = lock
         """Which process may write. The applier is its owner."""
         self._run_in_pool = run_in_pool

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from pyesdb.concurrency.threads import run_despite_signals
 from pyesdb.log.contract import Batch, Log, State
 from pyesdb.model import limits
-from pyesdb.model.commands import Barrier, Command, Entry, stamped, with_digest
+from pyesdb.model.commands import Barrier, Command, Entry, defers, stamped, with_digest
 from pyesdb.model.errors import (
     Corrupt,
     DeadlineExceeded,
@@ -37,6 +37,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.outcomes import Appended, Outcome
+from pyesdb.model.subscriptions import cannot_defer
 from pyesdb.sqlite.errors import MovedError
 from pyesdb.sqlite.forking import in_sqlite
 from pyesdb.store.writing.applier import Applier, CommitInDoubtError
@@ -204,6 +205,8 @@ class Proposer(WaitingCalls):
 
     def _enqueue(self, call: PendingCall, deadline: float | None = None) -> None:
         """Queue a call. With a deadline it waits for space."""
+        if defers(call.command) and not self._applier.defers:  # it would halt older nodes
+            raise cannot_defer()
         with self._mutex:
             if self._closed is not None:
                 raise self._closed

@@ -19,7 +19,8 @@ WAITING_S = 0.005
 """How long the search for a subscription's next event may take."""
 DELIVERIES_MAX = 500
 """The most deliveries in one answer. Each may have a reason of several kilobytes."""
-_STATES = ("due", "in_flight", "parked", "waiting")
+_STATES = ("due", "in_flight", "parked", "waiting", "waiting", "deferred")
+"""By the number of the state. An overdue event waits for its stream, like a waiting one."""
 
 
 def subscription_state(reader: Reader, name: str) -> b.SubscriptionState:
