@@ -162,7 +162,7 @@ def _peek(node: Node, record: Record, status: StoreStatus) -> StoreSample:
         return runtime.peek(lambda reader: _read(reader, record.store_id, status))
     finally:
         if not was_open and runtime.used == used:
-            node.opened.close(runtime)
+            node.opened.close(runtime, was_used=False)
 
 
 def _read(reader: Reader, store_id: str, status: StoreStatus) -> StoreSample:

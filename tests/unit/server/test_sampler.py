@@ -201,6 +201,7 @@ def test_a_sample_opens_only_changed_stores_and_closes_them(
     served.sample(60)
     assert served.ask(m.SumUpStores()).events == 1
     assert set(node.opened.all()) <= before
+    assert node.opened._closed <= before  # else the next expiry run would open them all
     monkeypatch.setattr(figures, "status_of", None)  # an idle store costs not even that
     assert served.sample(60) == "idle"
 

@@ -82,8 +82,11 @@ class OpenStores:
                 if not self._too_many():
                     return
 
-    def close(self, runtime: StoreRuntime) -> bool:
-        """Close the files of a store if it is idle; returns whether none is open any more."""
+    def close(self, runtime: StoreRuntime, *, was_used: bool = True) -> bool:
+        """Close the files of a store if it is idle; returns whether none is open any more.
+
+        Only a store that `was_used` is opened once more to expire its events.
+        """
         try:
             runtime.close_if_idle()
         except Exception as error:  # noqa: BLE001  (must not fail the call of another store)
@@ -94,7 +97,7 @@ class OpenStores:
             self._open.discard(runtime)
             if runtime.failure:
                 self._failed.add(runtime)
-            elif runtime.needs_expiry and not self._read_only:
+            elif was_used and runtime.needs_expiry and not self._read_only:
                 self._closed.add(runtime)
         return True
 
