@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta, tzinfo
 
 from markupsafe import Markup, escape
 
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.monitoring import Curve
 from pyesdb.model.wording import visible
 from pyesdb.telemetry import clock
 
@@ -84,6 +86,11 @@ def period(seconds: int) -> str:
     return words.get(seconds) or duration(round(seconds / 60) * 60)
 
 
+def latency(seconds: float) -> str:
+    """Format the duration of a call, which is often below a millisecond: "0.4 ms"."""
+    return f"{number(max(0.1, seconds * 1000))} ms" if seconds < 1 else f"{number(seconds)} s"
+
+
 def now() -> datetime:
     """Return the server's time."""
     return to_datetime(clock.now_us())
@@ -131,6 +138,15 @@ def moment(when: datetime, zone: tzinfo, *, exact: bool = False) -> str:
     local = in_zone(when, zone)
     fraction = f".{local:%f}" if exact and local.microsecond else ""
     return f"{date(when, zone)}, {local:%H:%M:%S}{fraction} {local:%Z}"
+
+
+def titles(curve: Curve, spell: Callable[[float], str], zone: tzinfo) -> list[str]:
+    """Return the time and the value of each step of a curve. A gap has no title."""
+    step = timedelta(seconds=curve.step_s)
+    return [
+        "" if value is None else f"{time(curve.start + index * step, zone)}: {spell(value)}"
+        for index, value in enumerate(curve.values)
+    ]
 
 
 def colour(type_number: int) -> str:

@@ -57,6 +57,7 @@ def environment() -> jinja2.Environment:
     tables.tests["failed"] = _is_failed
     tables.globals |= {
         "charts": charts,
+        "formats": formats,
         "payloads": payloads,
         "term": filter_line.spelled,
         "new_key": uuid4,
@@ -82,6 +83,7 @@ def _render(visit: Visit, view: View, more: dict[str, object]) -> str:
         "date": partial(formats.date, zone=visit.zone),
         "time": partial(formats.time, zone=visit.zone),
         "moment": partial(formats.moment, zone=visit.zone),
+        "titles": partial(formats.titles, zone=visit.zone),
         "local": partial(formats.in_zone, zone=visit.zone),
     }
     parts = environment().get_template("parts.html").make_module(shared)

@@ -18,23 +18,31 @@ if TYPE_CHECKING:
     from pyesdb.server.console.visit import Visit
 
 Options = list[tuple[str, str]]
-_BEARER = '-H "Authorization: Bearer $PYESDB_TOKEN"'
-_NEXT_LINE = " \\\n  "
+BEARER = '-H "Authorization: Bearer $PYESDB_TOKEN"'
+NEXT_LINE = " \\\n  "
 _FUNCTIONS = {"type": "event_type", "stream": "stream", "tag": "tags"}
+
+
+def _has_tls(visit: Visit) -> bool:
+    headers = visit.request.headers
+    return "https" in (visit.request.scope["scheme"], headers.get("x-forwarded-proto"))
+
+
+def api_address(visit: Visit) -> str:
+    """Return the address of the HTTP API, as the user's browser would reach it."""
+    scheme, host = "https" if _has_tls(visit) else "http", visit.request.headers.get("host", "")
+    return f"{scheme}://{host}{visit.url('/api/v1')}"
 
 
 def _addresses(visit: Visit) -> tuple[str, str]:
     """Return the server's address for Python clients, and the store's address in the HTTP API."""
-    headers = visit.request.headers
-    has_tls = "https" in (visit.request.scope["scheme"], headers.get("x-forwarded-proto"))
-    host = headers.get("host", "")
+    has_tls, host = _has_tls(visit), visit.request.headers.get("host", "")
     port = "" if host.rpartition(":")[2].isdigit() else ":443" if has_tls else ":80"
     options = [f"path={visit.root}"] if visit.root else []
     if has_tls == host.startswith(("localhost", "127.0.0.1", "[::1]")):  # not the default
         options.append(f"tls={'on' if has_tls else 'off'}")
     native = f"pyesdb://{host}{port}{'?' if options else ''}{'&'.join(options)}"
-    api = f"{'https' if has_tls else 'http'}://{host}{visit.url('/api/v1/stores/{store}')}"
-    return native, api
+    return native, f"{api_address(visit)}/stores/{visit.store_id}"
 
 
 def _python(visit: Visit, imports: str, body: str) -> str:
@@ -45,7 +53,7 @@ def _python(visit: Visit, imports: str, body: str) -> str:
 
 def _command(visit: Visit, words: str) -> str:
     target = shlex.join(["--url", _addresses(visit)[0], "--store", visit.store_id])
-    return f"pyesdb {words}{_NEXT_LINE}{target}"
+    return f"pyesdb {words}{NEXT_LINE}{target}"
 
 
 def _literal(value: object) -> str:
@@ -63,7 +71,7 @@ def first_event(visit: Visit) -> dict[str, str]:
     return {
         "Python": _python(visit, "import pyesdb", f'    store.append("order-1", {event})'),
         "Command line": _command(visit, """append order-1 OrderPlaced '{"total": 42}'"""),
-        "curl": _NEXT_LINE.join([f"curl {address}", _BEARER, f"--json {shlex.quote(body)}"]),
+        "curl": NEXT_LINE.join([f"curl {address}", BEARER, f"--json {shlex.quote(body)}"]),
     }
 
 
@@ -89,7 +97,7 @@ def read(visit: Visit) -> dict[str, str]:
     if options is not None:
         words = [f"--{n.replace('_', '-')}={shlex.quote(v)}" for n, v in [*options, *spelled]]
         source = "--all" if not stream else shlex.quote(stream)
-        command = _command(visit, _NEXT_LINE.join([f"read {source} --backwards", *words]))
+        command = _command(visit, NEXT_LINE.join([f"read {source} --backwards", *words]))
         if stream.startswith("-"):
             command = command.replace(f"read {source}", "read", 1) + f" -- {source}"
         found["Command line"] = command
@@ -158,4 +166,4 @@ def _read_by_curl(
             f"--data-urlencode {shlex.quote(f'{name}={value}')}"
             for name, value in [*([("stream", stream)] if stream else options), *parameters]
         ]
-    return _NEXT_LINE.join([words[0], _BEARER, *words[1:]])
+    return NEXT_LINE.join([words[0], BEARER, *words[1:]])

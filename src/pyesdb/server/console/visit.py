@@ -6,12 +6,13 @@ import re
 from collections.abc import Awaitable, Mapping
 from datetime import UTC, datetime, tzinfo
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, TypeVar, cast, get_args
 from urllib.parse import quote, urlencode
 from zoneinfo import ZoneInfo
 
 from pyesdb.model import limits
 from pyesdb.model.errors import PyesdbError, RequestError, StoreRemoved, Unauthenticated
+from pyesdb.model.monitoring import Period
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -122,6 +123,11 @@ class Visit(Values):
         """The colour scheme that the user chose."""
         chosen = "".join(self.cookies.get("theme"))
         return chosen if chosen in THEMES else THEMES[0]
+
+    @property
+    def period(self) -> Period:
+        """The period of this page's curves."""
+        return cast("Period", self.choice("period", *get_args(Period)))
 
     @cached_property
     def path(self) -> str:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from datetime import timedelta
 from typing import Any, get_args
 
 from pyesdb.config import text
 from pyesdb.model import monitoring as m
 from pyesdb.model.errors import PyesdbError
-from pyesdb.server.console import charts, formats
+from pyesdb.server.console import charts
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
@@ -43,15 +41,6 @@ async def stores(visit: Visit) -> View:
     rows = [] if isinstance(listed, PyesdbError) else listed.stores
     rates = [value or 0 for row in rows if row.rates for value in row.rates.values]
 
-    def titles(curve: m.Curve, spell: Callable[[float], str]) -> list[str]:
-        step = timedelta(seconds=curve.step_s)
-        return [
-            f"{formats.time(curve.start + index * step, visit.zone)}: {spell(value)}"
-            if value is not None
-            else ""
-            for index, value in enumerate(curve.values)
-        ][-steps:]
-
     return View(
         "stores.html",
         totals=totals,
@@ -59,8 +48,6 @@ async def stores(visit: Visit) -> View:
         wanted=wanted,
         top_rate=max(rates, default=0),
         steps=steps,
-        titles=titles,
-        formats=formats,
     )
 
 

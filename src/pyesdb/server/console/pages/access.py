@@ -1,0 +1,178 @@
+"""Access tokens, connected clients and templates, with the actions that change them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from typing import Any
+
+from pyesdb.config.settings import BY_NAME
+from pyesdb.model import access as model
+from pyesdb.model import administration as a
+from pyesdb.model.errors import ConflictError, NotFound
+from pyesdb.model.wording import counted
+from pyesdb.server.console import setting_fields
+from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
+from pyesdb.server.console.visit import PAGE_ROWS, Visit
+
+_GRANTS = {
+    "read": "read: read and follow events",
+    "write": "write: only append",
+    "read write": "read and write: also consume subscriptions",
+    "manage": "manage: also create, change and remove stores",
+    "admin": "admin: everything, in all stores",
+}
+
+
+@page("/access")
+async def access(visit: Visit) -> View:
+    """Show one page of the tokens, the clients or the templates."""
+    show = visit.choice("show", "tokens", "clients", "templates")
+    tokens, clients, templates = await asyncio.gather(
+        visit.handle.administer(a.ListTokens()),
+        visit.handle.administer(a.ListClients()),
+        visit.db.templates(),
+    )
+    lists: dict[str, list[tuple[str, Any]]] = {
+        "tokens": [(token.name, token) for token in tokens],
+        "clients": [(f"{c.name} {c.address} {c.connected:%Y%m%d%H%M%S%f}", c) for c in clients],
+        "templates": [(name, (name, settings)) for name, settings in templates.items()],
+    }
+    search, after = visit.text("q").strip().lower(), visit.text("after")
+    rows = [row for row in lists[show] if search in row[0].lower() and row[0] > after]
+    rows.sort(key=lambda row: row[0])
+    return View(
+        "access.html",
+        show=show,
+        counts={name: len(found) for name, found in lists.items()},
+        rows=[row for _, row in rows[:PAGE_ROWS]],
+        following=rows[PAGE_ROWS - 1][0] if rows[PAGE_ROWS:] else None,
+        connected=Counter(client.name for client in clients),
+        spell=setting_fields.shown,
+    )
+
+
+# -- tokens
+
+
+@action("/access/new-token", needs="admin")
+async def add_token(visit: Visit) -> Question:
+    """Add a token, and show its secret once."""
+
+    async def submit(form: Form) -> View:
+        name, rate = model.check_token_name(form.text("name").strip()), form.number("rate")
+        patterns = form.text("stores").replace(",", " ").split()
+        stores, may = model.check_grant(patterns, form.choice("may", *_GRANTS).split(), rate)
+        secret = model.new_secret()
+        await visit.handle.administer(a.AddToken(name, model.digest_of(secret), stores, may, rate))
+        return View("secret.html", name=name, secret=secret)
+
+    fields = [
+        Field("name", "Name", hint="It appears in the audit.", required=True, placeholder="shop"),
+        Field("may", "Rights", choices=_GRANTS),
+        Field(
+            "stores",
+            "Stores",
+            hint="Ids or patterns, separated by spaces. * stands for all stores.",
+            required=True,
+            placeholder="orders tenant-*",
+        ),
+        Field("rate", "Calls per second", hint="For all its clients together. Empty: no limit."),
+    ]
+    about = "The token is shown once. The server stores only its digest."
+    return Question("New token", about, "Add token", submit, visit.url("/access"), fields)
+
+
+async def _other_token(visit: Visit) -> tuple[str, str]:
+    """Return the token's name in the parameter `name`, and a sentence about its clients."""
+    name = visit.required("name")
+    if name not in {token.name for token in await visit.handle.administer(a.ListTokens())}:
+        raise NotFound(f"There is no token {name!r:.80}. It may have been removed.")
+    if name == visit.handle.identity.name:  # the session would end before it shows the result
+        raise ConflictError(
+            "You are logged in with this token, so nothing was changed. Log in with another "
+            "token, or use the command `pyesdb access`."
+        )
+    count = sum(client.name == name for client in await visit.handle.administer(a.ListClients()))
+    place = "node" if visit.options.nodes else "server"
+    return name, f"Its clients are disconnected: this {place} has {counted(count, 'connection')}."
+
+
+@action("/access/rotate", needs="admin")
+async def rotate_token(visit: Visit) -> Question:
+    """Replace a token by a new one with the same rights."""
+    name, clients = await _other_token(visit)
+
+    async def submit(_: Form) -> View:
+        secret = model.new_secret()
+        await visit.handle.administer(a.RotateToken(name, model.digest_of(secret)))
+        return View("secret.html", name=name, secret=secret)
+
+    about = f"The present token stops working at once. {clients} The new token is shown once."
+    back = visit.url("/access")
+    return Question(f"Rotate {name}?", about, "Rotate token", submit, back, is_dangerous=True)
+
+
+@action("/access/remove", needs="admin")
+async def remove_token(visit: Visit) -> Question:
+    """Remove a token."""
+    (name, clients), back = await _other_token(visit), visit.url("/access")
+
+    async def submit(_: Form) -> Done:
+        await visit.handle.administer(a.RemoveToken(name))
+        return Done(f"Removed the token {name}.", back)
+
+    about = f"The token stops working at once. {clients}"
+    return Question(f"Remove {name}?", about, "Remove token", submit, back, is_dangerous=True)
+
+
+# -- templates
+
+
+async def _template(visit: Visit) -> tuple[str, Any, str]:
+    """Return the name and the settings of the template `name`, and how many stores use it."""
+    name, templates = visit.required("name"), await visit.db.templates()
+    if name not in templates:
+        raise NotFound(f"There is no template {name!r:.80}. It may have been removed.")
+    count = sum(info.template == name for info in (await visit.db.list_stores()).values())
+    return name, templates[name], counted(count, "store")
+
+
+@action("/access/template", needs="admin")
+async def save_template(visit: Visit) -> Question:
+    """Create a template, or change the one in the parameter `name`."""
+    back = visit.url("/access", show="templates")
+    names = [name for name in BY_NAME if name != "replicas" or visit.options.nodes]
+    settings: dict[str, Any] = {}
+    fields = [Field("name", "Name", required=True, placeholder="free-plan")]
+    known, title, about = "", "New template", "A template holds settings that several stores share."
+    if visit.text("name"):
+        known, settings, stores = await _template(visit)
+        title, about, fields = f"Edit the template {known}", f"This changes {stores} at once.", []
+    fields += [setting_fields.field(name, settings.get(name), is_half=True) for name in names]
+
+    async def submit(form: Form) -> Done:
+        name = known or form.required("name").strip()
+        if not known and name in await visit.db.templates():
+            raise ConflictError(f"The template {name!r} exists. Edit it, or choose another name.")
+        given = {each: setting_fields.parse(form, each) for each in names}
+        wanted: Any = {each: value for each, value in given.items() if value is not None}
+        await visit.db.save_template(name, **wanted)
+        return Done(f"Saved the template {name}.", back)
+
+    about += " An empty field leaves the setting to the server."
+    return Question(title, about, "Save template", submit, back, fields, is_wide=True)
+
+
+@action("/access/template/remove", needs="admin")
+async def remove_template(visit: Visit) -> Question:
+    """Remove a template."""
+    (name, _, stores), back = await _template(visit), visit.url("/access", show="templates")
+
+    async def submit(_: Form) -> Done:
+        await visit.db.remove_template(name)
+        return Done(f"Removed the template {name}.", back)
+
+    title = f"Remove the template {name}, which is used by {stores}?"
+    about = "Existing stores keep its settings. New stores cannot use it."
+    return Question(title, about, "Remove template", submit, back, is_dangerous=True)

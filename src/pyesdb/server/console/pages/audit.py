@@ -1,0 +1,97 @@
+"""The audit of the database or of one store, with the newest entry first."""
+
+from __future__ import annotations
+
+import json
+import re
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from pyesdb.config.settings import BY_NAME
+from pyesdb.model import administration as a
+from pyesdb.model.durations import to_datetime
+from pyesdb.server.console import formats, setting_fields
+from pyesdb.server.console.frame import store_view
+from pyesdb.server.console.routes import View, page
+from pyesdb.server.console.visit import PAGE_ROWS, Visit
+
+if TYPE_CHECKING:
+    from pyesdb.model.events import RecordedEvent
+
+_WINDOW, _WINDOWS_MAX = 500, 10
+"""The audit can only be read forwards, so a page reads windows of positions, from the end."""
+_SHOWN = ("template", "as", "from", "stores", "may", "calls_per_second", "zone", "error", "reason")
+"""The fields of an entry's data that mean something to a user, besides its settings."""
+
+
+class Entry(NamedTuple):
+    """One row of the audit. `kind` is the kind of its subject, such as "store" or "token"."""
+
+    position: int
+    created: datetime
+    what: str
+    kind: str
+    subject: str
+    actor: dict[str, Any]
+    details: list[tuple[str, str]]
+
+
+async def _newest(visit: Visit) -> tuple[list[RecordedEvent], int | None]:
+    """Return a page of events, and the value of `before` for the next page."""
+    store_id, before = visit.store_id or None, visit.number("before")
+    first = await visit.handle.administer(a.Audit(0, store_id, before))
+    events, low = first.events, 0
+    if first.following is not None:
+        events, low = [], first.head if before is None else min(first.head, before - 1)
+        for _ in range(_WINDOWS_MAX):
+            high, low = low, max(0, low - _WINDOW)
+            events = await _between(visit, low, high + 1) + events
+            if len(events) > PAGE_ROWS or not low:
+                break
+    shown = events[::-1][:PAGE_ROWS]
+    return shown, shown[-1].position if events[PAGE_ROWS:] else low + 1 if low else None
+
+
+async def _between(visit: Visit, after: int, before: int) -> list[RecordedEvent]:
+    events: list[RecordedEvent] = []
+    while True:
+        found = await visit.handle.administer(a.Audit(after, visit.store_id or None, before))
+        events += found.events
+        if found.following is None:
+            return events
+        after = found.following.low
+
+
+def _entry(visit: Visit, event: RecordedEvent) -> Entry:
+    data: dict[str, Any] = event.json()
+    settings: dict[str, Any] = data.get("settings") or {}
+    details = [
+        (name, "reset" if value is None else setting_fields.shown(name, value))
+        for name, value in settings.items()
+        if name in BY_NAME
+    ]
+    details += [(name, _text(data[name])) for name in _SHOWN if data.get(name)]
+    if "trash_until" in data and not data.get("purge"):
+        details.append(("kept until", formats.moment(to_datetime(data["trash_until"]), visit.zone)))
+    details += [(f"{count:,} times", why) for why, count in data.get("reasons", {}).items()]
+    if "reason" in event.metadata:
+        details.append(("reason", _text(event.metadata["reason"])))
+    kind, _, subject = event.stream.removeprefix("$").partition("-")
+    what = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", event.type).capitalize()
+    actor = event.metadata.get("actor", {})
+    return Entry(event.position, event.created, what, kind, subject, actor, details)
+
+
+def _text(value: Any) -> str:
+    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False).strip("[]")
+
+
+@page("/audit")
+@page("/stores/{store}/audit")
+async def audit(visit: Visit) -> View:
+    """Show who did what, when, and from where."""
+    events, following = await _newest(visit)
+    values = {"entries": [_entry(visit, event) for event in events], "following": following}
+    if visit.store_id:
+        return await store_view(visit, "audit.html", **values)
+    return View("audit.html", **values)

@@ -1,0 +1,111 @@
+"""The reference of the HTTP API, from its OpenAPI document, with a curl line for each route."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from typing import Any, NamedTuple
+from urllib.parse import urlencode
+
+from pyesdb.server.console import snippets
+from pyesdb.server.console.routes import View, page
+from pyesdb.server.console.visit import Visit
+from pyesdb.server.http.fields import EVENT_STREAM, JSON
+from pyesdb.server.http.table import document
+
+Json = dict[str, Any]
+_EXAMPLES: Json = {
+    "store": "orders", "stream": "order-1", "type": "OrderPlaced", "data": {"total": 42},
+    "subscription": "send-receipts", "source": "shop", "sql": "SELECT count(*) FROM events",
+    "stores": ["orders"], "description": "The orders of the shop",
+}  # fmt: skip
+"""Values for parameters and fields, by name. Other values are derived from the schema."""
+
+
+class Input(NamedTuple):
+    """A parameter, a header or a field of the body."""
+
+    name: str
+    place: str
+    is_required: bool
+    description: str
+
+
+class Operation(NamedTuple):
+    """A route as the page shows it. `spec` is its part of the OpenAPI document."""
+
+    method: str
+    path: str
+    spec: Json
+    inputs: list[Input]
+    curl: str
+
+
+def _resolved(schema: Json) -> Json:
+    """Follow a reference, and choose the first of several alternatives."""
+    if "$ref" in schema:
+        return _resolved(document()["components"]["schemas"][schema["$ref"].rpartition("/")[2]])
+    return _resolved(schema["anyOf"][0]) if "anyOf" in schema else schema
+
+
+def _example(name: str, schema: Json) -> Any:
+    """Return a small valid value."""
+    schema = _resolved(schema)
+    if "enum" in schema:
+        return schema["enum"][0]
+    if name in _EXAMPLES:
+        return _EXAMPLES[name]
+    match schema.get("type"):
+        case "array":
+            return [_example("", schema.get("items", {}))]
+        case "integer" | "number":
+            return max(1, schema.get("minimum", 1))
+        case "boolean":
+            return True
+        case "string":
+            return f"my-{name or 'value'}"
+        case _:
+            wanted = {*schema.get("required", ()), "data", "description"}
+            fields: Json = schema.get("properties", {})
+            return {each: _example(each, field) for each, field in fields.items() if each in wanted}
+
+
+def _operation(base: str, method: str, path: str, spec: Json) -> Operation:
+    parameters: list[Json] = spec["parameters"]
+    inputs = [
+        Input(each["name"], each["in"], each["required"], each.get("description", ""))
+        for each in parameters
+    ]
+    given = {p["name"]: _example(p["name"], p["schema"]) for p in parameters if p["required"]}
+    address = base + re.sub(r"\{(\w+)\}", lambda found: str(given.pop(found[1])), path)
+    is_endless = any(EVENT_STREAM in each.get("content", ()) for each in spec["responses"].values())
+    options = ["-N"] * is_endless + ([] if method == "GET" else ["-X", method])
+    address += f"?{urlencode(given, doseq=True)}" if given else ""
+    lines = [shlex.join(["curl", *options, address])]
+    if spec["x-right"] != "none":
+        lines.append(snippets.BEARER)
+    bodies: Json = spec.get("requestBody", {}).get("content", {})
+    if JSON in bodies:
+        schema = _resolved(bodies[JSON].get("schema", {}))
+        lines.append(f"--json {shlex.quote(json.dumps(_example('', schema)))}")
+        inputs += [
+            Input(name, "body", name in schema.get("required", ()), field.get("description", ""))
+            for name, field in schema.get("properties", {}).items()
+        ]
+    elif bodies:
+        lines.append(f"-H {shlex.quote(f'Content-Type: {next(iter(bodies))}')} --data-binary @FILE")
+    return Operation(method, path, spec, inputs, snippets.NEXT_LINE.join(lines))
+
+
+@page("/reference")
+async def reference(visit: Visit) -> View:
+    """Show the routes that contain the words in the parameter `q`, by section."""
+    base, words = snippets.api_address(visit), visit.text("q").lower().split()
+    sections: dict[str, list[Operation]] = {tag["name"]: [] for tag in document()["tags"]}
+    for path, methods in document()["paths"].items():
+        for method, spec in methods.items():
+            text = f"{method} {path} {spec['summary']} {spec['tags'][0]}".lower()
+            if all(word in text for word in words):
+                sections[spec["tags"][0]].append(_operation(base, method.upper(), path, spec))
+    return View("reference.html", base=base, sections={k: v for k, v in sections.items() if v})

@@ -1,0 +1,86 @@
+"""The load of the server. In a cluster: also its nodes and replicas, drain and upgrade."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+from pyesdb.model import administration as a
+from pyesdb.model import monitoring as m
+from pyesdb.model.errors import NotFound, PyesdbError
+from pyesdb.model.wording import counted
+from pyesdb.server.console.routes import Done, Form, Question, View, action, page
+from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
+
+
+@page("/server")
+async def server(visit: Visit) -> View:
+    """Show the figures of the server that answers, and the state of its cluster."""
+    figures, state = await asyncio.gather(
+        visit.handle.administer(m.MeasureServer(visit.period)),
+        visit.handle.administer(a.DescribeServer()),
+    )
+    cluster = None
+    if visit.options.nodes:
+        cluster = await attempt(visit.handle.administer(a.DescribeCluster()))
+    stores = () if cluster is None or isinstance(cluster, PyesdbError) else cluster.stores
+    troubled = [s for s in stores if s.problem or any(copy.problem for copy in s.copies)]
+    return View(
+        "server.html",
+        figures=figures,
+        state=state,
+        cluster=cluster,
+        troubled=troubled,
+        hosted=Counter(host for store in stores for host in store.hosts),
+        rows_max=PAGE_ROWS,
+    )
+
+
+@action("/server/drain", needs="admin")
+async def drain(visit: Visit) -> Question:
+    """Move all stores off a node. With the parameter `undo`, let the node have stores again."""
+    name, is_undo, back = visit.required("node"), bool(visit.text("undo")), visit.url("/server")
+    cluster = await visit.handle.administer(a.DescribeCluster())
+    if name not in {node.name for node in cluster.nodes}:
+        raise NotFound(f"The cluster has no node {name!r:.80}. Choose one from the list of nodes.")
+
+    async def submit(_: Form) -> Done:
+        await visit.handle.administer(a.DrainNode(name, drained=not is_undo))
+        what = "gets stores again" if is_undo else "is giving its stores to the other nodes"
+        return Done(f"Node {name} {what}.", back)
+
+    if is_undo:
+        about = "The node gets replicas of stores again."
+        return Question(f"Undo the drain of node {name}?", about, "Undo drain", submit, back)
+    count = sum(name in store.hosts for store in cluster.stores)
+    return Question(
+        f"Drain node {name}, which has {counted(count, 'replica')}?",
+        "The other nodes take over its stores, which stay in use. When the node is empty, stop "
+        "it, and restart the others one at a time without it in --nodes.",
+        "Drain node",
+        submit,
+        back,
+        is_dangerous=True,
+    )
+
+
+@action("/server/upgrade", needs="admin")
+async def upgrade(visit: Visit) -> Question:
+    """Raise the machine version of the cluster."""
+    cluster, back = await visit.handle.administer(a.DescribeCluster("")), visit.url("/server")
+
+    async def submit(_: Form) -> Done:
+        found = await visit.handle.administer(a.UpgradeCluster())
+        if found.machine == found.before:
+            return Done(f"The cluster already follows machine version {found.machine}.", back)
+        return Done(f"Raised the machine version from {found.before} to {found.machine}.", back)
+
+    return Question(
+        f"Upgrade the {counted(len(cluster.nodes), 'node')} of {cluster.name}?",
+        f"The cluster switches from machine version {cluster.machine} to the newest version that "
+        "all nodes know. Older releases then no longer start. This cannot be undone.",
+        "Upgrade cluster",
+        submit,
+        back,
+        is_dangerous=True,
+    )

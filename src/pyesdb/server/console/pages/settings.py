@@ -1,0 +1,201 @@
+"""The settings of a store, and the actions on a whole store."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from pyesdb.config.settings import BY_NAME
+from pyesdb.model import administration as a
+from pyesdb.model import monitoring as m
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.wording import counted
+from pyesdb.server.console import filter_line, formats, setting_fields
+from pyesdb.server.console.frame import remember_store, store_view
+from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
+from pyesdb.server.console.visit import Visit, attempt
+from pyesdb.server.web import backups
+
+if TYPE_CHECKING:
+    from starlette.responses import Response
+
+    from pyesdb.model.results import StoreInfo
+
+_HIDING = ("max_age", "max_count")
+
+
+def _page_of(visit: Visit) -> str:
+    return visit.url("/stores/{store}/settings")
+
+
+async def _info(visit: Visit) -> StoreInfo:
+    return await visit.handle.administer(a.DescribeStore(visit.store_id))
+
+
+async def _with_events(visit: Visit) -> str:
+    """Name the store and its number of events. A failed store cannot count them."""
+    stats = await attempt(visit.store.stats())
+    is_known = not isinstance(stats, PyesdbError)
+    return visit.store_id + (f" with its {counted(stats.events, 'event')}" if is_known else "")
+
+
+@page("/stores/{store}/settings")
+async def settings(visit: Visit) -> View:
+    """Show the use of each limit, the settings with their origin, and the replicas."""
+    listed = await attempt(visit.handle.administer(m.ListStoreRows(store_id=visit.store_id)))
+    cluster = None
+    if visit.options.nodes and visit.may("admin"):
+        cluster = await attempt(visit.handle.administer(a.DescribeCluster(visit.store_id)))
+    return await store_view(
+        visit,
+        "settings.html",
+        row=None if isinstance(listed, PyesdbError) else next(iter(listed.stores), None),
+        cluster=cluster,
+        table=BY_NAME,
+        spell=setting_fields.shown,
+    )
+
+
+@action("/stores/{store}/settings/edit", needs="manage")
+async def edit(visit: Visit) -> Question:
+    """Change one setting, so that the form cannot undo another user's change of a second one."""
+    name, info = visit.choice("name", *BY_NAME, "template"), await _info(visit)
+    if name == "template":
+        names = dict.fromkeys(filter(None, [info.template, *await visit.db.templates()]))
+        choices = {"": "None"} | {each: each for each in names}
+        field = Field(name, name, info.template or "", choices=choices)
+        about = "A template supplies the settings that the store does not set itself."
+    else:
+        value, is_own = getattr(info.config, name), info.config.origin(name) == "store"
+        field = setting_fields.field(name, value if is_own else None)
+        field = field._replace(placeholder="" if is_own else setting_fields.editable(name, value))
+        about = "Leave the field empty to use the value of the template, the server or the default."
+        if name in _HIDING:
+            about += " Older events are hidden, and raising the limit does not bring them back."
+
+    async def submit(form: Form) -> Done:
+        value = form.text(name) or None if name == "template" else setting_fields.parse(form, name)
+        change: Any = {name: value}
+        await visit.db.update_store(visit.store_id, **change)
+        return Done(f"Saved the setting {name}.", _page_of(visit))
+
+    return Question(
+        f"Edit {name} of {visit.store_id}", about, "Save", submit, _page_of(visit), [field]
+    )
+
+
+@action("/stores/{store}/freeze", needs="manage")
+async def freeze(visit: Visit) -> Question:
+    """Make a store read-only."""
+
+    async def submit(_: Form) -> Done:
+        await visit.db.freeze_store(visit.store_id)
+        return Done("Froze the store.", _page_of(visit))
+
+    title = f"Freeze {await _with_events(visit)}?"
+    about = "It refuses appends until you thaw it. Reads continue to work."
+    return Question(title, about, "Freeze", submit, _page_of(visit))
+
+
+@action("/stores/{store}/thaw", needs="manage")
+async def thaw(visit: Visit) -> Question:
+    """Make a frozen store writable."""
+
+    async def submit(_: Form) -> Done:
+        await visit.db.thaw_store(visit.store_id)
+        return Done("Thawed the store.", _page_of(visit))
+
+    about = "It accepts appends again."
+    return Question(f"Thaw {visit.store_id}?", about, "Thaw", submit, _page_of(visit))
+
+
+@action("/stores/{store}/copy", needs="manage")
+async def copy(visit: Visit) -> Question:
+    """Copy a store, or a part of it, into a new store."""
+
+    async def submit(form: Form) -> Done:
+        target = form.required("id").strip()
+        await visit.db.copy_store(
+            visit.store_id,
+            target,
+            select=filter_line.selector(filter_line.parse(form.text("q"))),
+            as_of=form.position_or_time("as_of"),
+        )
+        address = visit.url("/stores/{store}", store=target)
+        return Done(f"Copied {visit.store_id} to {target}.", address)
+
+    fields = [
+        Field("id", "Id of the new store", required=True, placeholder=f"{visit.store_id}-copy"),
+        Field("q", "Filter", hint="For example stream:order-*. Empty: all events."),
+        Field("as_of", "As of", hint=f"A position, or a time ({visit.zone}). Empty: now."),
+    ]
+    about = "This store stays in use and unchanged. A large store can take minutes."
+    title = f"Copy {await _with_events(visit)}"
+    return Question(title, about, "Copy store", submit, _page_of(visit), fields)
+
+
+@page("/stores/{store}/backup")
+async def backup(visit: Visit) -> Response:
+    """Send a backup. It changes nothing, so it also works in a read-only console."""
+    return await backups.download(visit.request.scope, visit.handle, visit.store_id)
+
+
+@page("/stores/{store}/verify")
+async def verify(visit: Visit) -> View:
+    """Check the file of a store. Leaving the page cancels the check."""
+    return View("verified.html", result=await visit.store.verify())
+
+
+@action("/stores/{store}/scavenge", needs="manage")
+async def scavenge(visit: Visit) -> Question:
+    """Remove the hidden events of a store."""
+
+    async def submit(form: Form) -> Done:
+        result = await visit.store.scavenge(rewrite=True if form.text("rewrite") else None)
+        freed = formats.size(max(0, result.bytes))
+        message = f"Removed {counted(result.events, 'event')}, and freed {freed}."
+        if result.held_by:
+            message += f" Hidden events are kept for: {', '.join(result.held_by)}."
+        elif visit.options.nodes:
+            message += " The logs of the cluster may still have the removed data."
+        elif not result.erased:
+            message += " The file still has traces of hidden events. Scavenge again with a rewrite."
+        return Done(message, _page_of(visit))
+
+    hint = "It leaves no trace of the removed events. A small file is always rewritten."
+    return Question(
+        f"Scavenge {visit.store_id}?",
+        "This permanently removes the events that a deletion, a truncation or a retention limit "
+        "has hidden. The store stays in use. A large store can take minutes.",
+        "Scavenge",
+        submit,
+        _page_of(visit),
+        [Field("rewrite", "Rewrite the file", hint=hint, kind="checkbox")],
+        is_dangerous=True,
+    )
+
+
+@action("/stores/{store}/remove", needs="manage")
+async def remove(visit: Visit) -> Question:
+    """Move a store to the trash. If its setting `trash_keep` is 0, this erases it."""
+    keep_s = (await _info(visit)).config.trash_keep
+
+    async def submit(_: Form) -> Done:
+        await visit.db.remove_store(visit.store_id)
+        remember_store(visit, exists=False)
+        offer = ("Recover", visit.url("/trash/recover", id=visit.store_id)) if keep_s else None
+        return Done(f"Removed the store {visit.store_id}.", visit.url("/"), offer)
+
+    consequence = (
+        f"You can recover it from the trash for {formats.duration(keep_s, 2)}."
+        if keep_s
+        else "Its setting trash_keep is 0, so it cannot be recovered."
+    )
+    return Question(
+        f"Remove {await _with_events(visit)}?",
+        f"All calls to this store fail from now on. {consequence}",
+        "Remove store",
+        submit,
+        _page_of(visit),
+        is_dangerous=True,
+        name_to_type="" if keep_s else visit.store_id,
+    )

@@ -1,0 +1,62 @@
+"""The snapshots of a store: their list, one snapshot, and its deletion."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from pyesdb.model import browsing as b
+from pyesdb.model.results import Snapshot, stored_metadata
+from pyesdb.server.console.frame import store_view
+from pyesdb.server.console.routes import Done, Form, Question, View, action, page
+from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
+
+
+@page("/stores/{store}/snapshots")
+async def snapshots(visit: Visit) -> View:
+    """Show one page of snapshots, by stream."""
+    after = None
+    if visit.text("after"):
+        after = visit.text("after"), visit.text("source"), visit.number("version") or 0
+    query = b.SnapshotRows(None, visit.text("q") or None, after, PAGE_ROWS)
+    return await store_view(visit, "snapshots.html", found=await attempt(visit.ask(query)))
+
+
+async def _snapshot(visit: Visit) -> Snapshot:
+    key = visit.required("source"), visit.required("stream"), visit.number("version")
+    return await visit.store.read_snapshot(*key)
+
+
+@page("/stores/{store}/snapshot")
+async def snapshot(visit: Visit) -> View:
+    """Show the state that a snapshot holds."""
+    found = await _snapshot(visit)
+    return View("snapshot.html", snapshot=found, metadata=stored_metadata(found))
+
+
+@page("/stores/{store}/snapshot/data")
+async def data(visit: Visit) -> Response:
+    """Send the data of a snapshot, byte for byte."""
+    found = await _snapshot(visit)
+    name = f"{visit.store_id}-snapshot-{found.version}"
+    headers = {"content-disposition": f'attachment; filename="{name}"'}
+    return Response(found.data, 200, headers, "application/octet-stream")
+
+
+@action("/stores/{store}/snapshot/delete", needs="write")
+async def delete(visit: Visit) -> Question:
+    """Delete one snapshot."""
+    found, back = await _snapshot(visit), visit.url("/stores/{store}/snapshots")
+
+    async def submit(_: Form) -> Done:
+        await visit.store.delete_snapshot(found.source, found.stream, found.version)
+        return Done("Deleted the snapshot.", back)
+
+    return Question(
+        f"Delete the snapshot of {found.stream} at version {found.version:,}?",
+        "Its state must then be computed from the events again. If some of these events are "
+        "hidden, the state is lost.",
+        "Delete snapshot",
+        submit,
+        back,
+        is_dangerous=True,
+    )

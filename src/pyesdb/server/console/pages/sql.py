@@ -1,0 +1,78 @@
+"""Read-only SQL on one store. A statement changes nothing, so it is a parameter of the page."""
+
+from __future__ import annotations
+
+import re
+
+import msgspec
+from starlette.responses import Response
+
+from pyesdb.model import browsing as b
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.sql import VIEWS, csv_lines, json_rows
+from pyesdb.server.console import payloads
+from pyesdb.server.console.frame import store_view
+from pyesdb.server.console.routes import View, page
+from pyesdb.server.console.visit import Visit, attempt
+
+_CELLS_MAX = 5_000
+"""A page shows no more cells than this. A download has the whole result."""
+_POSITION = re.compile(r"(\w+_)?position|(min|max)\(position\)", re.IGNORECASE)
+_IDENTIFIER = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+
+
+async def _examples(visit: Visit) -> dict[str, str]:
+    """Return statements by title. Some use the type and the fields of the newest event."""
+    examples = {
+        "Events by type": "SELECT type, count(*) AS events, max(position) AS last_position\n"
+        "FROM events\nGROUP BY type\nORDER BY events DESC",
+        "The longest streams": "SELECT stream, version, state\nFROM streams\n"
+        "ORDER BY version DESC\nLIMIT 20",
+    }
+    newest = await attempt(visit.ask(b.Previews(limit=1)))
+    for event in () if isinstance(newest, PyesdbError) else newest.events:
+        fields = payloads.fields(event.data, event.content_type, event.data_size)
+        names = [name for name, _ in fields if _IDENTIFIER.fullmatch(name)][:4]
+        columns = [f"data ->> '{name}' AS \"{name}\"" for name in names]
+        source = "FROM events\nWHERE type = '{}'".format(event.type.replace("'", "''"))
+        selected = ",\n  ".join(["position, stream", *columns])
+        examples[f"The newest {event.type} events"] = (
+            f"SELECT {selected}\n{source}\nORDER BY position DESC\nLIMIT 50"
+        )
+        if names:
+            examples[f"{event.type} by {names[0]}"] = (
+                f"SELECT {columns[0]}, count(*) AS events\n{source}\n"
+                "GROUP BY 1\nORDER BY 2 DESC\nLIMIT 50"
+            )
+    return examples
+
+
+@page("/stores/{store}/sql")
+async def sql(visit: Visit) -> View:
+    """Show the form, and the result of the statement in the parameter `sql`."""
+    statement = visit.text("sql").strip()
+    result = await attempt(visit.store.sql(statement)) if statement else None
+    columns = () if result is None or isinstance(result, PyesdbError) else result.columns
+    return await store_view(
+        visit,
+        "sql.html",
+        result=result,
+        links=["position" if _POSITION.fullmatch(name) else name.lower() for name in columns],
+        rows_max=_CELLS_MAX // max(1, len(columns)),
+        views=VIEWS,
+        examples=await _examples(visit),
+    )
+
+
+@page("/stores/{store}/sql/download")
+async def download(visit: Visit) -> Response:
+    """Run a statement again, and send its result as a file."""
+    suffix = visit.choice("format", "csv", "json")
+    result = await visit.store.sql(visit.required("sql"))
+    if suffix == "csv":
+        content = "".join(f"{line}\r\n" for line in csv_lines(result.columns, result.rows))
+    else:
+        document = {"columns": result.columns, "rows": json_rows(result)}
+        content = msgspec.json.encode(document | {"truncated": result.truncated})
+    headers = {"content-disposition": f'attachment; filename="{visit.store_id}.{suffix}"'}
+    return Response(content, 200, headers, "text/csv" if suffix == "csv" else "application/json")

@@ -1,0 +1,268 @@
+"""The lists of subscriptions, the page of one subscription, and the actions that change it."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Literal, get_args
+
+from msgspec.structs import replace
+
+from pyesdb.config import text
+from pyesdb.model import browsing as b
+from pyesdb.model import monitoring as m
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.selectors import Clause, select
+from pyesdb.model.subscriptions import Rules
+from pyesdb.model.wording import counted
+from pyesdb.server.console import filter_line, formats, panel
+from pyesdb.server.console.frame import store_view
+from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
+from pyesdb.server.console.setting_fields import duration_text
+from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
+
+_ASCENDING = ("attention", "store", "name")
+"""The columns whose first click sorts in ascending order."""
+_CLAUSES_SHOWN, _NAMES_SHOWN = 10, 20
+_SAMPLED_MAX = 100
+"""A sample has this many subscriptions of each store."""
+
+
+def page_of(visit: Visit) -> str:
+    """Return the address of the subscription in the parameter `name`."""
+    return visit.url("/stores/{store}/subscription", name=visit.text("name"))
+
+
+@page("/subscriptions")
+async def all_subscriptions(visit: Visit) -> View:
+    """Show the subscriptions of all stores, from the last sample."""
+    show: Any = visit.choice("show", "all", "attention")
+    sort: Any = visit.choice("sort", *get_args(m.SubscriptionOrder))
+    is_reversed = visit.choice("order", "usual", "reversed") == "reversed"
+    wanted = m.ListSubscriptionRows(
+        search=visit.text("q"),
+        show=show,
+        sort=sort,
+        descending=(sort in _ASCENDING) == is_reversed,
+        after=visit.text("after"),
+        limit=PAGE_ROWS,
+        period=visit.period,
+    )
+    listed = await attempt(visit.handle.administer(wanted))
+    return View("subscriptions.html", listed=listed, wanted=wanted)
+
+
+async def _rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.SubscriptionListRow]:
+    """Combine the present figures of subscriptions with their sampled curves."""
+    wanted = m.ListSubscriptionRows(store_id=visit.store_id, limit=_SAMPLED_MAX)
+    only = states[0].info.name if len(states) == 1 else None
+    listed = await attempt(visit.handle.administer(replace(wanted, name=only, period=visit.period)))
+    sampled = {} if isinstance(listed, PyesdbError) else {r.name: r for r in listed.subscriptions}
+
+    def row(state: b.SubscriptionState) -> m.SubscriptionListRow:
+        info, known = state.info, sampled.get(state.info.name)
+        return m.SubscriptionListRow(
+            store_id=visit.store_id,
+            name=info.name,
+            position=info.position,
+            lag=info.lag,
+            lag_s=formats.age_s(state.waiting_since),
+            in_flight=info.in_flight,
+            parked=info.parked,
+            consumers=info.consumers,
+            last_reason=state.last_reason,
+            attention=known.attention if known else [],
+            lag_curve=known and known.lag_curve,
+            lag_s_curve=known and known.lag_s_curve,
+            in_flight_curve=known and known.in_flight_curve,
+            parked_curve=known and known.parked_curve,
+        )
+
+    return [row(state) for state in states]
+
+
+@page("/stores/{store}/subscriptions")
+async def subscriptions(visit: Visit) -> View:
+    """Show one page of a store's subscriptions, by name."""
+    found = await attempt(visit.ask(b.SubscriptionStates(None, visit.text("after"), PAGE_ROWS)))
+    rows = [] if isinstance(found, PyesdbError) else await _rows(visit, found.subscriptions)
+    return await store_view(visit, "store-subscriptions.html", found=found, rows=rows)
+
+
+@page("/stores/{store}/subscription")
+async def subscription(visit: Visit) -> View:
+    """Show a subscription with its parked events: their reasons, and one page of the events."""
+    name = visit.required("name")
+    (state,) = (await visit.ask(b.SubscriptionStates(name))).subscriptions
+    listed = b.ParkedPreviews(name, visit.text("group") or None, visit.number("after") or 0)
+    rows, summary, parked = await asyncio.gather(
+        _rows(visit, [state]), attempt(visit.ask(b.ParkedGroups(name))), attempt(visit.ask(listed))
+    )
+    positions = [] if isinstance(parked, PyesdbError) else [p.event.position for p in parked.events]
+    clauses = state.info.select.clauses
+    return await store_view(
+        visit,
+        "subscription.html",
+        sub=state.info,
+        row=rows[0],
+        summary=summary,
+        parked=parked,
+        panel=await panel.opened(visit, positions),
+        clauses=[_conditions(clause) for clause in clauses[:_CLAUSES_SHOWN]],
+        more_clauses=len(clauses[_CLAUSES_SHOWN:]),
+    )
+
+
+def _conditions(clause: Clause) -> list[list[str]]:
+    """Write a clause in the terms of the filter line. An event matches one term of each list."""
+
+    def any_of(kind: str, names: tuple[str, ...]) -> list[str]:
+        rest = [f"{len(names) - _NAMES_SHOWN:,} more"] if names[_NAMES_SHOWN:] else []
+        return [filter_line.spelled(kind, name) for name in names[:_NAMES_SHOWN]] + rest
+
+    def value(key: str) -> str:
+        kind, _, rest = key.partition(":")  # see `encoding.payload_key`
+        return f'"{rest}"' if kind == "s" else rest.lower() or kind
+
+    found = [
+        any_of("type", clause.types or ()),
+        any_of("stream", clause.streams or ()),
+        *([f"type:{pattern}"] for pattern in clause.type_patterns),
+        *([f"stream:{pattern}"] for pattern in clause.stream_patterns),
+        *([filter_line.spelled("tag", tag)] for tag in clause.tags),
+        *([f"data.{path}:{value(key)}"] for path, key in clause.payload),
+    ]
+    return [terms for terms in found if terms]
+
+
+# -- actions
+
+
+def _setting_fields(settings: Any) -> list[Field]:
+    orders = {"stream": "In order within each stream", "none": "In any order"}
+    poisons = {"park_stream": "Park it, and hold its stream", "park_event": "Park only the event"}
+    timeout = duration_text(settings["ack_timeout"])
+    fields = [
+        Field("max_retries", "Retries", settings["max_retries"], "After the first attempt."),
+        Field("ack_timeout", "Ack timeout", timeout, "Then the event is delivered again."),
+        Field("order", "Deliver", settings["order"], choices=orders),
+        Field("on_poison", "After the last retry", settings["on_poison"], choices=poisons),
+        Field("window", "Window", settings["window"], "The most events in flight at once."),
+    ]
+    return [field._replace(is_half=True) for field in fields]
+
+
+def _settings(form: Form) -> Any:
+    """Return the settings of a form. Empty inputs are left out."""
+    timeout = form.text("ack_timeout").strip()
+    given = {
+        "max_retries": form.number("max_retries"),
+        "window": form.number("window"),
+        "ack_timeout": text.duration(timeout, "The ack timeout") if timeout else None,
+        "order": form.text("order") or None,
+        "on_poison": form.text("on_poison") or None,
+    }
+    if given["order"] == "none":  # events without an order never wait for a parked event
+        given["on_poison"] = "park_event"
+    return {name: value for name, value in given.items() if value is not None}
+
+
+def _start_field(label: str) -> Field:
+    hint = "A position. With 0 it delivers all events, and with end only new events."
+    return Field("after", label, "0", hint, required=True)
+
+
+def _start(form: Form) -> int | Literal["end"]:
+    is_end = form.required("after").strip().lower() == "end"
+    return "end" if is_end else form.number("after") or 0
+
+
+@action("/new-subscription", needs="write")
+@action("/stores/{store}/new-subscription", needs="write")
+async def create(visit: Visit) -> Question:
+    """Create a subscription. Outside a store, the form asks for the store."""
+
+    async def submit(form: Form) -> Done:
+        store_id, name = visit.store_id or form.required("store").strip(), form.required("name")
+        selector = filter_line.selector(filter_line.parse(form.text("q"))) or select.everything
+        store = visit.handle.store(store_id)
+        await store.save_subscription(name, selector, after=_start(form), **_settings(form))
+        address = visit.url("/stores/{store}/subscription", store=store_id, name=name)
+        return Done(f"Created the subscription {name}.", address)
+
+    rules = Rules()
+    defaults = {
+        "max_retries": rules.max_retries,
+        "ack_timeout": rules.ack_timeout / 1e6,
+        "window": rules.window,
+        "order": rules.order,
+        "on_poison": "park_stream",
+    }
+    hint = "For example type:OrderPlaced stream:order-*. An empty filter selects all events."
+    fields = [
+        *([] if visit.store_id else [Field("store", "Store", required=True)]),
+        Field("name", "Name", required=True, placeholder="send-receipts"),
+        Field("q", "Filter", visit.text("q"), hint),
+        _start_field("Start after"),
+        *_setting_fields(defaults),
+    ]
+    about = "A subscription delivers each selected event to one of its consumers."
+    back = visit.url("/stores/{store}/subscriptions" if visit.store_id else "/subscriptions")
+    return Question("New subscription", about, "Create subscription", submit, back, fields)
+
+
+@action("/stores/{store}/subscription/edit", needs="write")
+async def edit(visit: Visit) -> Question:
+    """Change the settings of a subscription."""
+    info = await visit.store.subscription_info(visit.required("name"))
+
+    async def submit(form: Form) -> Done:
+        await visit.store.update_subscription(info.name, **_settings(form))
+        return Done("Saved the settings.", page_of(visit))
+
+    about = "The settings apply at once. The selector cannot be changed."
+    fields = _setting_fields(info.settings)
+    return Question(f"Settings of {info.name}", about, "Save", submit, page_of(visit), fields)
+
+
+@action("/stores/{store}/subscription/reset", needs="write")
+async def reset(visit: Visit) -> Question:
+    """Move a subscription to another position."""
+    info = await visit.store.subscription_info(visit.required("name"))
+
+    async def submit(form: Form) -> Done:
+        after = await visit.store.reset_subscription(info.name, after=_start(form))
+        return Done(f"Reset {info.name} to position {after.position:,}.", page_of(visit))
+
+    return Question(
+        f"Reset {info.name}?",
+        f"It is at position {info.position:,}. An earlier position delivers events again, and a "
+        f"later one skips events. The reset drops {counted(info.parked, 'parked event')} and "
+        f"{counted(info.in_flight, 'event')} in flight.",
+        "Reset subscription",
+        submit,
+        page_of(visit),
+        [_start_field("Continue after")._replace(value="")],
+        is_dangerous=True,
+        name_to_type=info.name,
+    )
+
+
+@action("/stores/{store}/subscription/remove", needs="write")
+async def remove(visit: Visit) -> Question:
+    """Remove a subscription."""
+    info = await visit.store.subscription_info(visit.required("name"))
+
+    async def submit(_: Form) -> Done:
+        await visit.store.remove_subscription(info.name)
+        back = visit.url("/stores/{store}/subscriptions")
+        return Done(f"Removed the subscription {info.name}.", back)
+
+    return Question(
+        f"Remove {info.name} with its {counted(info.parked, 'parked event')}?",
+        f"Its consumers stop, and its position ({info.position:,}) is lost. The events stay in "
+        "the store.",
+        "Remove subscription",
+        submit,
+        page_of(visit),
+        is_dangerous=True,
+    )

@@ -1,0 +1,79 @@
+"""Converts the settings of stores and templates to text and inputs, and parses them again."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from pyesdb.config import text
+from pyesdb.config.sample import spelled
+from pyesdb.config.settings import BY_NAME
+from pyesdb.model.errors import InvalidConfig
+from pyesdb.server.console import formats
+from pyesdb.server.console.routes import Field, Form
+
+_EXAMPLES = {
+    "duration": "For example 30d, 12h or 15min.",
+    "size": "For example 500MB or 2GiB.",
+    "list": "Separated by commas.",
+}
+
+
+def shown(name: str, value: Any) -> str:
+    """Format the value of a setting for a page."""
+    if value is None:
+        return "no limit"
+    match text.KINDS[name]:
+        case "duration":
+            return formats.duration(value, 2)
+        case "size":
+            return formats.size(value)
+        case "int":
+            return f"{value:,}"
+        case _:
+            return editable(name, value) or "none"
+
+
+def editable(name: str, value: Any) -> str:
+    """Return a text that `parse` turns into the same value."""
+    if value is None:
+        return ""
+    if text.KINDS[name] == "duration":
+        return duration_text(value)
+    if text.KINDS[name] == "list":
+        words = ", ".join(value)
+        is_plain = words.isprintable() and not words.lstrip().startswith("[")
+        return words if is_plain and text.parse(name, words) == list(value) else json.dumps(value)
+    return str(value)
+
+
+def duration_text(seconds: float) -> str:
+    """Format a duration for an input, with all its digits."""
+    return spelled(seconds) if seconds % 1 == 0 else f"{seconds:.6f}".rstrip("0") + "s"
+
+
+def field(name: str, value: Any, *, is_half: bool = False) -> Field:
+    """Return the input of a setting. None leaves it empty."""
+    words = text.choices(name)
+    hint = f"{formats.sentence(BY_NAME[name].about)} {_EXAMPLES.get(text.KINDS[name], '')}"
+    return Field(
+        name,
+        name,
+        editable(name, value),
+        hint.strip(),
+        kind="area" if name == "description" else "text",
+        choices={"": "Not set"} | {word: word for word in words} if words else None,
+        is_half=is_half,
+        rows=2,
+    )
+
+
+def parse(form: Form, name: str) -> Any:
+    """Return the value of a setting's input, or None if it is empty. Raises InvalidConfig."""
+    given = form.text(name).strip()
+    if not given:
+        return None
+    if text.KINDS[name] == "duration" and given.replace(".", "", 1).isdigit() and given != "0":
+        # A max_age of 30 seconds, where the user meant 30 days, would hide almost all events.
+        raise InvalidConfig(f"The value of {name} has no unit. Add one: d, h, min or s.")
+    return text.parse(name, given)
