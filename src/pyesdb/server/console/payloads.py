@@ -21,7 +21,7 @@ FORMATTED_BYTES_MAX = 32 << 10
 _HEX_BYTES_MAX = _LISTED_BYTES_MAX = 2 << 10
 _INDENT_MAX = 16
 """Deeper levels are not indented further. Otherwise the output would grow quadratically."""
-_FIELDS_MAX, _VALUE_CHARACTERS_MAX = 8, 60
+_FIELDS_MAX, _VALUE_CHARACTERS_MAX = 8, 48
 _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+(?:"|\\?\Z)|[{}\[\],:]|[^\s{}\[\],:"]++', re.DOTALL)
 _BINARY = re.compile("[\x00-\x08\x0e-\x1a]")
 
