@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from http.client import HTTPConnection, HTTPResponse
@@ -171,6 +172,29 @@ def test_an_endless_body_is_refused(shop: Shop, monkeypatch: pytest.MonkeyPatch)
         sent.sendall(chunk * 64)
     until(lambda: shop.traffic.share.taken == 0)
     assert shop.store.stats().events == 0
+
+
+def test_long_requests_of_a_token_are_parsed_in_turns(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "STEP_S", 0)
+    may_step, waiting = threading.Event(), list[None]()
+
+    async def step() -> None:
+        waiting.append(None)
+        await asyncio.to_thread(may_step.wait)
+
+    with shop.request("POST /append", "Content-Length: 40000") as sent:
+        until(lambda: shop.site.service.callers)
+        monkeypatch.setattr(shop.traffic, "step", step)
+        try:
+            sent.sendall(bytes(40_000))
+            until(lambda: waiting or shop.store.stats().events)
+            assert shop.serves_others()
+            assert shop.store.stats().events == 0
+        finally:
+            may_step.set()
+        assert answer(sent) == (b"0", False)
 
 
 def test_a_body_of_the_largest_size_is_accepted(shop: Shop) -> None:

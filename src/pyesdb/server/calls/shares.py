@@ -191,7 +191,7 @@ class Share:
 
     def begun(self, size: int) -> None:
         """Account for a new call of `size` bytes."""
-        self._add_cost(time.monotonic(), CALL_S + size * BYTE_S)
+        self.add_cost(time.monotonic(), CALL_S + size * BYTE_S)
         self.taken += size
         if size <= SMALL_BYTES:
             self.small += 1
@@ -203,7 +203,8 @@ class Share:
         if size <= SMALL_BYTES:
             self.small -= 1
 
-    def _add_cost(self, now: float, cost: float) -> None:
+    def add_cost(self, now: float, cost: float) -> None:
+        """Account for `cost` seconds of work."""
         if now >= self._window + WINDOW_S:
             self._cost_before = self._cost if now < self._window + 2 * WINDOW_S else 0.0
             self._cost, self._window = 0.0, now

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import time
 import weakref
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -25,6 +26,8 @@ READ_BYTES = 8 << 10
 
 The parser is written in Python, so a large read of tiny headers or chunks would delay all clients.
 """
+STEP_S = 0.001
+"""How long the server parses a long request before its connection waits for its turn."""
 HEAD_S = 10.0
 """How long a new connection may take to send the head of its first request."""
 KEEP_ALIVE_S = 75
@@ -42,6 +45,8 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
     listener: Listener
     buffer: memoryview
     """The receive buffer of all connections of the listener."""
+    strangers: asyncio.Lock
+    """Gives turns to the connections without an accepted token."""
 
     def __init__(self, *, app_state: dict[str, Any], **options: Any) -> None:
         # A WebSocket keeps this state, and should not keep this object.
@@ -57,6 +62,8 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
         self._traffic: Traffic | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._is_discarding = False
+        self._parsed_s = 0.0
+        self._turn: asyncio.Task[None] | None = None
         self._lost = asyncio.Event()
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # pyright: ignore[reportIncompatibleMethodOverride]
@@ -72,10 +79,31 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         """Parse the bytes that have arrived."""
         self.backlog += nbytes
+        began = time.perf_counter()
         if not self._is_discarding:
             self.data_received(bytes(self.buffer[:nbytes]))
-            if self._is_websocket():
-                self._release()
+        if self._is_websocket():
+            self._release()
+        elif nbytes == READ_BYTES:
+            self._parsed_s += time.perf_counter() - began
+            # While reading is paused here, uvicorn gets no bytes that would make it pause, too.
+            if self._parsed_s >= STEP_S and self._wire.is_reading():
+                self._wire.pause_reading()
+                self._turn = asyncio.create_task(self._resume_in_turn())
+
+    async def _resume_in_turn(self) -> None:
+        parsed_s, self._parsed_s = self._parsed_s, 0.0
+        if self._traffic is None:
+            async with self.strangers:
+                await asyncio.sleep(0)
+        else:
+            self._traffic.share.add_cost(time.monotonic(), parsed_s)
+            await self._traffic.step()
+        self._resume()
+
+    def _resume(self) -> None:
+        if not self._wire.is_closing():
+            self._wire.resume_reading()
 
     def pause_writing(self) -> None:
         """Note that the send buffer is full."""
@@ -100,6 +128,8 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
     def _release(self) -> None:
         self._lost.set()
         self._stop_timer()
+        if self._turn is not None:
+            self._turn.cancel()
         if self._traffic is not None:
             self._traffic.leave()
             self._traffic = None
@@ -150,8 +180,7 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
         Closing a socket with unread bytes resets it, and the client may then lose the response.
         """
         self._is_discarding = True
-        if not self._wire.is_closing():
-            self._wire.resume_reading()
+        self._resume()
         with suppress(TimeoutError):
             async with asyncio.timeout(LINGER_S):
                 await self._lost.wait()
@@ -168,6 +197,7 @@ def connections_of(listener: Listener) -> type[H11Protocol]:
 
     class Accepted(HttpConnection):
         buffer = memoryview(bytearray(READ_BYTES))
+        strangers = asyncio.Lock()
 
     Accepted.listener = listener
     return Accepted
