@@ -33,8 +33,12 @@ STEPS: tuple[Callable[[Run], Step], ...] = (
 )
 
 
-def tell(path: Path | None, *, year: bool, keep: bool, cluster: bool) -> int:
-    """Run the whole demo, of a directory or of a cluster. Returns the exit code."""
+def tell(path: Path | None, *, year: bool, keep: bool, cluster: bool, live_port: int | None) -> int:
+    """Run the demo: live if it has a port, in a cluster, or as a tour. Returns the exit code."""
+    if live_port is not None:
+        from pyesdb.demo import live
+
+        return live.run(path, year=year, keep=keep, port=live_port)
     if cluster:
         from pyesdb.demo import three_nodes  # it needs more packages
 

@@ -42,16 +42,14 @@ def demo(
     """
     if live and cluster:
         raise click.UsageError("use --live or --cluster, not both")
-    if live:
-        if not all(map(find_spec, ("uvicorn", "starlette", "jinja2"))):
-            raise click.UsageError('--live needs more packages: pip install "pyesdb[server]"')
-        from pyesdb.demo.live import run
-
-        return run(path, year=year, keep=keep, port=port or 0)
-    if port is not None:
+    if live and not all(map(find_spec, ("uvicorn", "starlette", "jinja2"))):
+        raise click.UsageError('--live needs more packages: pip install "pyesdb[server]"')
+    if port is not None and not live:
         raise click.UsageError("--port needs --live")
     if cluster and (find_spec("uvicorn") is None or find_spec("nats") is None):
         raise click.UsageError('--cluster needs more packages: pip install "pyesdb[cluster]"')
     from pyesdb.demo.story import tell
 
-    return tell(path, year=year, keep=keep, cluster=cluster)
+    return tell(
+        path, year=year, keep=keep, cluster=cluster, live_port=(port or 0) if live else None
+    )
