@@ -176,6 +176,16 @@ SELECT t.id FROM tag t WHERE t.id > ? AND NOT (t.name < ' ' AND t.id = (SELECT m
 -- name: reclaimed
 SELECT coalesce(sum(swept), 0) FROM stream;
 
+-- name: has_expired
+SELECT EXISTS (
+    SELECT 1 FROM stream WHERE max_age IS NOT NULL AND state = 0 AND ?1 - max_age > (
+        SELECT created FROM event WHERE event.stream = stream.id AND version >= stream.first
+        ORDER BY version LIMIT 1))
+    OR ?2 IS NOT NULL AND EXISTS (
+    SELECT 1 FROM stream WHERE max_age IS NULL AND state = 0 AND ?1 - ?2 > (
+        SELECT created FROM event WHERE event.stream = stream.id AND version >= stream.first
+        ORDER BY version LIMIT 1));
+
 -- name: has_retention
 SELECT EXISTS (SELECT 1 FROM stream WHERE max_age IS NOT NULL);
 

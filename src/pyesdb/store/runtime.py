@@ -456,16 +456,24 @@ class StoreRuntime:
             after = outcome.value if isinstance(outcome, Done) else None
 
     def expire_if_used(self) -> None:
-        """Call `expire` if the store or one of its streams has a max_age."""
+        """Call `expire` if an event is older than its max_age.
+
+        A needless commit would wake the workers. Their turn is a use, which causes the next call.
+        """
         if self.ended is not None:
             return
         began = time.monotonic()
-        if not self.has_max_age:  # another process may have given a stream its max_age
-            self.has_max_age = self.config.max_age is not None or self.peek(answers.has_retention)
-        if self.has_max_age:
+        self.check_max_age()
+        expired = partial(answers.has_expired, now=now_us(), max_age=self.config.max_age)
+        if self.has_max_age and self.peek(expired):
             with suppress(StoreFrozen):  # in a frozen store nothing expires
                 self.expire(self.config.timeout)
         self._expired = began
+
+    def check_max_age(self) -> None:
+        """Set `has_max_age`. Another process may have given a stream its max_age."""
+        if not self.has_max_age:
+            self.has_max_age = self.config.max_age is not None or self.peek(answers.has_retention)
 
     def scavenge(
         self,

@@ -105,15 +105,7 @@ class Run:
     async def _report(self, cursor: bytes) -> bytes:
         """Pass the stores that changed after the cursor to the schedule. Return the next cursor."""
         request = ChangedStores(self._declared.prefix, self._declared.tags, cursor)
-        try:
-            report: StoreReport = await settled(self._backend.administer(request))
-        except RequestError as error:
-            if ChangedStores.__name__ not in str(error):
-                raise
-            raise RequestError(
-                "The server is too old to report its stores to a worker. No events were handled. "
-                "Upgrade the server."
-            ) from error
+        report: StoreReport = await settled(self._backend.administer(request))
         self.schedule.update(report)
         self._wake_one()
         return report.cursor

@@ -51,7 +51,7 @@ class Worker(BaseWorker):
 
         An error in one store does not end the run; see `status`. While the server is unreachable,
         the worker waits. Raises DatabaseClosed, AccessDenied if the token is refused, and
-        RequestError if the server is too old for workers.
+        NewerFormat if the server is too old for workers.
         """
         self._work(database, None)
 

@@ -15,6 +15,7 @@ import pytest
 import pyesdb
 from pyesdb.model.browsing import Previews
 from pyesdb.model.monitoring import SumUpStores
+from pyesdb.worker import Worker
 from tests.support.cluster.ports import free_ports
 from tests.support.versions.fixtures import Process, Raised, Sources, Start
 
@@ -211,3 +212,11 @@ def test_a_released_server_cannot_defer_and_a_released_consumer_gets_deferred_ev
     client("for _ in 'ab': event = consumer.get(60); got.add(event.json()); consumer.ack(event)")
     assert client("got, consumer.get(0.01)") == ({2, 3}, None)
     assert client("consumer.flush(), db.store().subscription_info('sub').lag") == (None, 0)
+
+
+def test_a_worker_says_that_the_released_server_is_too_old(server: Server) -> None:
+    server.start("latest")
+    worker = Worker(server.url())
+    worker.consumer("notes", pyesdb.select.everything)(print)
+    with pytest.raises(pyesdb.NewerFormat, match="too old"):
+        worker.run()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 import threading
 from contextlib import closing
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -12,7 +13,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.projections import AsyncProjection, HandlerFailed
-from pyesdb.worker import AsyncWorker, Worker, turns
+from pyesdb.testing import frozen_clock
+from pyesdb.worker import AsyncWorker, Defer, Worker, turns
 from tests.support.worker.harness import Harness, counting, result_of
 
 E = select.event_type("E")
@@ -131,6 +133,23 @@ def test_the_events_of_a_lost_consumer_come_when_its_lease_ends(local: Harness) 
             local.until(lambda: local.handled)
 
 
+def test_a_deferred_event_wakes_its_idle_tenant(
+    rig: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(turns, "KEEP_S", 0.0)
+    worker, calls = rig.worker(), list[datetime]()
+
+    @worker.consumer("reminders", E)
+    def remind(store: Any, event: Any) -> Defer | None:
+        calls.append(datetime.now(UTC))
+        return Defer(calls[0] + timedelta(seconds=0.3)) if len(calls) == 1 else None
+
+    write(rig.db.create_store("t-1"))
+    with rig.running(worker):
+        rig.until(lambda: len(calls) == 2)
+    assert calls[1] >= calls[0] + timedelta(seconds=0.3)
+
+
 def test_a_backlog_does_not_keep_the_only_thread(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -237,6 +256,22 @@ def test_run_until_idle_raises_the_error_of_a_handler(rig: Harness) -> None:
     divisor[0] = 1
     result_of(worker.run_until_idle())
     assert rig.handled == [1]
+
+
+def test_run_until_idle_leaves_a_deferred_event_until_the_clock_is_moved(local: Harness) -> None:
+    worker = local.worker()
+    with frozen_clock(datetime(2100, 1, 1, tzinfo=UTC)) as clock:
+
+        @worker.consumer("reminders", E)
+        def remind(store: Any, event: Any) -> Defer | None:
+            due = event.created + timedelta(days=1)
+            return Defer(due) if clock.now < due else local.note(store, event)
+
+        write(local.db.create_store("t-1"))
+        for hours, handled in (0, []), (23, []), (1, [("t-1", 1)]):
+            clock.move(hours=hours)
+            worker.run_until_idle()
+            assert local.handled == handled
 
 
 def test_run_until_idle_gives_up_on_endless_work(local: Harness) -> None:

@@ -20,6 +20,7 @@ from pyesdb.node.watching.written_files import WrittenFiles
 from pyesdb.operations import add_token, remove_token
 from pyesdb.server.access.rights import Identity
 from pyesdb.sqlite.locks import LockFile
+from pyesdb.testing import frozen_clock
 from pyesdb.worker import Worker
 from tests.support.server.proxy import through_proxy
 from tests.support.server.tools import serving
@@ -132,3 +133,19 @@ def test_a_removed_token_ends_the_worker(local: Harness) -> None:
             local.until(lambda: worker.status().stores)
             remove_token(local.db, "worker")
             run.result()
+
+
+@pytest.mark.parametrize("holder", ["store", "stream"])
+def test_the_expiry_reports_no_change_until_an_event_expires(holder: str) -> None:
+    """Otherwise a store with a max_age would never be idle: a worker's turn causes an expiry."""
+    with frozen_clock() as clock, pyesdb.open(":memory:") as db:
+        store = db.create_store("t-1", max_age=60 if holder == "store" else 600)
+        store.append("s", NewEvent("E"))
+        if holder == "stream":
+            store.set_stream_metadata("s", max_age=60)
+        cursor = report(db)[0]
+        for seconds, changed, left in (59, {}, 1), (2, {"t-1": "running"}, 0), (900, {}, 0):
+            clock.move(seconds=seconds)
+            node_of(db).opened.expire()
+            cursor, _, stores = report(db, cursor)
+            assert (stores, len(store.read("s").to_list())) == (changed, left)
