@@ -15,6 +15,7 @@ from pyesdb.model.all_fields import with_omitted_fields
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.json_keys import check_keys
 from pyesdb.model.pydantic_models import dumped, is_model, reader
+from pyesdb.model.refusals import over_limit
 
 JSON = "application/json"
 OCTETS = "application/octet-stream"
@@ -151,6 +152,8 @@ def encode_metadata(metadata: object, what: str = "metadata") -> bytes:
     if metadata is None:
         return b""
     if isinstance(metadata, msgspec.Raw):
+        if len(metadata) > limits.EVENT_BYTES_MAX:  # decoding it could take much memory
+            raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(metadata))
         return _readable(bytes(metadata), what)
     if not isinstance(metadata, Mapping):
         raise InvalidEvent(f"{what} must be a mapping, not {type(metadata).__name__}")

@@ -188,6 +188,10 @@ def test_limits_have_their_statuses(api: Api, shop: Shop) -> None:
     found = problem(shop.send("POST", "/stream/events", large, stream="s"), 413, "limit_exceeded")
     assert (found["setting"], found["limit"]) == ("max_event_bytes", 1 << 20)
     problem(shop.append("s", *["E"] * 10_001), 413, "limit_exceeded")
+    unreadable = b'{"n": [1e400%b]}' % (b",{}" * 1_000_000)  # the size is checked first
+    body = b'{"events": [{"type": "E", "metadata": %b}]}' % unreadable
+    problem(shop.send("POST", "/stream/events", body, stream="s"), 413, "limit_exceeded")
+    problem(shop.send("POST", "/events", unreadable, STRUCTURED), 413, "limit_exceeded")
     api.db.update_store(shop.id, max_events=1)
     assert problem(shop.append("s", "E", "E"), 422, "limit_exceeded")["setting"] == "max_events"
 

@@ -129,6 +129,25 @@ def test_a_bad_body_is_refused_and_stores_nothing(shop: Shop) -> None:
     assert shop.store.stats().events == 0
 
 
+def test_a_body_of_countless_items_is_refused_before_it_is_decoded(shop: Shop) -> None:
+    def listed(item: bytes, count: int) -> bytes:
+        return b"[%b]" % b",".join([item] * count)
+
+    part = b'{"stream":"s","events":%b}' % listed(b"{}", 10_000)
+    for path, body in (
+        ("/read", b'{"select":%b}' % listed(b"{}", 2_000_000)),
+        ("/read", b'{"select":[{"tags":%b}]}' % listed(b'"a"', 10_001)),
+        ("/events", b'{"appends":%b}' % listed(part, 200)),
+    ):
+        found = problem(shop.send("POST", path, body), 413, "limit_exceeded")
+        assert found["setting"] == "items in a body"
+    fields = b",".join(b'"%d":0' % number for number in range(10_001))
+    found = problem(shop.send("POST", "/read", b'{"select":[{"payload":{%b}}]}' % fields), 400)
+    assert found["detail"].endswith("more than 10,000 fields in `$.select[0].payload`.")
+    body = b'{"events":[{"type":"E","data":%b}]}' % listed(b"{}", 30_000)
+    ok(shop.send("POST", "/stream/events", body, stream="s"))
+
+
 def test_a_precondition_is_never_ignored(shop: Shop) -> None:
     etag = {"if-match": shop.append("s", "E", "E").headers["etag"]}
     problem(shop.send("POST", "/stream/truncate", {"before_version": 1}, etag, stream="s"), 400)

@@ -9,8 +9,10 @@ from urllib.parse import parse_qsl
 
 import msgspec
 from msgspec import inspect
+from msgspec.structs import astuple
 
-from pyesdb.model.errors import RequestError
+from pyesdb.model import limits
+from pyesdb.model.errors import LimitExceeded, RequestError
 
 T = TypeVar("T")
 _PARAMETERS_MAX = 1000
@@ -41,7 +43,7 @@ def _members(kind: inspect.Type) -> Iterator[inspect.Type]:
 
 def _explained(error: Exception) -> str:
     """Return msgspec's message with the type names of JSON. It may quote a long input."""
-    what, at, where = str(error).partition(" - at ")
+    what, at, where = str(error).removesuffix(" - at `key` in `$`").partition(" - at ")
     if what.startswith("Expected"):
         what = _WORDS.sub(lambda found: _IN_JSON[found[0]], what)
     return f"{what[:_MESSAGE_MAX]}{' at ' if at else ''}{where[:_MESSAGE_MAX]}"
@@ -143,57 +145,100 @@ def decode_segment(hint: Any, name: str, text: str) -> Any:
 # -- bodies
 
 
-class _Name:
-    """A key of a JSON object. Its instances are all different, so a dict keeps repeated keys."""
-
-    __slots__ = ("text",)
-
-    def __init__(self, text: str) -> None:
-        self.text = text
-
-
-_decode_object = msgspec.json.Decoder(
-    dict[_Name, msgspec.Raw], dec_hook=lambda _, text: _Name(text)
-).decode
-_decode_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
+ITEMS = "items in a body"
+"""The `setting` of the LimitExceeded for a body with too many items."""
+ITEMS_MAX = limits.APPEND_EVENTS_MAX
+"""Of one array or object."""
+_OBJECTS_MAX = 25_000
+"""Of a whole body. The largest append has an object for each stream, event and alternative."""
 
 
 class _Shape(NamedTuple):
-    """Where a type has objects. Users' own JSON (`Raw`) has no shape: it may repeat its keys."""
+    """Where a type has objects and arrays. Users' own JSON (`Raw`) has no shape."""
 
     fields: "dict[str, _Shape | None] | None"
     """If the value may be an object: the shapes of its fields."""
+    is_array: bool
     item: "_Shape | None"
-    """If the value may be an array of objects: the shape of an item."""
-
-    def check(self, text: bytes | msgspec.Raw, path: str) -> None:
-        """Raise RequestError if an object has a key twice. msgspec would use the last one."""
-        first = bytes(memoryview(text)[:1])
-        if first == b"[" and self.item is not None:
-            for index, item in enumerate(_decode_array(text)):
-                self.item.check(item, f"{path}[{index}]")
-        elif first == b"{" and self.fields is not None:
-            seen: set[str] = set()
-            for name, value in _decode_object(text).items():
-                if name.text in seen:
-                    raise RequestError(
-                        f"The body repeats the field {name.text[:80]!r} at `{path}`. Send it once."
-                    )
-                seen.add(name.text)
-                if inner := self.fields.get(name.text):
-                    inner.check(value, f"{path}.{name.text}")
 
 
 def _shape(kind: inspect.Type) -> _Shape | None:
-    fields = item = None
+    fields, is_array, item = None, False, None
     for member in _members(kind):
         if isinstance(member, inspect.StructType | inspect.TypedDictType):
             fields = {field.encode_name: _shape(field.type) for field in member.fields}
         elif isinstance(member, inspect.DictType):
             fields = dict[str, _Shape | None]()
         elif isinstance(member, inspect.CollectionType):
-            item = _shape(member.item_type)
-    return None if fields is None and item is None else _Shape(fields, item)
+            is_array, item = True, _shape(member.item_type)
+    return _Shape(fields, is_array, item) if is_array or fields is not None else None
+
+
+class _Name(str):
+    """A key of a JSON object. msgspec passes each key of such a type to a hook."""
+
+    __slots__ = ()
+
+
+_decode_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
+
+
+@cache
+def _long_array() -> msgspec.json.Decoder[Any]:
+    """Return a decoder that keeps only one item more than the limit, and skips the others."""
+    fields = [(f"item{number}", msgspec.Raw, None) for number in range(ITEMS_MAX + 1)]
+    return msgspec.json.Decoder(msgspec.defstruct("Items", fields, array_like=True))
+
+
+def _too_many(what: str, limit: int) -> LimitExceeded:
+    return LimitExceeded(
+        f"The body has more than {limit:,} {what}. Nothing was stored. Split the request.",
+        setting=ITEMS,
+        limit=limit,
+        value=limit + 1,
+    )
+
+
+class _Check:
+    """Checks one body before it is decoded.
+
+    msgspec would use the last of two equal keys. It would also build millions of objects from a
+    body of 8 MiB, and block all other threads meanwhile.
+    """
+
+    def __init__(self) -> None:
+        self._objects = 0
+        self._names: set[str] = set()
+        self._path = ""
+        self._decode_object = msgspec.json.Decoder(
+            dict[_Name, msgspec.Raw], dec_hook=self._name
+        ).decode
+
+    def _name(self, _: type, name: str) -> _Name:
+        """Check a key. msgspec converts a ValueError into its ValidationError."""
+        if name in self._names:
+            raise ValueError(f"The field {name[:80]!r} is repeated in `{self._path}`")
+        if len(self._names) == ITEMS_MAX:
+            raise ValueError(f"There are more than {ITEMS_MAX:,} fields in `{self._path}`")
+        self._names.add(name)
+        return _Name(name)
+
+    def check(self, shape: _Shape, text: bytes | msgspec.Raw, path: str) -> None:
+        first = bytes(memoryview(text)[:1])
+        if first == b"[" and shape.is_array:
+            if len(text) > 2 * ITEMS_MAX and astuple(_long_array().decode(text))[-1] is not None:
+                raise _too_many(f"items in `{path}`", ITEMS_MAX)
+            if shape.item is not None:
+                for index, item in enumerate(_decode_array(text)):
+                    self.check(shape.item, item, f"{path}[{index}]")
+        elif first == b"{" and shape.fields is not None:
+            self._objects += 1
+            if self._objects > _OBJECTS_MAX:
+                raise _too_many("objects, not counting those in data", _OBJECTS_MAX)
+            self._names, self._path = set(), path
+            for name, value in self._decode_object(text).items():
+                if inner := shape.fields.get(name):
+                    self.check(inner, value, f"{path}.{name}")
 
 
 @cache
@@ -205,13 +250,12 @@ def decode_body(kind: type[T], body: bytes) -> T:
     """Decode a JSON body. Raises RequestError."""
     decoder, shape = _decoder(kind)
     try:
-        found = decoder.decode(body)
         if shape is not None:
-            shape.check(body.lstrip(), "$")
+            _Check().check(shape, body.lstrip(), "$")
+        return decoder.decode(body)
     except msgspec.ValidationError as error:
         raise RequestError(f"The body is invalid: {_explained(error)}.") from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise RequestError(f"The body is not JSON in UTF-8: {_explained(error)}.") from None
     except RecursionError:
         raise RequestError("The JSON of the body is nested too deeply.") from None
-    return found

@@ -39,8 +39,13 @@ Expected = Number | Literal["any", "no_stream", "exists"]
 
 JsonValue = msgspec.Raw
 """Any JSON, kept as written. Give such a field the default `absent()`."""
-JsonObject = Annotated[msgspec.Raw, Meta(extra_json_schema={"type": "object"})]
+_OBJECT = {"type": "object", "additionalProperties": True}
+"""Without `additionalProperties`, generated TypeScript allows only an empty object."""
+JsonObject = Annotated[msgspec.Raw, Meta(extra_json_schema=_OBJECT)]
 """A JSON object, kept as written. `encoding.encode_metadata` checks that it is an object."""
+JsonObjectOrNull = Annotated[
+    msgspec.Raw, Meta(extra_json_schema=_OBJECT | {"type": ["object", "null"]})
+]
 
 
 def absent() -> Any:

@@ -148,7 +148,8 @@ def document_of(routes: Sequence[Route]) -> Json:
             "version": "1",
             "description": (
                 "The HTTP API of an event store. Unknown or repeated parameters and fields are "
-                "refused. An error's description lists its usual codes; a kind such as "
+                "refused. A list in a body has at most 10,000 items. "
+                "An error's description lists its usual codes; a kind such as "
                 "`unavailable` stands for all errors of that kind."
             ),
         },

@@ -9,6 +9,7 @@ from msgspec import UNSET, UnsetType
 from pyesdb.model import errors as e
 from pyesdb.model.access import masked
 from pyesdb.model.states import StreamState
+from pyesdb.server.http import decoding
 from pyesdb.server.http.fields import doc
 from pyesdb.server.web import bodies
 from pyesdb.telemetry.log import logger
@@ -71,6 +72,7 @@ _STATUSES: dict[type[Exception], int] = {
 _SIZES = frozenset(
     (
         bodies.SETTING,
+        decoding.ITEMS,
         "max_event_bytes",
         "max_append_events",
         "max_append_bytes",
@@ -105,6 +107,7 @@ _PHRASES = {
     r"open it with store\(\), or pass exist_ok=True": "choose another id",
     r"exist_ok=True keeps it unchanged, update_subscription\(\)": "PATCH",
     r"=None\b": "=null",
+    r"longer timeout=": "longer `timeout`",
     r"use update_store": "use PATCH",
     r"call thaw_store\(\)": "POST /stores/{store}/thaw",
     r"get a new handle with store\(\)": "repeat the request",

@@ -10,10 +10,11 @@ import msgspec
 
 from pyesdb.model import cloudevents, limits
 from pyesdb.model import errors as e
-from pyesdb.model.appends import Append, over
+from pyesdb.model.appends import Append
 from pyesdb.model.events import NewEvent
 from pyesdb.model.ids import derived_uuid
 from pyesdb.model.names import EVENTS
+from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.selectors import AppendCondition
 from pyesdb.server.http.decoding import decode_body, header_text
@@ -56,6 +57,7 @@ _ERRORS: list[Failure] = [
     e.StreamTombstoned,
     e.CommandMismatch,
 ]
+_LIMITED = msgspec.Meta(max_length=limits.APPEND_EVENTS_MAX)
 ExpectedField = Annotated[
     Expected | None, doc("The version that the stream must have. The default is `any`.")
 ]
@@ -97,7 +99,7 @@ class Guarded(Strict, kw_only=True):
 class StreamAppend(Guarded):
     """Events for one stream."""
 
-    events: list[EventToAppend]
+    events: Annotated[list[EventToAppend], _LIMITED]
     expected: ExpectedField = None
 
 
@@ -105,14 +107,14 @@ class AppendPart(Strict):
     """The events for one stream in an append to several."""
 
     stream: Annotated[StreamName | None, doc("Null for events without a stream.")]
-    events: list[EventToAppend]
+    events: Annotated[list[EventToAppend], _LIMITED]
     expected: ExpectedField = None
 
 
 class StoreAppend(Guarded):
     """Events for several streams. Each stream may appear once."""
 
-    appends: list[AppendPart]
+    appends: Annotated[list[AppendPart], _LIMITED]
 
 
 class Appended(msgspec.Struct):
@@ -147,12 +149,6 @@ def _appended_many(result: AppendManyResult) -> AppendedMany:
     return AppendedMany(results, result.position, result.duplicate, str(result.token))
 
 
-def _check_count(number: int) -> None:
-    """Refuse a huge append before its events are converted."""
-    if number > limits.APPEND_EVENTS_MAX:
-        raise over("events in one append", "max_append_events", limits.APPEND_EVENTS_MAX, number)
-
-
 class _Converter:
     """Converts the events of a body. A repeated request must give them the same ids."""
 
@@ -179,7 +175,6 @@ async def append_to_stream(request: Request, query: OfStream, headers: Condition
 
     def convert(body: bytes) -> tuple[list[NewEvent], Expected | None, dict[str, Any]]:
         found = decode_body(StreamAppend, body)
-        _check_count(len(found.events))
         return _Converter(command_id, body)(found.events), found.expected, found.guards()
 
     events, given, guards = await request.read(convert)
@@ -241,7 +236,6 @@ async def append_to_store(request: Request, query: AppendQuery, headers: Keyed) 
 
 def _appends(command_id: UUID, body: bytes) -> tuple[list[Append], dict[str, Any]]:
     found, convert = decode_body(StoreAppend, body), _Converter(command_id, body)
-    _check_count(sum(len(part.events) or 1 for part in found.appends))
     appends = [
         Append(part.stream, convert(part.events), expected=expected_of(part.expected))
         for part in found.appends
@@ -257,16 +251,22 @@ class _Attributes(msgspec.Struct):
     subject: str | None = None
 
 
+def _check_size(text: bytes) -> None:
+    """Refuse a huge CloudEvent before it is decoded. Base64 and escapes make its JSON larger."""
+    if len(text) > 2 * limits.EVENT_BYTES_MAX:
+        raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(text))
+
+
 def _cloudevents(request: Request, stream: str | None, body: bytes) -> tuple[list[Append], str]:
     """Return the appends for the CloudEvents of a request, and their idempotency key."""
     if request.media_type == BATCH:
         texts = decode_body(list[msgspec.Raw], body)
-        _check_count(len(texts))
     else:
         texts = [body if request.media_type == STRUCTURED else _structured(request, body)]
     streams: dict[str | None, list[NewEvent]] = {}
     names: list[tuple[str, str]] = []
     for text in map(bytes, texts):
+        _check_size(text)
         found = decode_body(_Attributes, text)
         target = stream or (None if found.subject == EVENTS else found.subject)
         streams.setdefault(target, []).append(NewEvent.from_cloudevent(text))
@@ -277,6 +277,7 @@ def _cloudevents(request: Request, stream: str | None, body: bytes) -> tuple[lis
 
 def _structured(request: Request, body: bytes) -> bytes:
     """Convert a CloudEvent in binary mode into its JSON."""
+    _check_size(body)
     attributes: dict[str, Any] = {}
     for header, value in request.headers.raw:
         if header.startswith(b"ce-"):

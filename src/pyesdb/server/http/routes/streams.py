@@ -12,7 +12,7 @@ from pyesdb.server.http.events import Time, raw_object
 from pyesdb.server.http.fields import (
     Expected,
     JsonObject,
-    JsonValue,
+    JsonObjectOrNull,
     Keyed,
     Number,
     OfStream,
@@ -87,7 +87,7 @@ class StreamChanges(Strict):
 
     max_age: Seconds | UnsetType | None = UNSET
     max_count: Annotated[int, Meta(ge=1, le=2**53)] | UnsetType | None = UNSET
-    custom: Annotated[JsonValue, Meta(extra_json_schema={"type": ["object", "null"]})] = absent()
+    custom: JsonObjectOrNull = absent()
 
 
 @routes.add(
