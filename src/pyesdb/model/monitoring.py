@@ -169,6 +169,7 @@ class SubscriptionListRow(msgspec.Struct, frozen=True):
     lag_s: float
     in_flight: int
     parked: int
+    deferred: int
     consumers: int
     last_reason: str
     attention: list[Attention]

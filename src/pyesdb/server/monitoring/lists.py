@@ -272,7 +272,8 @@ class Lists:
         figures = one.figures
         return m.SubscriptionListRow(
             store.record.store_id, name, one.position, figures.lag, one.lag_s, figures.in_flight,
-            figures.parked, figures.consumers, one.last_reason, one.attention, *curves,
+            figures.parked, figures.deferred, figures.consumers, one.last_reason, one.attention,
+            *curves,
         )  # fmt: skip
 
 

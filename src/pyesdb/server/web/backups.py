@@ -39,7 +39,7 @@ async def download(scope: Scope, handle: Handle, store_id: str) -> Streamed:
         _ending.add(task)
         task.add_done_callback(_ending.discard)
 
-    exchange_of(scope).cleanup.callback(end)
+    exchange_of(scope).at_end.append(end)
     info = await handle.administer(files.WriteBackup(transfer, store_id, name))
 
     async def parts() -> AsyncGenerator[bytes]:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import re
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from pyesdb.config.settings import BY_NAME
 from pyesdb.model import administration as a
@@ -83,7 +82,7 @@ def _entry(visit: Visit, event: RecordedEvent) -> Entry:
 
 
 def _text(value: Any) -> str:
-    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False).strip("[]")
+    return ", ".join(cast("list[str]", value)) if isinstance(value, list) else str(value)
 
 
 @page("/audit")

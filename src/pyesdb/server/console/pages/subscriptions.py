@@ -68,6 +68,7 @@ async def _rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.Subsc
             lag_s=formats.age_s(state.waiting_since),
             in_flight=info.in_flight,
             parked=info.parked,
+            deferred=info.deferred,
             consumers=info.consumers,
             last_reason=state.last_reason,
             attention=known.attention if known else [],
@@ -236,7 +237,8 @@ async def reset(visit: Visit) -> Question:
     return Question(
         f"Reset {info.name}?",
         f"It is at position {info.position:,}. An earlier position delivers events again, and a "
-        f"later one skips events. The reset drops {counted(info.parked, 'parked event')} and "
+        f"later one skips events. The reset drops {counted(info.parked, 'parked event')}, "
+        f"{counted(info.deferred, 'deferred event')} and "
         f"{counted(info.in_flight, 'event')} in flight.",
         "Reset subscription",
         submit,
@@ -258,9 +260,10 @@ async def remove(visit: Visit) -> Question:
         return Done(f"Removed the subscription {info.name}.", back)
 
     return Question(
-        f"Remove {info.name} with its {counted(info.parked, 'parked event')}?",
-        f"Its consumers stop, and its position ({info.position:,}) is lost. The events stay in "
-        "the store.",
+        f"Remove {info.name}?",
+        f"Its consumers stop. It loses its position ({info.position:,}), "
+        f"{counted(info.parked, 'parked event')} and {counted(info.deferred, 'deferred event')}. "
+        "The events stay in the store.",
         "Remove subscription",
         submit,
         page_of(visit),

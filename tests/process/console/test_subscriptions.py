@@ -1,0 +1,152 @@
+"""The pages of subscriptions, and what their actions do to parked events."""
+
+from datetime import timedelta
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations, select
+from tests.support.server.console import Browser, browser
+from tests.support.server.http import HttpServer
+
+MARKUP = "\"'><blink>a/b #1?&x"
+
+
+def park(store: pyesdb.Store, *reasons: str, name: str = "mail") -> str:
+    """Append and park one event for each reason. Return the address of the subscription's page."""
+    store.save_subscription(name, select.everything, order="none", exist_ok=True)
+    store.append("order-1", [NewEvent("Placed", {}) for _ in reasons])
+    with store.consume(name) as consumer:
+        for reason in reasons:
+            consumer.nack(next(consumer), reason=reason, action="park")
+    return f"/stores/{store.id}/subscription?name={name}"
+
+
+def parked(store: pyesdb.Store) -> list[int]:
+    return [each.event.position for each in store.parked("mail")]
+
+
+def test_create_edit_and_remove(admin: Browser, store: pyesdb.Store) -> None:
+    store.append("order-1", NewEvent("Placed", {}))
+    new = f"/stores/{store.id}/new-subscription?q=type:Placed data.paid:true"
+    page = admin.act(new, name="mail", after="end", ack_timeout="1.5s", order="none")
+    info = store.subscription_info("mail")
+    assert info.select == select.event_type("Placed") & select.payload({"paid": True})
+    assert (info.position, info.settings.get("ack_timeout")) == (1, 1.5)
+    assert [tag.text for tag in page.all(".tag")] == ["type:Placed", "data.paid:true"]
+
+    admin.act(page.link("Edit"), window="7")
+    assert store.subscription_info("mail").settings == {**info.settings, "window": 7}
+    assert "No subscriptions" in admin.act(page.link("Remove")).text
+    assert store.subscriptions() == []
+
+
+def test_the_list_of_all_stores_can_create(admin: Browser, store: pyesdb.Store) -> None:
+    new = admin.get("/subscriptions").link("New subscription")
+    assert admin.act(new, store="no-such-store", name="mail").status == 404
+    assert admin.act(new, store=store.id, name="mail").one("h1").text == "mail"
+    assert store.subscription_info("mail").select == select.everything
+
+
+@pytest.mark.parametrize(
+    "wrong", [{"q": "kind:x"}, {"after": "-1"}, {"window": "0"}, {"ack_timeout": "soon"}]
+)
+def test_a_wrong_value_returns_with_the_form(
+    admin: Browser, store: pyesdb.Store, wrong: dict[str, str]
+) -> None:
+    page = admin.act(f"/stores/{store.id}/new-subscription", name="mail", **wrong)
+    assert (page.status, len(page.errors), page.one("#field-name")["value"]) == (400, 1, "mail")
+    assert store.subscriptions() == []
+
+
+def test_parked_events_are_grouped_by_reason(admin: Browser, store: pyesdb.Store) -> None:
+    page = admin.get(park(store, "timeout", MARKUP, "timeout"))
+    groups = page.one(".reasons").all("li")
+    assert [(group.one("code").text, group.one("b").text) for group in groups] == [
+        ("timeout", "2 events"),
+        (MARKUP, "1 event"),
+    ]
+    only = admin.get(groups[0].link("timeout"))
+    assert [row["id"] for row in only.all("[data-row]")] == ["event-1", "event-3"]
+    assert "Parked by mail" in admin.get(only.one("#event-3").link("3")).one("#panel").text
+    for address in (f"/subscriptions?q={store.id}", f"/stores/{store.id}/subscriptions"):
+        (row,) = admin.get(address).all("[data-row]")
+        assert row.one(".pill").text == "3 parked"
+
+
+@pytest.mark.parametrize(("button", "delivered"), [("Replay", [2, 1, 3, 4]), ("Discard", [])])
+def test_one_event_a_group_or_all(
+    admin: Browser, store: pyesdb.Store, button: str, delivered: list[int]
+) -> None:
+    page = admin.get(park(store, "a", "b", "a", "c"))
+    received: list[int] = []
+    for part, title, left in (
+        (page.one("#event-2"), "event 2", [1, 3, 4]),
+        (page.one(".reasons").one("li"), "2 events", [4]),
+        (page.one(".part"), "1 event", []),
+    ):
+        question = admin.get(part.link(button))
+        assert question.one("h1").text.startswith(f"{button} {title} ")
+        assert admin.submit(question).status == 200
+        assert parked(store) == left
+        with store.consume("mail") as consumer:
+            for _ in range(store.subscription_info("mail").lag):
+                received.append((event := next(consumer)).position)
+                consumer.ack(event)
+    assert received == delivered
+
+
+def test_a_discard_spares_events_that_its_question_did_not_count(
+    admin: Browser, store: pyesdb.Store
+) -> None:
+    question = admin.get(admin.get(park(store, "a", "a")).link("Discard all"))
+    park(store, "a")
+    for _ in range(2):  # a double click
+        assert admin.submit(question).one("#message").text == "Discarded 2 events."
+    assert parked(store) == [3]
+
+
+def test_events_that_are_not_parked(admin: Browser, store: pyesdb.Store) -> None:
+    question = admin.get(admin.get(park(store, "a", "b")).one("#event-1").link("Discard"))
+    store.replay_parked("mail", [1])
+    assert "not parked" in admin.submit(question).errors[0]
+    assert admin.get(f"/stores/{store.id}/subscription/discard?name=mail&group=x").status == 404
+    assert parked(store) == [2]
+
+
+def test_deferred_events_are_counted_and_a_reset_needs_the_name(
+    admin: Browser, store: pyesdb.Store
+) -> None:
+    address = park(store, "a")
+    store.append("order-2", NewEvent("Placed", {}))
+    with store.consume("mail") as consumer:
+        consumer.defer(next(consumer), until=timedelta(hours=1))
+    page = admin.get(address)
+    assert "1 deferred" in page.one(".facts").text
+    for listed in (f"/subscriptions?q={store.id}", f"/stores/{store.id}/subscriptions"):
+        assert admin.get(listed).one(".deferred").text == "1"
+    question = admin.get(page.link("Reset"))
+    assert "1 parked event, 1 deferred event" in question.text
+    assert admin.submit(question, after="0", typed_name="mial").status == 400
+    assert parked(store) == [1]
+    admin.submit(question, after="0", typed_name="mail")
+    info = store.subscription_info("mail")
+    assert (info.position, info.parked, info.deferred) == (0, 0, 0)
+
+
+def test_a_reader_has_no_controls_and_is_refused(
+    server: HttpServer, db: pyesdb.Database, store: pyesdb.Store
+) -> None:
+    address, base = park(store, "a"), f"/stores/{store.id}"
+    before = store.subscriptions()
+    token = operations.add_token(db, f"{store.id}-reader", stores=[store.id], may=["read"])
+    form = {"idempotency_key": "1", "name": "other", "after": "0", "typed_name": "mail"}
+    with browser(server.port, token) as reader:
+        for page in (address, f"{base}/subscriptions", "/subscriptions"):
+            assert reader.get(page).one("main").all("[data-dialog]") == []
+        assert len(reader.get("/subscriptions").all("[data-row]")) == 1
+        assert reader.post(f"{base}/new-subscription", form).status == 403
+        for action in ("edit", "reset", "remove", "replay", "discard"):
+            path = f"{base}/subscription/{action}?name=mail"
+            assert (reader.get(path).status, reader.post(path, form).status) == (403, 403)
+    assert store.subscriptions() == before
