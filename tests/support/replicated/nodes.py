@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 
 from pyesdb.log.contract import Batch, Deliver, Standing, State
+from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.model.commands import RaiseMachine, required
 from pyesdb.model.errors import Unavailable
 from pyesdb.node import registry
 from pyesdb.node.directory import is_database
@@ -114,7 +116,11 @@ def replicate(patch: pytest.MonkeyPatch) -> None:
                 if incarnation is not None:
                     logs.create(file.parent.name, incarnation, last_entry(file, None))
             logs.create("$system", 0)
-        return Node(base, **options, replication=logs)
+        made = Node(base, **options, replication=logs)
+        if logs is not None and made.machine() < MACHINE_VERSION:  # as a new cluster does
+            version = MACHINE_VERSION
+            made.system.submit(required(RaiseMachine, (made.database, 0), version, version), 60)
+        return made
 
     def without(base: Path, *, replication: None = None, **options: Any) -> Node:
         return node(base, **options)
