@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import signal
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +15,7 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
 from tests.support.cluster.served import Served
+from tests.support.cluster.serving import Cluster
 from tests.support.worker.harness import Harness
 
 pytestmark = pytest.mark.slow
@@ -54,3 +57,25 @@ def test_a_store_without_a_replica_on_the_node_is_served(
                 rig.until(lambda: not worker.status().busy and store.subscriptions())
                 store.append("s", NewEvent("E"))
                 rig.until(lambda: len(rig.handled) == rig.count(store.id) == position)  # noqa: B023
+
+
+def test_a_worker_continues_when_its_node_is_killed(cluster: Cluster, tmp_path: Path) -> None:
+    nodes = cluster.start()
+    with pyesdb.open(cluster.address("bc"), timeout=120) as db:
+        rig = Harness(db, cluster.address("abc"), tmp_path, is_async=True)
+        worker = rig.worker()
+        worker.consumer("notes", select.everything, ack_timeout=2)(rig.note)
+        worker.projection(rig.projection(), into=rig.into)
+        stores = [db.create_store(f"t-{number}") for number in range(3)]
+
+        def is_handled(count: int) -> bool:
+            counts = [rig.count(store.id) for store in stores]
+            return len(set(rig.handled)) == 3 * count and counts == [count] * 3
+
+        with rig.running(worker):
+            for count in (1, 2, 3):
+                if count == 2:
+                    nodes["a"].stop(signal.SIGKILL)
+                for store in stores:
+                    store.append("s", NewEvent("E"))
+                rig.until(partial(is_handled, count))

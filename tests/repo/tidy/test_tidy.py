@@ -190,7 +190,8 @@ def test_every_public_name_has_its_place_in_the_reference() -> None:
     """Errors have a page of their own; what `eventsourcing` has is for its library."""
     page = (ROOT / "docs" / "reference" / "api.md").read_text("utf-8")
     missing = []
-    for name in ("", ".operations", ".encryption", ".transfer", ".projections", ".testing"):
+    modules = ".operations", ".encryption", ".transfer", ".projections", ".testing", ".worker"
+    for name in ("", *modules):
         module = importlib.import_module(f"pyesdb{name}")
         _, _, part = page.partition(f".. currentmodule:: pyesdb{name}\n")
         part = part if not name else part.partition("currentmodule")[0]
