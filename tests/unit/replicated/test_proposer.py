@@ -144,6 +144,36 @@ def test_a_call_is_answered_by_its_entry_whoever_proposed_it(cluster: Cluster) -
     assert len(cluster.log.entries) == 1
 
 
+def repeated_on_a_lagging_node(cluster: Cluster, *, frozen: bool) -> tuple[Call, Call]:
+    """Post a command, and post it again on a node that has not applied it yet."""
+    first, second = cluster.members
+    second.log.deliver, deliver = None, second.log.deliver
+    first.applier.control = applier_module.Control(7, {}, frozen=frozen)
+    original = first.post(appending(1))
+    cluster.log.settle()
+    first.applier.control = applier_module.Control(8, {}, frozen=False)
+    first.post(appending(2))
+    cluster.log.settle()
+    cluster.now += SECOND
+    repeated = second.post(appending(1))
+    second.log.deliver = deliver
+    cluster.log.settle()
+    return original, repeated
+
+
+def test_a_lagging_node_reports_a_repeated_append_as_a_duplicate(cluster: Cluster) -> None:
+    original, repeated = repeated_on_a_lagging_node(cluster, frozen=False)
+    assert not original.answer.duplicate
+    assert repeated.answer == Appended(original.answer.results, duplicate=True)
+
+
+def test_a_lagging_node_does_not_refuse_an_append_that_it_then_stores(cluster: Cluster) -> None:
+    original, repeated = repeated_on_a_lagging_node(cluster, frozen=True)
+    assert original.answer.code == "store_frozen"
+    assert len(cluster.members[1].events()) == 2
+    assert isinstance(repeated.answer, Appended)
+
+
 def test_nothing_is_answered_before_its_entry_is_applied_here(cluster: Cluster) -> None:
     first, second = cluster.members
     first.log.deliver, deliver = None, first.log.deliver

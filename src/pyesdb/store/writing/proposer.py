@@ -36,7 +36,7 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.model.outcomes import Appended, Outcome
+from pyesdb.model.outcomes import Appended, Outcome, Refused
 from pyesdb.model.subscriptions import cannot_defer
 from pyesdb.sqlite.errors import MovedError
 from pyesdb.sqlite.forking import in_sqlite
@@ -423,6 +423,11 @@ class Proposer(WaitingCalls):
         """The first call that waits for this command, and those that share its command."""
         waiting = self._in_flight[command.id]
         same = [call.command for call, _ in waiting if call.command.digest == command.digest]
+        if same and same[0].expires != command.expires:  # the entry is that of another call
+            if isinstance(outcome, Refused):  # this call's own entry may still be accepted
+                return []
+            if isinstance(outcome, Appended):
+                outcome = Appended(outcome.results, outcome.many, duplicate=True)
         found = [pair for pair in waiting if same and pair[0].command is same[0]]
         for call, flight in found:
             call.outcome = outcome
