@@ -76,7 +76,7 @@ def test_what_the_pages_say_without_an_example(name: str, tmp_path: Path) -> Non
 
 FENCES = {
     "python", "sh", "sql", "text", "{include}", "{toctree}", "{eval-rst}",
-    "docker", "ini", "js", "nginx", "toml", "yaml",
+    "docker", "ini", "js", "nginx", "toml", "ts", "yaml",
 }  # fmt: skip
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from pyesdb.model import errors as e
-from pyesdb.server.http.fields import EVENT_STREAM, NDJSON, Reading
+from pyesdb.server.http.fields import EVENT_STREAM, JSON, NDJSON, Reading
 from pyesdb.server.http.problems import PROBLEM, Problem, usual_status
 from pyesdb.server.http.routing import PREFIX, Failure, Route
 
@@ -48,6 +48,14 @@ def errors_of(route: Route) -> list[Failure]:
     ]
 
 
+def _message(items: list[Json]) -> Json:
+    """Return the schema of one server-sent event, whose data is the JSON of one of these items."""
+    text = {"type": "string"}
+    data = text | {"contentMediaType": JSON, "contentSchema": {"anyOf": items}}
+    fields = {"event": text, "id": text, "data": data}
+    return {"type": "object", "properties": fields, "required": ["data"]}
+
+
 class _Schemas:
     """Collects the named schemas that the document refers to."""
 
@@ -70,10 +78,9 @@ class _Schemas:
             if hint is bytes:
                 found[media_type] = {}
             elif media_type in (NDJSON, EVENT_STREAM):
-                found[media_type] = {
-                    "schema": {"type": "string"},
-                    "x-item-schemas": [self.of(item) for item in hint],
-                }
+                items = [self.of(item) for item in hint]
+                schema = {"type": "string"} if media_type == NDJSON else _message(items)
+                found[media_type] = {"schema": schema, "x-item-schemas": items}
             else:
                 found[media_type] = {"schema": self.of(hint)}
         return found
