@@ -8,14 +8,16 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.operations.cluster import describe
 from pyesdb.server.http.table import ROUTES
-from tests.support.cluster.fixtures import cluster, program
-from tests.support.cluster.serving import SECRET, Cluster
+from tests.support.cluster.fixtures import program, served
+from tests.support.cluster.served import SECRET, Served
+from tests.support.cluster.store_elsewhere import shop
 from tests.support.server.console import Browser, browser
 from tests.support.server.http import HttpServer, http_server
 
-__all__ = ["cluster", "program"]
+__all__ = ["program", "served"]
 
 
 def is_accepted(server: HttpServer, token: str) -> bool:
@@ -140,26 +142,24 @@ def test_the_api_understands_each_curl_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_cluster_shows_its_nodes_and_is_drained(cluster: Cluster) -> None:
-    cluster.have_five()
-    nodes = cluster.start()
-    address = cluster.url("a").replace("//", f"//{SECRET.replace(' ', '%20')}@")
-    with pyesdb.open(address) as db:
-        db.create_store("shop")
-        token = operations.add_token(db, "admin", stores=["*"], may=["admin"])
-        with browser(cluster.members["a"].port, token) as admin:
-            rows = admin.get("/server").one("tbody").all("tr")
-            assert [row.one("b").text for row in rows] == list("abcde")
-            assert len(admin.get("/stores/shop/settings").one("tbody").all("tr")) == 3
-            assert "already follows" in admin.act("/server/upgrade").one("#message").text
-            assert admin.get("/server/drain?node=z").status == 404
+def test_a_cluster_shows_its_replicas_and_is_drained_and_upgraded(served: Served) -> None:
+    with pyesdb.open(served.url(0)) as db, browser(served.servers[0].port, SECRET) as admin:
+        having, _ = shop(served)
+        assert len(admin.get("/stores/shop/settings").one("tbody").all("tr")) == 3
+        rows = admin.get("/server").one("tbody").all("tr")
+        assert [row.one("b").text for row in rows] == list("abcde")
 
-            page = admin.act(rows[4].link("Drain"))
-            assert describe(db).nodes[4].left is not None
-            admin.act(page.link("Undo drain"))
-            assert describe(db).nodes[4].left is None
+        assert admin.get("/server/drain?node=z").status == 404
+        admin.act(rows[4].link("Drain"))
+        assert describe(db).nodes[4].left is not None
+        page = admin.act(admin.get("/server").link("Undo drain"))
+        assert describe(db).nodes[4].left is None
 
-            nodes["e"].stop()
-            page = admin.get("/server")
-            assert "Silent since" in page.one("tbody").all("tr")[4].text
-            assert "Needs attention" in page.one(".head").text
+        page = admin.act(page.link("Upgrade"))  # these nodes begin with the first version
+        assert page.one("#message").text.endswith(f"to {MACHINE_VERSION}.")
+        assert "Upgrade" not in page.text
+
+        served.halt(having[0])
+        page = admin.get("/server")
+        assert "Needs attention" in page.one(".head").text
+        assert "entry 7 cannot be applied" in page.all("tbody")[1].text.lower()

@@ -68,6 +68,8 @@ def test_a_wrong_setting(admin: Browser, store: pyesdb.Store, name: str, value: 
 def test_freeze_and_thaw(admin: Browser, store: pyesdb.Store, base: str) -> None:
     page = admin.act(admin.get(f"{base}/settings").link("Freeze"))
     assert store.info().status == "frozen"
+    assert "Scavenge" not in page.text
+    assert "New subscription" not in admin.get(f"{base}/subscriptions").text
     admin.act(page.link("Thaw"))
     assert store.info().status == "running"
 
@@ -166,7 +168,7 @@ def test_erase_spares_a_new_store_with_the_same_id(
     db.create_store(store.id, durability="os")
     assert admin.submit(question, typed_name=store.id).status == 409
     row = admin.get("/trash", q=store.id).one("tbody")
-    assert [link.text for link in row.all("a")] == ["Recover"]
+    assert admin.get(row.link("Erase")).status == 409
     admin.act(row.link("Recover"), **{"as": f"{store.id}-old"})
     assert [db.store_stats(each).events for each in (store.id, f"{store.id}-old")] == [0, 3]
 
@@ -221,7 +223,7 @@ def test_the_audit_shows_only_the_stores_of_the_token(
 ) -> None:
     admin.act(f"{base}/settings/edit?name=description", description=MARKUP)
     newest = cells(reader.get(f"{base}/audit"))[0]
-    assert newest[1:] == ["Store updated", "admin", "127.0.0.1", f"description {MARKUP}"]
+    assert newest[1:] == ["Store updated", "admin 127.0.0.1", f"description {MARKUP}"]
     assert {row[2] for row in cells(reader.get("/audit"))} == {store.id}
 
 

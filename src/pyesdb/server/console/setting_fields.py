@@ -12,9 +12,9 @@ from pyesdb.model.errors import InvalidConfig
 from pyesdb.server.console import formats
 from pyesdb.server.console.routes import Field, Form
 
-_EXAMPLES = {
-    "duration": "For example 30d, 12h or 15min.",
-    "size": "For example 500MB or 2GiB.",
+_FORMATS = {
+    "duration": "With a unit: s, min, h or d.",
+    "size": "Units such as kB or MiB are allowed.",
     "list": "Separated by commas.",
 }
 
@@ -55,7 +55,7 @@ def duration_text(seconds: float) -> str:
 def field(name: str, value: Any, *, is_half: bool = False) -> Field:
     """Return the input of a setting. None leaves it empty."""
     words = text.choices(name)
-    hint = f"{formats.sentence(BY_NAME[name].about)} {_EXAMPLES.get(text.KINDS[name], '')}"
+    hint = f"{formats.sentence(BY_NAME[name].about)} {_FORMATS.get(text.KINDS[name], '')}"
     return Field(
         name,
         name,

@@ -92,7 +92,7 @@ async def freeze(visit: Visit) -> Question:
         return Done("Froze the store.", _page_of(visit))
 
     title = f"Freeze {await _with_events(visit)}?"
-    about = "It refuses appends until you thaw it. Reads continue to work."
+    about = "It refuses appends and acknowledgements until you thaw it. Reads continue to work."
     return Question(title, about, "Freeze", submit, _page_of(visit))
 
 
@@ -104,7 +104,7 @@ async def thaw(visit: Visit) -> Question:
         await visit.db.thaw_store(visit.store_id)
         return Done("Thawed the store.", _page_of(visit))
 
-    about = "It accepts appends again."
+    about = "It accepts changes again."
     return Question(f"Thaw {visit.store_id}?", about, "Thaw", submit, _page_of(visit))
 
 

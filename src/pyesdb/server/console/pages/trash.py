@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from pyesdb.model import administration as a
 from pyesdb.model.errors import ConflictError, StoreNotFound, StoreRemoved
 from pyesdb.model.results import TrashedStore
@@ -30,11 +28,10 @@ async def trash(visit: Visit) -> View:
             by_id.setdefault(store.store_id, []).append(store)
     ids = sorted(store_id for store_id in by_id if store_id > visit.text("after"))
     shown = ids[:PAGE_ROWS]
-    in_use = await asyncio.gather(*[_exists(visit, store_id) for store_id in shown])
     return View(
         "trash.html",
         found=found,
-        rows=[(by_id[store_id], used) for store_id, used in zip(shown, in_use, strict=True)],
+        rows=[by_id[store_id] for store_id in shown],
         following=shown[-1] if ids[PAGE_ROWS:] else None,
     )
 

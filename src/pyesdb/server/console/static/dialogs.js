@@ -30,9 +30,9 @@ document.addEventListener("click", async (event) => {
   else location.assign(addressOf(link));
 });
 
-// A click beside a dialog closes it, unless it has a form whose input would be lost.
+// A click beside a dialog closes it, unless it has input or a secret that would be lost.
 dialog.addEventListener("mousedown", (event) => {
-  if (event.target === dialog && !one("form[method]", dialog)) dialog.close();
+  if (event.target === dialog && !one("form[method], #secret", dialog)) dialog.close();
 });
 
 dialog.addEventListener("submit", async (event) => {

@@ -66,7 +66,7 @@ function loadLateParts() {
 }
 
 document.addEventListener("click", async (event) => {
-  const link = around(event, "a[href]:not([data-dialog], [download], [href^='#'])");
+  const link = around(event, "a[href]:not([data-dialog], [download], [href^='#'], dialog a)");
   if (!link || !isPlain(event) || addressOf(link).pathname !== location.pathname) return;
   event.preventDefault();
   const opened = one(OPENED_ROW);
