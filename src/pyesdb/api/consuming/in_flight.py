@@ -30,7 +30,7 @@ Owner = object
 
 _NO_EPOCH = -1
 _LATE_MAX = 20_000
-_REASONS_MAX = 500_000
+REASONS_MAX = 500_000
 """The maximum total length of the nack reasons in one batch.
 
 The batch must fit into a log entry together with other commands.
@@ -296,6 +296,12 @@ class InFlight:
             self._acks += positions
             self._note_unsent()
 
+    def return_unread(self, positions: Iterable[int]) -> None:
+        """Return claimed events that were not read, without counting an attempt."""
+        with self._mutex:
+            self._nacks += [Nack(position, "return", "", 0) for position in positions]
+            self._note_unsent()
+
     def own(self, event: object) -> DeliveredEvent:
         """Check that this consumer delivered the event; raises RequestError."""
         if not isinstance(event, DeliveredEvent):
@@ -474,6 +480,6 @@ def _fitting(nacks: list[Nack]) -> int:
     characters = 0
     for count, nack in enumerate(nacks[:CLAIM_EVENTS_MAX]):
         characters += len(nack.reason)
-        if characters > _REASONS_MAX:
+        if characters > REASONS_MAX:
             return max(1, count)
     return min(len(nacks), CLAIM_EVENTS_MAX)

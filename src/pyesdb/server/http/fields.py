@@ -23,6 +23,7 @@ def _text(most: int) -> Meta:
 
 Number = Annotated[int, Meta(ge=0, lt=limits.POSITION_MAX)]
 """A position or a version."""
+Position = Annotated[int, Meta(ge=1, lt=limits.POSITION_MAX)]
 Seconds = Annotated[float, Meta(gt=0, lt=10**10)]
 StoreId = Annotated[str, Meta(extra_json_schema={"pattern": "^[a-z][a-z0-9_-]{0,62}$"})]
 """The pattern is only documented, because `check_store_id` gives a better message."""
@@ -55,6 +56,12 @@ def absent() -> Any:
 
 class Strict(msgspec.Struct, forbid_unknown_fields=True):
     """The base of all input, so that a misspelt field is refused instead of ignored."""
+
+
+def given(body: msgspec.Struct | None) -> dict[str, Any]:
+    """Return the fields of a body that are not UNSET."""
+    fields = {} if body is None else msgspec.structs.asdict(body)
+    return {name: value for name, value in fields.items() if value is not msgspec.UNSET}
 
 
 class Parameters(Strict, kw_only=True):

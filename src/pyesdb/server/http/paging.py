@@ -5,6 +5,7 @@ forges one can read only what it could read with ordinary parameters.
 """
 
 from base64 import b64decode, urlsafe_b64encode
+from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Annotated, Any, TypeVar
 
@@ -12,7 +13,7 @@ import msgspec
 from msgspec import Meta
 
 from pyesdb.model.errors import RequestError
-from pyesdb.server.http.fields import doc
+from pyesdb.server.http.fields import Parameters, Reading, doc
 
 T = TypeVar("T")
 PAGE_ITEMS = 100
@@ -43,15 +44,59 @@ def encode_cursor(read: object, state: Any) -> str:
     return urlsafe_b64encode(_check(read, encoded) + encoded).decode().rstrip("=")
 
 
-def decode_cursor(read: object, text: str, kind: type[T]) -> T:
-    """Return the state in a cursor. Raises RequestError unless it belongs to the same `read`."""
+def decoded(read: object, text: str, kind: type[T]) -> T | None:
+    """Return the state in a cursor, or None unless it belongs to the same `read`."""
     try:
         found = b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
         if found[:_CHECK_BYTES] == _check(read, found[_CHECK_BYTES:]):
             return msgspec.msgpack.decode(found[_CHECK_BYTES:], type=kind)
     except (ValueError, msgspec.DecodeError):
         pass
-    raise RequestError(
-        "The parameter 'page' is not a cursor of this read. Send the `next` of the previous page, "
-        "and repeat the other parameters unchanged."
-    )
+    return None
+
+
+def decode_cursor(read: object, text: str, kind: type[T]) -> T:
+    """Return the state in a cursor. Raises RequestError unless it belongs to the same `read`."""
+    state = decoded(read, text, kind)
+    if state is None:
+        raise RequestError(
+            "The parameter 'page' is not a cursor of this read. Send the `next` of the previous "
+            "page, and repeat the other parameters unchanged."
+        )
+    return state
+
+
+class Listing(Parameters, kw_only=True):
+    """The query parameters of a list."""
+
+    limit: Limit = PAGE_ITEMS
+    page: PageParameter = None
+
+
+class StoreListing(Reading, kw_only=True):
+    """The query parameters of a list in one store."""
+
+    limit: Limit = PAGE_ITEMS
+    page: PageParameter = None
+
+
+class Pages:
+    """The cursors of a list that continues after a key. For `read`, see `encode_cursor`."""
+
+    def __init__(self, *read: object) -> None:
+        self._read = read
+
+    def after(self, page: str | None, kind: type[T]) -> T | None:
+        """Return the key in the parameter `page`; None for the first page."""
+        return None if page is None else decode_cursor(self._read, page, kind)
+
+    def next(self, key: object) -> str | None:
+        """Return the cursor that continues after a key; None if the key is None."""
+        return None if key is None else encode_cursor(self._read, key)
+
+    def cut(self, items: Mapping[str, T], query: Listing) -> tuple[list[T], str | None]:
+        """Return one page of a complete list, sorted by key, and its `next`."""
+        after = self.after(query.page, str) or ""
+        keys = sorted(key for key in items if key > after)
+        last = keys[query.limit - 1] if len(keys) > query.limit else None
+        return [items[key] for key in keys[: query.limit]], self.next(last)

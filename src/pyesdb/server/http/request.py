@@ -16,7 +16,7 @@ from pyesdb.server.http.problems import with_status
 from pyesdb.server.web.bodies import read_body
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import AsyncIterator, Callable, Iterable
 
     from pyesdb.api.aio.store import AsyncStore
     from pyesdb.model.commands import Command
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from pyesdb.server.web.handles import Handle
 
 T = TypeVar("T")
+STEP_EVENTS = 100
+"""The number of events that are encoded before the request yields to other clients."""
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _REFUSED = re.compile(r";\s*q=0(\.0*)?\s*(;|$)")
 
@@ -69,6 +71,13 @@ class Request:
         """Submit a command under the request's key. The route must have the headers `Keyed`."""
         keyed = replace(command, id=self.command_id().bytes)
         return await self.handle.submit(self.store_id, keyed, self.timeout)
+
+    async def in_steps(self, items: Iterable[T]) -> AsyncIterator[T]:
+        """Yield events that the caller converts, and yield to other clients between steps."""
+        for count, item in enumerate(items, 1):
+            yield item
+            if count % STEP_EVENTS == 0:
+                await self.handle.give_way()
 
     def command_id(self) -> UUID:
         """Return the command id for the request's key. Make a key if the client sent none."""

@@ -7,12 +7,21 @@ from pyesdb.server.http.openapi import document_of
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes import (
     about,
+    access,
     appending,
+    cluster,
+    consuming,
+    contents,
+    copies,
     following,
+    jobs,
     reading,
+    snapshots,
     sql,
     stores,
     streams,
+    subscriptions,
+    templates,
 )
 from pyesdb.server.http.routing import PREFIX, Route, Routes
 
@@ -30,11 +39,20 @@ ROUTES: list[Route] = [
     *about.routes,
     *_own,
     *stores.routes,
+    *contents.routes,
+    *copies.routes,
+    *jobs.routes,
     *appending.routes,
     *reading.routes,
     *following.routes,
     *streams.routes,
+    *snapshots.routes,
+    *subscriptions.routes,
+    *consuming.routes,
     *sql.routes,
+    *access.routes,
+    *templates.routes,
+    *cluster.routes,
 ]
 
 

@@ -1,4 +1,4 @@
-"""Sends the backup of a store as a download."""
+"""Sends the backup of a store as a download, and restores an uploaded backup."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from uuid import uuid4
 
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.names import check_store_id
+from pyesdb.server.web.bodies import body_parts
 from pyesdb.server.web.exchange import exchange_of
 from pyesdb.server.web.streamed import Streamed
 from pyesdb.wire import files
@@ -19,16 +20,15 @@ if TYPE_CHECKING:
     from pyesdb.server.asgi import Scope
     from pyesdb.server.web.handles import Handle
 
+_SIZE_MAX = 1 << 60
+"""A larger Content-Length could not be encoded. The server refuses this size, too."""
 _ending: set[asyncio.Task[None]] = set()
 """Keeps the tasks that delete a file alive, because their requests have ended."""
 
 
-async def download(scope: Scope, handle: Handle, store_id: str) -> Streamed:
-    """Write a backup, and return the response that sends it.
-
-    The server deletes its file when the request ends, even if the client has disconnected.
-    """
-    transfer, name = uuid4().bytes, f"{check_store_id(store_id)}.backup"
+def _new_transfer(scope: Scope, handle: Handle) -> bytes:
+    """Return the id of a transfer whose file is deleted when the request ends, in whatever way."""
+    transfer = uuid4().bytes
 
     async def delete_file() -> None:
         with suppress(PyesdbError):  # the server also deletes the file after a timeout
@@ -40,6 +40,32 @@ async def download(scope: Scope, handle: Handle, store_id: str) -> Streamed:
         task.add_done_callback(_ending.discard)
 
     exchange_of(scope).at_end.append(end)
+    return transfer
+
+
+async def upload(scope: Scope, handle: Handle, store_id: str) -> None:
+    """Restore the backup in the body of a request as a new store."""
+    handle.require(store_id, "manage")  # before the body is read
+    transfer, offset, pending = _new_transfer(scope, handle), 0, bytearray()
+    total = min(int(dict(scope["headers"]).get(b"content-length", 0)), _SIZE_MAX)
+
+    async def send() -> int:
+        part = files.part(offset, bytes(pending[: files.PART_BYTES]))
+        del pending[: files.PART_BYTES]
+        return await handle.administer(files.SendPart(transfer, part, total))
+
+    async for data in body_parts(scope):
+        pending += data
+        while len(pending) >= files.PART_BYTES:
+            offset = await send()
+    if pending or not offset:
+        await send()
+    await handle.administer(files.RestoreSent(transfer, store_id, "the uploaded file"))
+
+
+async def download(scope: Scope, handle: Handle, store_id: str) -> Streamed:
+    """Write a backup, and return the response that sends it."""
+    name, transfer = f"{check_store_id(store_id)}.backup", _new_transfer(scope, handle)
     info = await handle.administer(files.WriteBackup(transfer, store_id, name))
 
     async def parts() -> AsyncGenerator[bytes]:

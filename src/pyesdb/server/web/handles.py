@@ -19,6 +19,7 @@ from pyesdb.server.web.traffic import Traffic
 if TYPE_CHECKING:
     from pyesdb.api.aio.store import AsyncStore
     from pyesdb.api.backend import AsyncStoreBackend, OnProgress
+    from pyesdb.model.access import Right
     from pyesdb.model.administration import Request
     from pyesdb.model.commands import Command
     from pyesdb.model.outcomes import Outcome
@@ -45,6 +46,8 @@ class Handle:
         self._backend = pipe.connect(session, traffic, linearizable=linearizable)
         self.db = AsyncDatabase(self._backend)
         self.identity = session.caller.client.identity
+        self._client = session.caller.client
+        self.is_cluster = self._client.shared.options.overview is not None
         self._traffic = traffic
         self.exchanges: set[Exchange] = set()
         """The requests that use this handle."""
@@ -69,6 +72,13 @@ class Handle:
     def is_open(self) -> bool:
         """False once all calls fail."""
         return self._link.closed is None
+
+    def require(self, store_id: str, *rights: Right) -> None:
+        """Raise AccessDenied, and audit the refusal, unless the token has these rights.
+
+        Every call is checked anyway. This is for a request whose guarded call comes late or never.
+        """
+        self._client.guard([(right, store_id) for right in rights])
 
     def store(self, store_id: str) -> AsyncStore:
         """Return the cached handle of a store. Use it inside `run`."""

@@ -19,7 +19,7 @@ from pyesdb.server.http import paging
 from pyesdb.server.http.events import CloudEvent, Event, Format, Time, encode_event, one_line
 from pyesdb.server.http.fields import JSON, NDJSON, Number, Reading, StreamName, Strict, doc
 from pyesdb.server.http.problems import Problem, problem_of
-from pyesdb.server.http.request import Request
+from pyesdb.server.http.request import STEP_EVENTS, Request
 from pyesdb.server.http.routing import STORE, Routes
 from pyesdb.server.http.selectors import Select, filter_of, selector_of, with_filter
 from pyesdb.server.http.versions import ETAG, set_etag
@@ -28,8 +28,6 @@ from pyesdb.server.web.streamed import Streamed
 routes = Routes("Reading")
 CLOUDEVENTS_PAGE = "application/vnd.pyesdb.cloudevents-page+json"
 """A media type of its own keeps CloudEvents out of the usual page's type in generated clients."""
-STEP_EVENTS = 100
-"""The number of events that are encoded before the request yields to other clients."""
 SCAN_S = 1.0
 """A page ends after this time, so that a rare filter does not run into the timeout of a proxy."""
 _ENVELOPE_BYTES = 1024

@@ -1,17 +1,19 @@
-"""The routes that create and describe stores."""
+"""The routes that list, create, describe, change and remove stores."""
 
 from typing import TYPE_CHECKING, Annotated, Any, get_args, get_type_hints
 
 import msgspec
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET, Meta, UnsetType
 
 from pyesdb.config.settings import TABLE
 from pyesdb.model import administration as a
+from pyesdb.model import monitoring as m
 from pyesdb.model.config import Origin, StoreConfig
 from pyesdb.model.errors import InvalidConfig, StoreAlreadyExists
 from pyesdb.model.results import StoreInfo, StoreStatus
+from pyesdb.server.http import paging
 from pyesdb.server.http.events import Time
-from pyesdb.server.http.fields import StoreId, Strict, doc
+from pyesdb.server.http.fields import Parameters, StoreId, Strict, Tag, doc, given
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Routes
 
@@ -33,20 +35,21 @@ def settings_struct(name: str, about: str, *, nullable: bool = False, **more: An
     return msgspec.defstruct(name, optional, bases=(Strict,), namespace={"__doc__": about})
 
 
-def given(body: msgspec.Struct | None) -> dict[str, Any]:
-    """Return the fields of a body that are not UNSET."""
-    fields = {} if body is None else msgspec.structs.asdict(body)
-    return {name: value for name, value in fields.items() if value is not UNSET}
-
-
 if TYPE_CHECKING:
     NewStore = msgspec.Struct
     Settings = msgspec.Struct
+    StoreChanges = msgspec.Struct
 else:
     NewStore = settings_struct(
         "NewStore",
         "The settings of a new store. Durations are in seconds.",
         template=Annotated[StoreId, doc("The template that supplies the other settings.")],
+    )
+    StoreChanges = settings_struct(
+        "StoreChanges",
+        "An omitted setting stays unchanged. Null leaves it to the template or the server.",
+        nullable=True,
+        template=Annotated[StoreId | None, doc("The template that supplies the other settings.")],
     )
     Settings = msgspec.defstruct(
         "Settings",
@@ -92,6 +95,75 @@ async def described(request: Request, store_id: str) -> Store:
     return store_of(await request.handle.administer(a.DescribeStore(store_id)))
 
 
+class StoresQuery(paging.Listing):
+    """The query for a list of stores."""
+
+    prefix: Annotated[
+        Annotated[str, Meta(max_length=63)] | None, doc("Only stores whose ids begin with this.")
+    ] = None
+    tag: Annotated[tuple[Tag, ...], doc("Only stores with all of these tags.")] = ()
+    figures: Annotated[bool, doc("Add the figures of each store.")] = False
+
+
+class Figures(msgspec.Struct):
+    """The size and the activity of a store."""
+
+    events: int
+    streams: int
+    bytes: Annotated[int, doc("The size of the events.")]
+    file_bytes: int
+    position: int
+    last_event: Time | None
+    rate: Annotated[float | None, doc("Events in the last minute; null until it is measured.")]
+    subscriptions: int
+    parked: int
+    lag_s: Annotated[float, doc("The longest lag of its subscriptions, in seconds.")]
+
+
+class StoreSummary(msgspec.Struct):
+    """A store in a list."""
+
+    store: str
+    incarnation: int
+    status: StoreStatus
+    reason: str
+    created: Time
+    template: str | None
+    description: str
+    tags: tuple[str, ...]
+    figures: Annotated[
+        Figures | UnsetType | None, doc("Only on request. Null if the store has not been read.")
+    ] = UNSET
+
+
+class StoreList(msgspec.Struct):
+    """A page of stores, by id."""
+
+    stores: list[StoreSummary]
+    total: Annotated[int, doc("How many stores match, on all pages.")]
+    next: paging.Next
+
+
+def _summary_of(row: m.StoreRow, *, figures: bool) -> StoreSummary:
+    state = row.store_id, row.incarnation, row.status, row.reason, row.created
+    found = StoreSummary(*state, row.template, row.description, row.tags)
+    if figures:
+        found.figures = msgspec.convert(row, Figures, from_attributes=True) if row.sampled else None
+    return found
+
+
+@routes.add("GET", "/stores", right="any")
+async def list_stores(request: Request, query: StoresQuery) -> StoreList:
+    """List the stores that the token may read."""
+    prefix = query.prefix or ""
+    pages = paging.Pages("stores", prefix, query.tag)
+    after = pages.after(query.page, str) or ""
+    wanted = m.ListStoreRows(prefix=prefix, tags=query.tag, after=after, limit=query.limit)
+    found = await request.handle.administer(wanted)
+    stores = [_summary_of(row, figures=query.figures) for row in found.stores]
+    return StoreList(stores, found.total, pages.next(found.next))
+
+
 @routes.add("GET", STORE, right="read")
 async def get_store(request: Request) -> Store:
     """Return a store's status and settings."""
@@ -115,4 +187,39 @@ async def create_store(request: Request, body: NewStore | None) -> Store:
             await db.create_store(request.store_id, exist_ok=True, **settings)
         except InvalidConfig as error:  # the first call found the settings valid, so they differ
             raise StoreAlreadyExists(str(error)) from None
+    return await described(request, request.store_id)
+
+
+@routes.add("PATCH", STORE, right="manage", errors=[InvalidConfig])
+async def update_store(request: Request, body: StoreChanges) -> Store:
+    """Change the settings or the template of a store."""
+    await request.handle.db.update_store(request.store_id, **given(body))
+    return await described(request, request.store_id)
+
+
+class RemovalQuery(Parameters):
+    """The query that removes a store."""
+
+    purge: Annotated[
+        bool, doc("Erase it at once, together with the removed stores that had this id.")
+    ] = False
+
+
+@routes.add("DELETE", STORE, right="manage")
+async def delete_store(request: Request, query: RemovalQuery) -> None:
+    """Move a store to the trash, or erase it."""
+    await request.handle.db.remove_store(request.store_id, purge=query.purge)
+
+
+@routes.add("POST", f"{STORE}/freeze", right="manage")
+async def freeze_store(request: Request) -> Store:
+    """Make a store read-only."""
+    await request.handle.db.freeze_store(request.store_id)
+    return await described(request, request.store_id)
+
+
+@routes.add("POST", f"{STORE}/thaw", right="manage")
+async def thaw_store(request: Request) -> Store:
+    """Let a frozen store accept writes again."""
+    await request.handle.db.thaw_store(request.store_id)
     return await described(request, request.store_id)

@@ -7,6 +7,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from pyesdb.api import requests
 from pyesdb.model import errors as e
+from pyesdb.model.browsing import StreamRow
 from pyesdb.model.results import StreamInfo, stored_metadata
 from pyesdb.server.http.events import Time, raw_object
 from pyesdb.server.http.fields import (
@@ -33,8 +34,8 @@ _ERRORS: list[Failure] = [e.InvalidStreamName, e.StreamNotFound]
 _OF_CHANGES: list[Failure] = [*_ERRORS, e.StreamDeleted, e.StreamTombstoned, e.CommandMismatch]
 
 
-class Stream(msgspec.Struct):
-    """Everything about a stream except its events."""
+class StreamSummary(msgspec.Struct):
+    """A stream, without its custom metadata."""
 
     stream: str
     state: Literal["active", "deleted", "tombstoned"]
@@ -45,12 +46,17 @@ class Stream(msgspec.Struct):
     updated: Time
     max_age: Annotated[float | None, doc("How many seconds its events are kept.")]
     max_count: Annotated[int | None, doc("How many events it keeps.")]
+
+
+class Stream(StreamSummary):
+    """Everything about a stream except its events."""
+
     custom: JsonObject
 
 
-def stream_of(info: StreamInfo) -> Stream:
-    """Return the document of a stream."""
-    return Stream(
+def summary_of(info: StreamInfo | StreamRow) -> StreamSummary:
+    """Return the document of a stream in a list."""
+    return StreamSummary(
         info.stream,
         info.state,
         info.version,
@@ -60,8 +66,13 @@ def stream_of(info: StreamInfo) -> Stream:
         info.updated,
         None if info.max_age is None else info.max_age.total_seconds(),
         info.max_count,
-        raw_object(stored_metadata(info)),
     )
+
+
+def stream_of(info: StreamInfo) -> Stream:
+    """Return the document of a stream."""
+    fields = msgspec.structs.asdict(summary_of(info))
+    return Stream(**fields, custom=raw_object(stored_metadata(info)))
 
 
 async def _described(request: Request, stream: str) -> Stream:

@@ -1,0 +1,111 @@
+"""Claims one batch of events for a client that keeps no consumer, such as an HTTP client.
+
+Each claim is a new consumer, which ends without releasing its events. They stay in flight under
+its id until a `Settle` with that id arrives, on any node, or until their lease expires.
+"""
+
+import asyncio
+import time
+from collections.abc import Generator, Sequence
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple
+
+from pyesdb.api.aio.consumer import AsyncConsumer, task_gone
+from pyesdb.api.backend import AsyncStoreBackend
+from pyesdb.api.consuming.claims import Step
+from pyesdb.api.consuming.consumer import ConsumerSteps
+from pyesdb.concurrency.loops import Loop
+from pyesdb.model import queries as q
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import Ended
+from pyesdb.model.events import raw_metadata
+from pyesdb.model.subscriptions import DeliveredEvent, Lease
+from pyesdb.telemetry.clock import now_us
+
+BATCH_BYTES = 3 << 20
+"""A batch ends with the event that brings its data and metadata to this size."""
+_READ_EVENTS = 16
+"""How many redeliveries are read between two checks of the size."""
+_SHORT_S = 1.0
+"""A shorter wait may end before a consumer would store the cursor after unselected events."""
+
+
+class Batch(NamedTuple):
+    """The events of a claim, and what identifies their holder to the store."""
+
+    events: list[DeliveredEvent]
+    number: int
+    """The number of the subscription."""
+    lease: Lease
+    expires: datetime
+
+
+async def claim(store: AsyncStoreBackend, name: str, limit: int, wait_s: float) -> Batch | None:
+    """Claim up to `limit` events. Return None if there is none within `wait_s` seconds.
+
+    After an error or a cancellation, the claimed events are released, and no attempt counts.
+    """
+    steps = _BatchSteps(store, name, await store.ask(q.SubscriptionToConsume(name)), limit, wait_s)
+
+    async def start() -> tuple[AsyncStoreBackend, ConsumerSteps]:
+        return store, steps
+
+    async with AsyncConsumer(start, Loop()) as consumer:
+        first = await consumer.get(wait_s)
+        if first is None:
+            return None
+        events = steps.take_batch(first)
+        await consumer.flush()
+        left = timedelta(seconds=steps.in_flight.next_lease_end - time.monotonic())
+        steps.detach()
+        return Batch(events, steps.number, steps.in_flight.lease, to_datetime(now_us()) + left)
+
+
+def _size(events: Sequence[DeliveredEvent]) -> int:
+    return sum(len(event.data) + len(raw_metadata(event)) for event in events)
+
+
+class _BatchSteps(ConsumerSteps):
+    """A consumer that claims once."""
+
+    def __init__(
+        self, store: AsyncStoreBackend, name: str, row: q.SubscriptionRow, limit: int, wait_s: float
+    ) -> None:
+        super().__init__(store, name, row, limit, task_gone, lambda: None)
+        self.page.events = limit
+        self._eager = wait_s < _SHORT_S
+
+    def _find(self, end: float, grace_s: float | None = None) -> Generator[Step, Any, float]:
+        """Raise every error, such as StoreFrozen. The client decides when to try again."""
+        try:
+            return (yield from self._poll(self.timeout_s))
+        except Ended as error:
+            self._end(error)
+            self.check()
+            raise
+
+    def _read_again(
+        self, again: list[Any], lease: Lease
+    ) -> Generator[Step, Any, list[DeliveredEvent]]:
+        """Read only the redeliveries that can be in the batch, and return the others."""
+        events: list[DeliveredEvent] = []
+        size = 0
+        while again and size < BATCH_BYTES:
+            read = yield from super()._read_again(again[:_READ_EVENTS], lease)
+            events, size, again = events + read, size + _size(read), again[_READ_EVENTS:]
+        self.in_flight.return_unread([position for position, _, _ in again])
+        return events
+
+    def take_batch(self, first: DeliveredEvent) -> list[DeliveredEvent]:
+        """Take the claimed events that fit, and return the others to the subscription."""
+        events, size = [first], _size([first])
+        while size < BATCH_BYTES and (event := self.take(asyncio.current_task())) is not None:
+            events.append(event)
+            size += _size([event])
+        self.return_ready()
+        return events
+
+    def detach(self) -> None:
+        """End this consumer, and leave its events in flight."""
+        self.closed = True
+        self.background.stop()

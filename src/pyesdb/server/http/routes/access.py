@@ -1,0 +1,178 @@
+"""The routes of access tokens, connected clients and the audit."""
+
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from pyesdb.model import access as model
+from pyesdb.model import administration as a
+from pyesdb.model import errors as e
+from pyesdb.model.names import SYSTEM, check_store_id
+from pyesdb.server.http import paging
+from pyesdb.server.http.events import Event, Time, event_of
+from pyesdb.server.http.fields import Number, Parameters, StoreId, Strict, doc
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routing import Routes
+
+routes = Routes("Administration")
+
+
+class AuditQuery(paging.Listing):
+    """The query of the audit."""
+
+    store: Annotated[StoreId | None, doc("Only the entries of this store.")] = None
+    after: Annotated[Number, doc("Begin after this position.")] = 0
+
+
+class AuditPage(msgspec.Struct):
+    """A page of the audit, oldest first. `metadata.actor` of an entry says who caused it."""
+
+    events: list[Event]
+    next: paging.Next
+
+
+@routes.add("GET", "/audit", right="any", errors=[e.InvalidStoreId])
+async def read_audit(request: Request, query: AuditQuery) -> AuditPage:
+    """Read who has changed stores, templates and tokens, and which requests were refused.
+
+    Only an administrator sees the entries that do not belong to a store.
+    """
+    store_id = None if query.store is None else check_store_id(query.store)
+    pages = paging.Pages("audit", store_id, query.after)
+    after, before = pages.after(query.page, tuple[Number, Number]) or (query.after, None)
+    found = await request.handle.administer(a.Audit(after, store_id, before))
+    events = [event_of(event) async for event in request.in_steps(found.events[: query.limit])]
+    if len(found.events) > query.limit:
+        last = events[-1].position
+    else:
+        last = None if found.following is None else found.following.low
+    return AuditPage(events, pages.next(None if last is None else (last, before or found.head + 1)))
+
+
+class Client(msgspec.Struct):
+    """A connection. The HTTP requests of one token and host count as one."""
+
+    name: Annotated[str, doc("The name of its token.")]
+    address: str
+    version: str
+    connected: Time
+    calls: int
+
+
+class ClientList(msgspec.Struct):
+    """A page of clients, by name."""
+
+    clients: list[Client]
+    next: paging.Next
+
+
+@routes.add("GET", "/clients", right="any")
+async def list_clients(request: Request, query: paging.Listing) -> ClientList:
+    """List the clients of the server or node that answers.
+
+    Only an administrator sees the clients of other tokens.
+    """
+    found = await request.handle.administer(a.ListClients())
+    clients = msgspec.convert(found, list[Client], from_attributes=True)
+    by_key = {f"{c.name} {c.connected:%Y%m%d%H%M%S%f} {c.address}": c for c in clients}
+    return ClientList(*paging.Pages("clients").cut(by_key, query))
+
+
+_Stores = Annotated[
+    tuple[Annotated[str, Meta(extra_json_schema={"pattern": "^[a-z0-9_*?-]{1,63}$"})], ...],
+    Meta(min_length=1),
+    doc("Store ids, in which `*` stands for any characters, and `?` for one."),
+]
+_May = Annotated[
+    tuple[model.Right, ...],
+    Meta(min_length=1),
+    doc("`manage` includes `read` and `write`. `admin` includes all, and needs the stores `*`."),
+]
+_Rate = Annotated[
+    Annotated[int, Meta(ge=1, le=1_000_000)] | None, doc("For all its clients together.")
+]
+
+
+class AccessToken(msgspec.Struct):
+    """A token, without its secret."""
+
+    name: str
+    stores: _Stores
+    may: _May
+    calls_per_second: _Rate
+    created: Annotated[Time, doc("When it was added or last rotated.")]
+
+
+class TokenList(msgspec.Struct):
+    """A page of tokens, by name."""
+
+    tokens: list[AccessToken]
+    next: paging.Next
+
+
+@routes.add("GET", "/tokens", right="admin")
+async def list_tokens(request: Request, query: paging.Listing) -> TokenList:
+    """List the access tokens, without their secrets."""
+    found = await request.handle.administer(a.ListTokens())
+    by_name = {each.name: AccessToken(*msgspec.structs.astuple(each)) for each in found}
+    return TokenList(*paging.Pages("tokens").cut(by_name, query))
+
+
+class OfToken(Parameters, kw_only=True):
+    """The query of a route for one token."""
+
+    name: Annotated[StoreId, doc("The name of the token.")]
+
+
+class Grant(Strict):
+    """What a new token may do."""
+
+    stores: _Stores
+    may: _May
+    calls_per_second: _Rate = None
+
+
+class NewSecret(msgspec.Struct):
+    """A token's secret. The server stores only its digest, and cannot show it again."""
+
+    name: str
+    secret: str
+
+
+@routes.add("PUT", "/token", right="admin", statuses=[201], errors=[e.ConflictError])
+async def add_token(request: Request, query: OfToken, body: Grant) -> NewSecret:
+    """Add an access token, and return its secret once. If the answer is lost, rotate the token."""
+    name, secret, rate = (
+        model.check_token_name(query.name),
+        model.new_secret(),
+        body.calls_per_second,
+    )
+    grant = model.check_grant(body.stores, body.may, rate)
+    await request.handle.administer(a.AddToken(name, model.digest_of(secret), *grant, rate))
+    return NewSecret(name, str(secret))
+
+
+def _other_token(request: Request, name: str) -> str:
+    """Refuse the request's own token, because its end could cut off the answer."""
+    request.handle.require(SYSTEM, "admin")
+    if model.check_token_name(name) == request.handle.identity.name:
+        raise e.ConflictError(
+            "A token cannot rotate or remove itself, so nothing was changed. Use another token, or "
+            "the command `pyesdb access`."
+        )
+    return name
+
+
+@routes.add("POST", "/token/rotate", right="admin", errors=[e.NotFound, e.ConflictError])
+async def rotate_token(request: Request, query: OfToken) -> NewSecret:
+    """Replace the secret of another token. The old secret stops working at once."""
+    name, secret = _other_token(request, query.name), model.new_secret()
+    await request.handle.administer(a.RotateToken(name, model.digest_of(secret)))
+    return NewSecret(name, str(secret))
+
+
+@routes.add("DELETE", "/token", right="admin", errors=[e.NotFound, e.ConflictError])
+async def delete_token(request: Request, query: OfToken) -> None:
+    """Remove another token. Its connections, event streams and long polls end."""
+    await request.handle.administer(a.RemoveToken(_other_token(request, query.name)))

@@ -1,0 +1,126 @@
+"""The routes that make a store of another one: copies, the trash, and backups."""
+
+from typing import Annotated
+
+import msgspec
+from starlette.responses import Response
+
+from pyesdb.model import errors as e
+from pyesdb.model.encoding import OCTETS
+from pyesdb.model.names import check_store_id
+from pyesdb.server.http import paging
+from pyesdb.server.http.events import Time
+from pyesdb.server.http.fields import Number, Parameters, StoreId, Strict, doc
+from pyesdb.server.http.problems import with_status
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routes.stores import Store, described
+from pyesdb.server.http.routing import STORE, Routes
+from pyesdb.server.http.selectors import Select, selector_of
+from pyesdb.server.web import backups
+
+routes = Routes("Stores")
+
+
+class Copy(Strict):
+    """The new store, and the events that it gets. By default, it gets all."""
+
+    to: Annotated[StoreId, doc("The id of the new store.")]
+    select: Select = ()
+    as_of: Annotated[
+        Number | Time | None, doc("Copy the events that were stored up to this position or time.")
+    ] = None
+
+
+@routes.add(
+    "POST",
+    f"{STORE}/copy",
+    right="manage",
+    statuses=[201],
+    errors=[e.InvalidSelector, e.StoreAlreadyExists],
+)
+async def copy_store(request: Request, body: Copy) -> Store:
+    """Copy a store, or a part of it, into a new store.
+
+    This needs `manage` on the new store, and only `read` on the source.
+    """
+    selector = selector_of(body.select) if body.select else None
+    await request.handle.db.copy_store(request.store_id, body.to, select=selector, as_of=body.as_of)
+    return await described(request, body.to)
+
+
+class RemovedStore(msgspec.Struct):
+    """A store in the trash."""
+
+    store: str
+    incarnation: int
+    removed: Time
+    expires: Annotated[Time, doc("When it is erased.")]
+    bytes: Annotated[int, doc("The size of its files.")]
+
+
+class Trash(msgspec.Struct):
+    """A page of removed stores, by id. Several stores may have had the same id."""
+
+    stores: list[RemovedStore]
+    next: paging.Next
+
+
+@routes.add("GET", "/trash", right="any")
+async def list_trash(request: Request, query: paging.Listing) -> Trash:
+    """List the removed stores that can be recovered."""
+    found = await request.handle.db.trash()
+    stores = [RemovedStore(*msgspec.structs.astuple(each)) for each in found]
+    by_key = {f"{each.store} {each.incarnation:020}": each for each in stores}
+    return Trash(*paging.Pages("trash").cut(by_key, query))
+
+
+class RecoveryQuery(Parameters):
+    """The query of a recovery."""
+
+    as_: Annotated[StoreId | None, doc("Recover the store under this id.")] = msgspec.field(
+        default=None, name="as"
+    )
+
+
+@routes.add("POST", "/trash/{store}/recover", right="manage", errors=[e.StoreAlreadyExists])
+async def recover_store(request: Request, query: RecoveryQuery) -> Store:
+    """Recover the store that was removed last under this id.
+
+    With `as`, this needs `manage` on both ids.
+    """
+    store = await request.handle.db.recover_store(request.store_id, as_=query.as_)
+    return await described(request, store.id)
+
+
+@routes.add(
+    "GET",
+    f"{STORE}/backup",
+    right="manage",
+    answers={OCTETS: bytes},
+    answer_headers={"Repr-Digest": "The SHA-256 of the file (RFC 9530)."},
+    errors=[e.LimitExceeded, e.DiskFull],
+)
+async def download_backup(request: Request) -> Response:
+    """Download a backup of a store, as `pyesdb backup` writes it."""
+    return await backups.download(request.scope, request.handle, request.store_id)
+
+
+@routes.add(
+    "PUT",
+    f"{STORE}/backup",
+    right="manage",
+    takes={OCTETS: bytes},
+    statuses=[201],
+    errors=[e.InvalidConfig, e.StoreAlreadyExists, (e.Corrupt, 422), (e.NewerFormat, 422)],
+)
+async def restore_backup(request: Request) -> Store:
+    """Create a store from a backup, which may be that of a store with another id.
+
+    The setting `max_transfer_bytes` limits the size of the file.
+    """
+    store_id = check_store_id(request.store_id)
+    try:
+        await backups.upload(request.scope, request.handle, store_id)
+    except (e.Corrupt, e.NewerFormat) as error:
+        raise with_status(error, 422) from None
+    return await described(request, store_id)

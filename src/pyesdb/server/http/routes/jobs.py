@@ -1,0 +1,166 @@
+"""The routes that run long jobs on a store, and can report their progress."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import suppress
+from typing import Annotated, Any, Generic, TypeVar
+
+import msgspec
+from starlette.responses import Response
+
+from pyesdb.api.backend import OnProgress
+from pyesdb.server.http.fields import EVENT_STREAM, Parameters, doc
+from pyesdb.server.http.problems import Problem, problem_of
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routes.following import PROGRESS_S
+from pyesdb.server.http.routing import STORE, Routes
+from pyesdb.server.web.exchange import exchange_of
+from pyesdb.server.web.streamed import Streamed
+
+T = TypeVar("T")
+routes = Routes("Stores")
+_PAUSE_S = 0.25
+"""The shortest time between two `progress` messages."""
+
+
+class JobProgress(msgspec.Struct):
+    """The data of a job's message `progress`."""
+
+    done: int
+    total: int
+
+
+class _Job(Generic[T]):
+    """A job that runs until it is done, or until its request ends."""
+
+    def __init__(self, request: Request, run: Callable[[OnProgress], Awaitable[T]]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._progress = JobProgress(0, 0)
+        self._has_news = asyncio.Event()
+        self._task = asyncio.ensure_future(run(self._on_progress))
+        self._task.add_done_callback(self._on_done)
+        exchange_of(request.scope).at_end.append(self._task.cancel)
+
+    def _on_progress(self, done: int, total: int) -> None:
+        """On any thread."""
+        self._progress = JobProgress(done, total)
+        self._loop.call_soon_threadsafe(self._has_news.set)
+
+    def _on_done(self, task: asyncio.Future[T]) -> None:
+        self._has_news.set()
+        if not task.cancelled():
+            task.exception()  # asyncio would log it if the client has disconnected
+
+    async def response(self) -> Response:
+        """Wait for the first news, so that an error at the start gets its status."""
+        await self._news()
+        if self._task.done():
+            self._task.result()
+        return Streamed(self._messages(), EVENT_STREAM)
+
+    async def _news(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PROGRESS_S):
+                await self._has_news.wait()
+        self._has_news.clear()
+
+    async def _messages(self) -> AsyncGenerator[bytes]:
+        yield _message(b"progress", self._progress)
+        while not self._task.done():
+            await asyncio.wait([self._task], timeout=_PAUSE_S)
+            await self._news()
+            yield _message(b"progress", self._progress)
+        try:
+            last = _message(b"result", self._task.result())
+        except Exception as error:  # noqa: BLE001  (the status was sent, so a message has the error)
+            last = _message(b"problem", problem_of(error))
+        yield last
+
+
+def _message(name: bytes, data: Any) -> bytes:
+    return b"event: %b\ndata: %b\n\n" % (name, msgspec.json.encode(data))
+
+
+async def _answer(
+    request: Request, run: Callable[[OnProgress | None], Awaitable[T]]
+) -> T | Response:
+    if request.accepts(EVENT_STREAM):
+        return await _Job(request, run).response()
+    return await run(None)
+
+
+class Damage(msgspec.Struct):
+    """A problem in the file of a store."""
+
+    where: str
+    what: str
+    advice: str
+
+
+class Verified(msgspec.Struct):
+    """What a verification has checked and found."""
+
+    ok: Annotated[bool, doc("True if there are no problems.")]
+    events: int
+    streams: int
+    entries: int
+    problems: list[Damage]
+
+
+@routes.add(
+    "POST",
+    f"{STORE}/verify",
+    right="read",
+    writes=False,
+    answers={EVENT_STREAM: (JobProgress, Verified, Problem)},
+)
+async def verify_store(request: Request) -> Verified | Response:
+    """Check that the file of a store holds what was written.
+
+    With `Accept: text/event-stream`, the answer has messages `progress`, at least every 15 seconds,
+    and then `result` or `problem`. Closing the connection stops the job. In a cluster, one copy is
+    checked.
+    """
+
+    async def run(on_progress: OnProgress | None) -> Verified:
+        found = await request.store.verify(on_progress=on_progress)
+        return msgspec.convert(found, Verified, from_attributes=True)
+
+    return await _answer(request, run)
+
+
+class ScavengeQuery(Parameters):
+    """The query of a scavenge."""
+
+    rewrite: Annotated[
+        bool | None, doc("Whether to rewrite the file at the end. By default, only a small file.")
+    ] = None
+
+
+class Scavenged(msgspec.Struct):
+    """The result of a scavenge."""
+
+    events: Annotated[int, doc("How many events were removed.")]
+    bytes: Annotated[int, doc("By how much the files shrank.")]
+    held_by: Annotated[list[str], doc("The subscriptions that still need hidden events.")]
+    erased: Annotated[bool, doc("True if the files have no trace of hidden events.")]
+    kept_by_cluster: Annotated[bool, doc("True if only the cluster's logs still have traces.")]
+
+
+@routes.add(
+    "POST",
+    f"{STORE}/scavenge",
+    right="manage",
+    answers={EVENT_STREAM: (JobProgress, Scavenged, Problem)},
+)
+async def scavenge_store(request: Request, query: ScavengeQuery) -> Scavenged | Response:
+    """Remove deleted, truncated and expired events from the disk.
+
+    It reports its progress like a verification.
+    """
+
+    async def run(on_progress: OnProgress | None) -> Scavenged:
+        found = await request.store.scavenge(on_progress=on_progress, rewrite=query.rewrite)
+        return msgspec.convert(found, Scavenged, from_attributes=True)
+
+    return await _answer(request, run)

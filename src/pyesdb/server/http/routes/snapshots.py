@@ -1,0 +1,150 @@
+"""The routes of snapshots."""
+
+from typing import Annotated, Any, cast
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from pyesdb.model import browsing as b
+from pyesdb.model import errors as e
+from pyesdb.model import results
+from pyesdb.server.http import paging
+from pyesdb.server.http.events import Time, data_fields, raw_object
+from pyesdb.server.http.fields import (
+    JsonObject,
+    JsonValue,
+    Label,
+    Number,
+    OfStream,
+    Reading,
+    StreamName,
+    Strict,
+    absent,
+    doc,
+)
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routing import STORE, Failure, Routes
+
+routes = Routes("Snapshots")
+_PATH = f"{STORE}/snapshot"
+_MISSING: list[Failure] = [e.InvalidStreamName, e.SnapshotNotFound]
+_Source = Annotated[Label, doc("What computed the state, for example the type of an aggregate.")]
+
+
+class SnapshotsQuery(paging.StoreListing):
+    """The query for a list of snapshots."""
+
+    source: Annotated[Label | None, doc("Only the snapshots of this source.")] = None
+    stream: Annotated[StreamName | None, doc("Only the snapshots of this stream.")] = None
+
+
+class SnapshotSummary(msgspec.Struct):
+    """A snapshot without its data and metadata."""
+
+    stream: str
+    source: str
+    version: int
+    created: Time
+    data_size: int
+    metadata_size: int
+
+
+class SnapshotList(msgspec.Struct):
+    """A page of snapshots, by stream, source and version."""
+
+    snapshots: list[SnapshotSummary]
+    next: paging.Next
+
+
+@routes.add("GET", f"{STORE}/snapshots", right="read", errors=[e.InvalidStreamName])
+async def list_snapshots(request: Request, query: SnapshotsQuery) -> SnapshotList:
+    """List the snapshots of a store, without their data."""
+    pages = paging.Pages("snapshots", request.store_id, query.source, query.stream)
+    after = pages.after(query.page, b.SnapshotKey)
+    found = await request.ask(b.SnapshotRows(query.source, query.stream, after, query.limit))
+    rows = msgspec.convert(found.snapshots, list[SnapshotSummary], from_attributes=True)
+    return SnapshotList(rows, pages.next(found.next))
+
+
+class Snapshot(msgspec.Struct):
+    """The state of a stream at a version. It has `data` if that is JSON, else `data_base64`."""
+
+    source: str
+    stream: str
+    version: int
+    created: Time
+    metadata: JsonObject
+    data: Any = UNSET
+    data_base64: bytes | UnsetType = UNSET
+
+
+def _snapshot_of(found: results.Snapshot) -> Snapshot:
+    metadata = raw_object(results.stored_metadata(found))
+    key = found.source, found.stream, found.version
+    return Snapshot(*key, found.created, metadata, **data_fields(found.data))
+
+
+class SnapshotQuery(Reading, kw_only=True):
+    """The query for one snapshot."""
+
+    source: _Source
+    stream: Annotated[StreamName, doc("The name of the stream.")]
+    version: Annotated[Number | None, doc("By default, the newest snapshot.")] = None
+
+
+@routes.add("GET", _PATH, right="read", errors=_MISSING)
+async def get_snapshot(request: Request, query: SnapshotQuery) -> Snapshot:
+    """Return a snapshot with its data."""
+    return _snapshot_of(
+        await request.store.read_snapshot(query.source, query.stream, query.version)
+    )
+
+
+class RecordingQuery(OfStream, kw_only=True):
+    """The query that records a snapshot."""
+
+    source: _Source
+    version: Annotated[Number, doc("The version of the last event that the state includes.")]
+
+
+class NewSnapshot(Strict):
+    """The state: either `data`, or `data_base64`."""
+
+    data: Annotated[JsonValue, doc("Any JSON. It is stored as written.")] = absent()
+    data_base64: Annotated[bytes | None, doc("Data that is not JSON.")] = None
+    metadata: Annotated[JsonObject, doc("It is stored as written.")] = absent()
+
+
+@routes.add(
+    "PUT",
+    _PATH,
+    right="read and write",
+    errors=[
+        e.InvalidStreamName,
+        e.InvalidEvent,
+        e.StreamNotFound,
+        e.StreamDeleted,
+        e.StreamTombstoned,
+        e.SnapshotConflict,
+    ],
+)
+async def record_snapshot(request: Request, query: RecordingQuery, body: NewSnapshot) -> Snapshot:
+    """Record the state of a stream at a version. An identical repetition changes nothing."""
+    if bool(body.data) == (body.data_base64 is not None):
+        raise e.InvalidEvent("A snapshot has either `data` or `data_base64`.")
+    key = query.source, query.stream, query.version
+    data, metadata = body.data or body.data_base64, cast(Any, body.metadata or None)
+    return _snapshot_of(await request.store.record_snapshot(*key, data, metadata))
+
+
+class SnapshotDeletion(OfStream, kw_only=True):
+    """The query that deletes snapshots."""
+
+    source: _Source
+    version: Annotated[Number | None, doc("By default, all versions.")] = None
+
+
+@routes.add("DELETE", _PATH, right="read and write", errors=_MISSING)
+async def delete_snapshot(request: Request, query: SnapshotDeletion) -> None:
+    """Delete one snapshot of a source and a stream, or all of them."""
+    await request.store.delete_snapshot(query.source, query.stream, query.version)

@@ -1,0 +1,286 @@
+"""The routes that manage persistent subscriptions and their parked events."""
+
+from collections.abc import Awaitable, Callable
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+
+from pyesdb.api import requests
+from pyesdb.model import browsing as b
+from pyesdb.model import errors as e
+from pyesdb.model import limits
+from pyesdb.model import queries as q
+from pyesdb.model.subscriptions import SubscriptionInfo
+from pyesdb.server.http import paging
+from pyesdb.server.http.events import Event, Time, event_of
+from pyesdb.server.http.fields import (
+    Keyed,
+    Label,
+    Number,
+    Parameters,
+    Position,
+    Reading,
+    Strict,
+    doc,
+    given,
+)
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routing import STORE, Failure, Routes
+from pyesdb.server.http.selectors import Alternative, Select, alternatives_of, selector_of
+
+routes = Routes("Subscriptions")
+PATH = f"{STORE}/subscription"
+_MISSING: list[Failure] = [e.SubscriptionNotFound]
+_Name = Annotated[Label, doc("The name of the subscription.")]
+_After = Annotated[
+    Number | Literal["end"], doc("Deliver the events after this position. `end`: only new events.")
+]
+_Retries = Annotated[
+    int,
+    Meta(ge=0, le=limits.SUBSCRIPTION_RETRIES_MAX),
+    doc("Deliveries after the first one, before an event is parked. By default 10."),
+]
+_AckTimeout = Annotated[
+    float,
+    Meta(ge=limits.ACK_TIMEOUT_MIN_US / 1e6, le=limits.ACK_TIMEOUT_MAX_US / 1e6),
+    doc("The seconds that a lease lasts. By default 30."),
+]
+_Window = Annotated[
+    int,
+    Meta(ge=1, le=limits.SUBSCRIPTION_WINDOW_MAX),
+    doc("Events in flight, over all consumers. By default 512."),
+]
+_Order = Annotated[
+    Literal["stream", "none"], doc("`stream` (the default): a stream's events wait for each other.")
+]
+_OnPoison = Annotated[
+    Literal["park_stream", "park_event"],
+    doc("`park_stream` (the default of the order `stream`): a parked event blocks its stream."),
+]
+
+
+class OfSubscription(Parameters, kw_only=True):
+    """The query of a change to one subscription."""
+
+    name: _Name
+
+
+class SubscriptionQuery(Reading, kw_only=True):
+    """The query of a read of one subscription."""
+
+    name: _Name
+
+
+class SubscriptionSettings(msgspec.Struct):
+    """The effective settings of a subscription."""
+
+    max_retries: _Retries
+    ack_timeout: _AckTimeout
+    window: _Window
+    order: _Order
+    on_poison: _OnPoison
+
+
+class Subscription(msgspec.Struct):
+    """A persistent subscription."""
+
+    name: str
+    select: list[Alternative]
+    settings: SubscriptionSettings
+    position: Annotated[int, doc("The selected events up to here were delivered or are queued.")]
+    lag: Annotated[int, doc("The positions after `position`, plus the queued events.")]
+    in_flight: Annotated[int, doc("The events that are claimed and not settled.")]
+    parked: int
+    deferred: int
+    consumers: Annotated[int, doc("How many consumers and leases hold events.")]
+    oldest_unacked: Annotated[Time | None, doc("When the oldest event in flight was claimed.")]
+
+
+def _subscription_of(info: SubscriptionInfo) -> Subscription:
+    return Subscription(
+        info.name,
+        alternatives_of(info.select),
+        msgspec.convert(info.settings, SubscriptionSettings),
+        info.position,
+        info.lag,
+        info.in_flight,
+        info.parked,
+        info.deferred,
+        info.consumers,
+        info.oldest_unacked,
+    )
+
+
+class SubscriptionList(msgspec.Struct):
+    """A page of subscriptions, by name."""
+
+    subscriptions: list[Subscription]
+    next: paging.Next
+
+
+@routes.add("GET", f"{STORE}/subscriptions", right="read")
+async def list_subscriptions(request: Request, query: paging.StoreListing) -> SubscriptionList:
+    """List the persistent subscriptions of a store."""
+    pages = paging.Pages("subscriptions", request.store_id)
+    after = pages.after(query.page, str) or ""
+    found = await request.ask(b.SubscriptionStates(None, after, query.limit))
+    items = [_subscription_of(each.info) for each in found.subscriptions]
+    return SubscriptionList(items, pages.next(found.next))
+
+
+@routes.add("GET", PATH, right="read", errors=_MISSING)
+async def get_subscription(request: Request, query: SubscriptionQuery) -> Subscription:
+    """Return the settings and the progress of a subscription."""
+    return _subscription_of(await request.store.subscription_info(query.name))
+
+
+class SubscriptionChanges(Strict, kw_only=True):
+    """Settings of a subscription. An omitted setting stays unchanged."""
+
+    max_retries: _Retries | UnsetType = UNSET
+    ack_timeout: _AckTimeout | UnsetType = UNSET
+    window: _Window | UnsetType = UNSET
+    order: _Order | UnsetType = UNSET
+    on_poison: _OnPoison | UnsetType = UNSET
+
+
+class NewSubscription(SubscriptionChanges, kw_only=True):
+    """A new subscription. By default, it delivers all events from the beginning."""
+
+    select: Select = ()
+    after: _After = 0
+
+
+@routes.add(
+    "PUT",
+    PATH,
+    right="read and write",
+    statuses=[201, 200],
+    errors=[e.InvalidSelector, e.InvalidConfig, e.SubscriptionAlreadyExists],
+)
+async def create_subscription(
+    request: Request, query: OfSubscription, body: NewSubscription | None
+) -> Subscription:
+    """Create a persistent subscription.
+
+    The status is 200 if it already exists with this selector and these settings. It then keeps its
+    position.
+    """
+    fields = given(body or NewSubscription())
+    selector = selector_of(fields.pop("select"))
+    try:
+        await request.store.subscription_info(query.name)
+        request.status = 200
+    except e.SubscriptionNotFound:
+        request.status = 201
+    return _subscription_of(await request.store.save_subscription(query.name, selector, **fields))
+
+
+@routes.add("PATCH", PATH, right="read and write", errors=[*_MISSING, e.InvalidConfig])
+async def update_subscription(
+    request: Request, query: OfSubscription, body: SubscriptionChanges
+) -> Subscription:
+    """Change the settings of a subscription. They also apply to the events in flight."""
+    return _subscription_of(await request.store.update_subscription(query.name, **given(body)))
+
+
+@routes.add("DELETE", PATH, right="read and write", errors=_MISSING)
+async def delete_subscription(request: Request, query: OfSubscription) -> None:
+    """Remove a subscription. Its events stay in the store."""
+    await request.store.remove_subscription(query.name)
+
+
+class Reset(Strict):
+    """Where a subscription starts again."""
+
+    after: _After
+
+
+@routes.add("POST", f"{PATH}/reset", right="read and write", errors=[*_MISSING, e.CommandMismatch])
+async def reset_subscription(
+    request: Request, query: OfSubscription, headers: Keyed, body: Reset
+) -> Subscription:
+    """Restart a subscription after a position.
+
+    It forgets its parked and deferred events, and all leases become ineffective.
+    """
+    await request.submit(requests.reset_subscription(query.name, body.after))
+    return _subscription_of(await request.store.subscription_info(query.name))
+
+
+class ParkedQuery(paging.StoreListing, kw_only=True):
+    """The query for parked events."""
+
+    name: _Name
+
+
+class ParkedEvent(Event, kw_only=True):
+    """An event that a subscription has parked."""
+
+    attempts: int
+    reason: str
+    parked: Time
+
+
+class ParkedList(msgspec.Struct):
+    """A page of parked events, by position."""
+
+    events: list[ParkedEvent]
+    next: paging.Next
+
+
+@routes.add("GET", f"{PATH}/parked", right="read", errors=_MISSING)
+async def list_parked(request: Request, query: ParkedQuery) -> ParkedList:
+    """List the parked events of a subscription, with their reasons."""
+    pages = paging.Pages("parked", request.store_id, query.name)
+    wanted = requests.check_parked(query.name, pages.after(query.page, int) or 0, None)[:2]
+    found = await request.ask(q.ParkedEvents(*wanted, query.limit))
+    events: list[ParkedEvent] = []
+    room = paging.PAGE_BYTES_MAX
+    async for each in request.in_steps(found):
+        fields = msgspec.structs.astuple(event_of(each.event))
+        event = ParkedEvent(*fields, attempts=each.attempts, reason=each.reason, parked=each.parked)
+        room -= len(msgspec.json.encode(event)) + 1
+        if room < 0 and events:
+            break
+        events.append(event)
+    # The server also cuts its answer by size, so a short answer is not always the last one.
+    last = events[-1].position if events else None
+    if last is not None:
+        rest = await request.ask(b.ParkedPositions(query.name, None, last, 1))
+        last = last if rest.positions or rest.next is not None else None
+    return ParkedList(events, pages.next(last))
+
+
+class ParkedChoice(Strict):
+    """Parked events: either `positions`, or `all`."""
+
+    positions: Annotated[tuple[Position, ...], Meta(max_length=10_000)] | None = None
+    all: bool = False
+
+
+class Unparked(msgspec.Struct):
+    """The result of a replay or a discard."""
+
+    count: Annotated[int, doc("How many of the events were parked.")]
+
+
+async def _unpark(
+    unpark: Callable[[str, tuple[int, ...] | None], Awaitable[int]], name: str, choice: ParkedChoice
+) -> Unparked:
+    if choice.all == (choice.positions is not None):
+        raise e.RequestError('Send either `positions` or `"all": true`. Nothing was changed.')
+    return Unparked(await unpark(name, choice.positions))
+
+
+@routes.add("POST", f"{PATH}/replay", right="read and write", errors=_MISSING)
+async def replay_parked(request: Request, query: OfSubscription, body: ParkedChoice) -> Unparked:
+    """Deliver parked events again, from the first attempt."""
+    return await _unpark(request.store.replay_parked, query.name, body)
+
+
+@routes.add("POST", f"{PATH}/discard", right="read and write", errors=_MISSING)
+async def discard_parked(request: Request, query: OfSubscription, body: ParkedChoice) -> Unparked:
+    """Give up parked events, so that their streams continue. They stay in the store."""
+    return await _unpark(request.store.discard_parked, query.name, body)

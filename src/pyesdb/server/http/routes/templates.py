@@ -1,0 +1,61 @@
+"""The routes of templates: settings that several stores share."""
+
+from typing import TYPE_CHECKING, Annotated, Any
+
+import msgspec
+
+from pyesdb.model.errors import InvalidConfig, NotFound
+from pyesdb.server.http import paging
+from pyesdb.server.http.fields import Parameters, StoreId, doc, given
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routes.stores import settings_struct
+from pyesdb.server.http.routing import Routes
+
+routes = Routes("Administration")
+
+if TYPE_CHECKING:
+    TemplateSettings = msgspec.Struct
+else:
+    TemplateSettings = settings_struct(
+        "TemplateSettings", "The settings of a template. Durations are in seconds."
+    )
+
+
+class Template(msgspec.Struct):
+    """Settings that several stores share."""
+
+    name: str
+    settings: TemplateSettings
+
+
+class TemplateList(msgspec.Struct):
+    """A page of templates, by name."""
+
+    templates: list[Template]
+    next: paging.Next
+
+
+@routes.add("GET", "/templates", right="any")
+async def list_templates(request: Request, query: paging.Listing) -> TemplateList:
+    """List the templates."""
+    found: dict[str, Any] = await request.handle.db.templates()
+    by_name = {name: Template(name, TemplateSettings(**each)) for name, each in found.items()}
+    return TemplateList(*paging.Pages("templates").cut(by_name, query))
+
+
+class OfTemplate(Parameters, kw_only=True):
+    """The query of a route for one template."""
+
+    name: Annotated[StoreId, doc("The name of the template.")]
+
+
+@routes.add("PUT", "/template", right="admin", errors=[InvalidConfig])
+async def save_template(request: Request, query: OfTemplate, body: TemplateSettings) -> None:
+    """Create or replace a template. This changes all stores that use it."""
+    await request.handle.db.save_template(query.name, **given(body))
+
+
+@routes.add("DELETE", "/template", right="admin", errors=[InvalidConfig, NotFound])
+async def delete_template(request: Request, query: OfTemplate) -> None:
+    """Remove a template. The stores that use it keep its settings."""
+    await request.handle.db.remove_template(query.name)

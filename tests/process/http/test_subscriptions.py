@@ -1,0 +1,290 @@
+"""Persistent subscriptions through the HTTP API."""
+
+from __future__ import annotations
+
+import random
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import httpx
+import pytest
+
+from pyesdb import NewEvent, operations
+from pyesdb.api.aio import batch
+from tests.support.server.api import Api, Shop, api, ok, positions, problem, shop
+from tests.support.server.http import http_client
+from tests.support.waiting import until
+
+__all__ = ["api", "shop"]
+
+
+class Mailer:
+    """A subscription, and one event in each of the given streams."""
+
+    def __init__(self, shop: Shop, streams: str = "", name: str = "a/b #1?", **body: Any) -> None:
+        self.shop, self.name = shop, name
+        assert self.send("PUT", "", {"ack_timeout": 600, **body}).status_code == 201
+        for stream in streams:
+            shop.store.append(stream, NewEvent("Placed"))
+
+    def send(self, method: str, path: str, body: Any = None) -> httpx.Response:
+        return self.shop.send(method, f"/subscription{path}", body, name=self.name)
+
+    def claim(self, **body: Any) -> Any:
+        return ok(self.send("POST", "/claim", body))
+
+    def settle(self, claimed: Any, **body: Any) -> int:
+        return ok(self.send("POST", "/settle", {"lease": claimed["lease"], **body}))["settled"]
+
+    def nack(self, claimed: Any, position: int, **fields: Any) -> int:
+        return self.settle(claimed, nack=[{"position": position, **fields}])
+
+    def figures(self, *names: str) -> list[Any]:
+        found = ok(self.send("GET", ""))
+        return [found[name] for name in names]
+
+
+def attempts(claimed: Any) -> list[tuple[int, int, str]]:
+    return [(each["position"], each["attempt"], each["last_reason"]) for each in claimed["events"]]
+
+
+def test_a_subscription_is_created_listed_changed_and_removed(shop: Shop) -> None:
+    body = {"select": [{"types": ["Placed"]}], "after": "end", "max_retries": 2}
+    shop.append("s", "Placed")
+    mailer = Mailer(shop, **body)
+    again = mailer.send("PUT", "", {"ack_timeout": 600, **body})
+    assert (again.status_code, again.json()["select"]) == (200, body["select"])
+    other = problem(mailer.send("PUT", "", {}), 409, "subscription_already_exists")
+    assert "()" not in other["detail"]
+    assert ok(mailer.send("PATCH", "", {"order": "none"}))["settings"] == {
+        "max_retries": 2,
+        "ack_timeout": 600,
+        "window": 512,
+        "order": "none",
+        "on_poison": "park_event",
+    }
+    problem(mailer.send("PATCH", "", {"on_poison": "park_stream"}), 400, "invalid_config")
+    shop.append("s", "Paid", "Placed")
+    assert positions(mailer.claim()) == [3]
+    assert shop.send("PUT", "/subscription", name="b").status_code == 201
+    pages = shop.pages("/subscriptions", limit=1)
+    assert [each["name"] for page in pages for each in page["subscriptions"]] == [mailer.name, "b"]
+    assert mailer.send("DELETE", "").status_code == 204
+    for method, path in ("GET", ""), ("DELETE", ""), ("POST", "/claim"), ("GET", "/parked"):
+        assert (
+            "()" not in problem(mailer.send(method, path), 404, "subscription_not_found")["detail"]
+        )
+
+
+def test_claimed_events_stay_in_flight_until_they_are_settled(shop: Shop) -> None:
+    mailer = Mailer(shop)
+    assert mailer.claim() == {"events": [], "lease": None, "expires": None}
+    body = '{"events": [{"type": "E", "data": 1.10}, {"type": "E"}]}'
+    ok(shop.send("POST", "/stream/events", body, stream="a"))
+    shop.append("b", "E")
+    response = mailer.send("POST", "/claim", {"limit": 1})
+    first = ok(response)
+    assert '"data":1.10' in response.text
+    left = datetime.fromisoformat(first["expires"]) - datetime.now(UTC)
+    assert timedelta(seconds=500) < left <= timedelta(seconds=601)
+    second = mailer.claim()
+    assert positions(second) == [3], "event 2 waits for event 1"
+    assert mailer.figures("in_flight", "consumers") == [2, 2]
+    third = mailer.claim(settle={"lease": first["lease"], "ack": [1]})
+    assert (attempts(third), third["settled"]) == ([(2, 1, "")], 1)
+    assert [mailer.settle(second, ack=[3]), mailer.settle(second, ack=[3])] == [1, 0]
+    assert mailer.settle(third, ack=[2]) == 1
+    assert mailer.figures("in_flight", "lag", "position") == [0, 0, 3]
+
+
+def test_a_long_poll_ends_with_an_append_a_settlement_or_a_removal(api: Api, shop: Shop) -> None:
+    mailer = Mailer(shop)
+    token = operations.add_token(api.db, shop.id, stores=[shop.id], may=["read", "write"])
+
+    def calls() -> int:
+        clients = ok(api.client.get("/clients"))["clients"]
+        return sum(client["calls"] for client in clients if client["name"] == shop.id)
+
+    with ThreadPoolExecutor() as pool, http_client(api.port, token) as client:
+
+        def waiting() -> Any:
+            before, path = calls(), f"{shop.path}/subscription/claim"
+            body = {"wait": 55, "limit": 1}
+            future = pool.submit(client.post, path, params={"name": mailer.name}, json=body)
+            until(lambda: calls() >= before + 2)
+            return future
+
+        future = waiting()
+        shop.append("s", "E", "E")
+        first = ok(future.result())
+        future = waiting()
+        mailer.settle(first, ack=[1])
+        assert positions(first, ok(future.result())) == [1, 2]
+        future = waiting()
+        operations.remove_token(api.db, shop.id)
+        problem(future.result(), 401, "unauthenticated")
+    assert mailer.claim(wait=0.01)["events"] == []
+
+
+def test_retries_end_in_parking_and_parked_events_are_replayed_or_discarded(shop: Shop) -> None:
+    mailer = Mailer(shop, "aab", max_retries=1)
+    first = mailer.claim()
+    nacks = [{"position": 1, "reason": "down"}, {"position": 3, "action": "park", "reason": "<b>"}]
+    assert mailer.settle(first, nack=nacks) == 2
+    second = mailer.claim()
+    assert attempts(second) == [(1, 2, "down"), (2, 1, "")]
+    mailer.nack(second, 1, reason="x" * 5000)
+    assert mailer.claim()["events"] == []
+    pages = shop.pages("/subscription/parked", name=mailer.name, limit=1)
+    assert [[(e["position"], e["attempts"], e["reason"]) for e in p["events"]] for p in pages] == [
+        [(1, 2, "x" * 2000)],
+        [(3, 1, "<b>")],
+    ]
+    for choice in {}, {"all": False}, {"all": True, "positions": [1]}:
+        problem(mailer.send("POST", "/discard", choice), 400)
+    assert ok(mailer.send("POST", "/discard", {"positions": []})) == {"count": 0}
+    assert ok(mailer.send("POST", "/discard", {"positions": [1, 2]})) == {"count": 1}
+    assert ok(mailer.send("POST", "/replay", {"all": True})) == {"count": 1}
+    assert [each[:2] for each in attempts(mailer.claim())] == [(2, 1), (3, 1)]
+
+
+def test_delays_deferrals_returns_and_skips(shop: Shop) -> None:
+    mailer = Mailer(shop, "aabbcdef")
+    nacks = [
+        {"position": 1, "delay": 3600},
+        {"position": 3, "action": "defer", "until": "2999-01-01T00:00:00Z"},
+        {"position": 4, "action": "return"},
+        {"position": 5, "action": "skip"},
+        {"position": 6, "action": "defer", "until": "1960-01-01T00:00:00+02:00"},
+    ]
+    first = mailer.claim()
+    assert mailer.settle(first, nack=nacks) == 5
+    assert attempts(mailer.claim()) == [(4, 1, ""), (6, 1, "")]
+    assert mailer.figures("deferred") == [1]
+    mailer.nack(first, 7, delay=0.05)
+    assert attempts(mailer.claim(wait=50)) == [(7, 2, "")]
+    for bad in (
+        {"action": "defer"},
+        {"until": "2999-01-01T00:00:00Z"},
+        {"action": "park", "delay": 1},
+        {"action": "defer", "until": "2999-01-01T00:00:00"},
+    ):
+        body = {"lease": first["lease"], "nack": [{"position": 8, **bad}]}
+        problem(mailer.send("POST", "/settle", body), 400)
+
+
+def test_an_expired_lease_cannot_disturb_a_later_delivery(shop: Shop) -> None:
+    mailer = Mailer(shop, "aa", max_retries=0)
+    old = mailer.claim(limit=1)
+    ok(mailer.send("PATCH", "", {"ack_timeout": 0.1}))
+    until(lambda: not mailer.claim()["events"] and mailer.figures("parked") == [1])
+    ok(mailer.send("PATCH", "", {"ack_timeout": 600, "max_retries": 5}))
+    ok(mailer.send("POST", "/replay", {"all": True}))
+    mailer.nack(mailer.claim(limit=1), 1, reason="again")
+    new = mailer.claim(limit=1)
+    assert attempts(new) == [(1, 2, "again")]
+    assert mailer.nack(old, 1, action="park") == 0
+    assert mailer.figures("in_flight", "parked") == [1, 0]
+    assert mailer.settle(old, ack=[1]) == 0
+    assert mailer.claim()["events"] == [], "the stream waits for the new holder"
+    assert mailer.settle(new, ack=[1]) == 1
+    assert positions(mailer.claim()) == [2]
+
+
+def test_leases_that_expire_again_and_again_park_the_event(shop: Shop) -> None:
+    mailer = Mailer(shop, "a", ack_timeout=0.4, max_retries=1)
+    assert attempts(mailer.claim(wait=50)) == [(1, 1, "")]
+    assert attempts(mailer.claim(wait=50)) == [(1, 2, "not acknowledged in time")]
+    until(lambda: not mailer.claim(wait=0.1)["events"] and mailer.figures("parked") == [1])
+
+
+def test_a_lease_settles_only_its_own_events(shop: Shop) -> None:
+    mailer, other = Mailer(shop, "ab"), Mailer(shop, name="other")
+    mailer.nack(mailer.claim(limit=1), 1, action="park")
+    lease = mailer.claim()["lease"]
+    changed = lease[:20] + ("A" if lease[20] != "A" else "B") + lease[21:]
+    for body in (
+        {"lease": lease, "ack": [1, 2]},
+        {"lease": lease, "ack": [2], "nack": [{"position": 2}]},
+        {"lease": changed, "ack": [2]},
+        {"lease": "é", "ack": [2]},
+    ):
+        problem(mailer.send("POST", "/settle", body), 400)
+        problem(mailer.send("POST", "/claim", {"settle": body}), 400)
+    problem(other.send("POST", "/settle", {"lease": lease, "ack": [2]}), 400)
+    assert mailer.figures("parked", "in_flight") == [1, 1]
+
+
+def test_a_lease_ends_with_a_reset_its_subscription_and_its_store(api: Api, shop: Shop) -> None:
+    mailer = Mailer(shop, "a")
+    old = mailer.claim()
+    body = {"lease": old["lease"], "ack": [1]}
+
+    def park() -> None:
+        mailer.nack(mailer.claim(wait=50), 1, action="park")
+
+    ok(mailer.send("POST", "/reset", {"after": 0}))
+    park()
+    assert (mailer.settle(old, ack=[1]), mailer.figures("parked")) == (0, [1])
+    mailer.send("DELETE", "")
+    Mailer(shop)
+    park()
+    problem(mailer.send("POST", "/settle", body), 410, "subscription_removed")
+    assert mailer.figures("parked") == [1]
+    api.db.remove_store(shop.id)
+    shop.store = api.db.create_store(shop.id)
+    Mailer(shop, "a")
+    park()
+    problem(mailer.send("POST", "/settle", body), 410, "history_changed")
+    assert mailer.figures("parked") == [1]
+
+
+def test_a_claim_of_large_events_returns_the_rest_without_an_attempt(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mailer = Mailer(shop, order="none")
+    shop.store.append("s", [NewEvent("E", bytes(100)) for _ in range(40)])
+    whole = mailer.claim(limit=30)
+    mailer.settle(whole, nack=[{"position": position} for position in positions(whole)])
+    monkeypatch.setattr(batch, "BATCH_BYTES", 450)
+    found: list[Any] = []
+    while (claimed := mailer.claim(limit=100))["events"]:
+        assert [len(claimed["events"]), *mailer.figures("in_flight")] == [5, 5]
+        found += [each[:2] for each in attempts(claimed)]
+        mailer.settle(claimed, ack=positions(claimed))
+    assert found == [(position, 2 if position <= 30 else 1) for position in range(1, 41)]
+
+
+def test_a_frozen_store_refuses_a_claim(shop: Shop) -> None:
+    mailer = Mailer(shop, "a")
+    ok(shop.send("POST", "/freeze"))
+    problem(mailer.send("POST", "/claim"), 409, "store_frozen")
+    ok(shop.send("POST", "/thaw"))
+    assert attempts(mailer.claim()) == [(1, 1, "")]
+
+
+def test_competing_consumers_handle_each_event_once_and_in_order(shop: Shop) -> None:
+    streams = "abcde" * 12
+    mailer, handled = Mailer(shop, streams, max_retries=1000), list[tuple[str, int]]()
+
+    def consume(seed: int) -> None:
+        chance, body = random.Random(seed), dict[str, Any]()
+        while len(handled) < len(streams):
+            claimed = mailer.claim(limit=4, wait=0.1, **body)
+            settle, failed = {"lease": claimed["lease"], "ack": [], "nack": []}, set[str]()
+            for event in claimed["events"]:
+                if event["stream"] in failed:
+                    continue
+                if chance.random() < 0.2:
+                    failed.add(event["stream"])
+                    settle["nack"].append({"position": event["position"]})
+                else:
+                    handled.append((event["stream"], event["version"]))
+                    settle["ack"].append(event["position"])
+            body = {"settle": settle} if claimed["events"] else {}
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(consume, range(3)))
+    for stream in set(streams):
+        assert [version for name, version in handled if name == stream] == list(range(12))
