@@ -61,6 +61,7 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
         """False while a send must wait for the client to read."""
         self._traffic: Traffic | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._deadline = 0.0
         self._is_discarding = False
         self._parsed_s = 0.0
         self._turn: asyncio.Task[None] | None = None
@@ -127,7 +128,8 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
 
     def _release(self) -> None:
         self._lost.set()
-        self._stop_timer()
+        if self._timer is not None:
+            self._timer.cancel()
         if self._turn is not None:
             self._turn.cancel()
         if self._traffic is not None:
@@ -152,14 +154,8 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
     def request_began(self, exchange: Exchange) -> None:
         """Stop waiting for a request."""
         self._exchange = exchange
-        self._stop_timer()
         if self._lost.is_set():
             asyncio.get_running_loop().call_soon(exchange.cancel)
-
-    def _stop_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
 
     def request_ended(self, exchange: Exchange) -> None:
         """Limit the time in which the client reads the rest, and sends its next request."""
@@ -172,7 +168,23 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
             self._abort_after(KEEP_ALIVE_S)
 
     def _abort_after(self, delay_s: float) -> None:
-        self._timer = asyncio.get_running_loop().call_later(delay_s, self._wire.abort)
+        """Abort the connection unless a request begins in time. Requests share one timer."""
+        loop = asyncio.get_running_loop()
+        self._deadline = loop.time() + delay_s
+        if self._timer is not None and self._timer.when() > self._deadline:
+            self._timer.cancel()
+            self._timer = None
+        if self._timer is None:
+            self._timer = loop.call_at(self._deadline, self._check_deadline)
+
+    def _check_deadline(self) -> None:
+        self._timer = None
+        if self._exchange is not None:
+            return
+        if (left_s := self._deadline - asyncio.get_running_loop().time()) > 0:
+            self._abort_after(left_s)
+        else:
+            self._wire.abort()
 
     async def linger(self) -> None:
         """Discard what the client still sends, until it closes the connection.

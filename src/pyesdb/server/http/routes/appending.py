@@ -173,7 +173,8 @@ async def append_to_stream(request: Request, query: OfStream, headers: Condition
     request.require([JSON])
     command_id = request.command_id()
 
-    def convert(body: bytes) -> tuple[list[NewEvent], Expected | None, dict[str, Any]]:
+    # The annotation is quoted, because each request would evaluate it.
+    def convert(body: bytes) -> "tuple[list[NewEvent], Expected | None, dict[str, Any]]":
         found = decode_body(StreamAppend, body)
         return _Converter(command_id, body)(found.events), found.expected, found.guards()
 
