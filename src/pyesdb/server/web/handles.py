@@ -133,7 +133,9 @@ class Handle:
 
         share = self._traffic.share
         share.queries.put(partial(share.step, work))
-        return await asyncio.wrap_future(future)
+        decoded = await asyncio.wrap_future(future)
+        await self.give_way()  # the request's next step encodes a large call on the event loop
+        return decoded
 
     def close(self) -> None:
         """Disconnect from the server."""
