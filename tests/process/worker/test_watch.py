@@ -149,3 +149,17 @@ def test_the_expiry_reports_no_change_until_an_event_expires(holder: str) -> Non
             node_of(db).opened.expire()
             cursor, _, stores = report(db, cursor)
             assert (stores, len(store.read("s").to_list())) == (changed, left)
+
+
+def test_the_expiry_leaves_a_store_closed_that_a_worker_closes_meanwhile(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pyesdb.open(data_dir) as db:
+        db.store().append("s", NewEvent("E"))
+        opened = node_of(db).opened
+        listed = opened.all()
+        db._backend.close_files("default")
+        with monkeypatch.context() as patch:
+            patch.setattr(opened, "all", lambda: listed)
+            opened.expire()
+        assert [runtime.open for runtime in listed] == [False]

@@ -126,9 +126,10 @@ class OpenStores:
             closed = self._closed - self._open
             self._closed.clear()
         for runtime in [*self.all(), *closed]:
+            was_closed = not runtime.open  # a worker may have closed it since the list was made
             try:
                 runtime.expire_if_used()
             except Exception as error:  # noqa: BLE001  (only this store; the next run tries again)
                 logger.warning("the expiry check of store %s failed: %s", runtime.store_id, error)
-            if runtime in closed:
+            if runtime in closed or was_closed:
                 self.close(runtime)
