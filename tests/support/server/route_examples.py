@@ -1,0 +1,129 @@
+"""A request for each route of the HTTP API. In this order, all of them succeed on a new store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import httpx
+
+from pyesdb.server.http.routing import Route
+from pyesdb.server.http.table import ROUTES
+
+BY_NAME = {route.name: route for route in ROUTES}
+
+
+class Tour:
+    """The examples for one store. All names and data contain the store's id."""
+
+    def __init__(self, store_id: str, node: str = "a", **settings: Any) -> None:
+        self.id, self._node, self._settings = store_id, node, settings
+        self._lease, self._backup = "none", b"none"
+
+    def examples(self) -> dict[str, dict[str, Any]]:
+        """The arguments of `httpx.Client.stream` by route; `store` replaces the id in the path."""
+        own = self.id
+        stream, name = {"stream": f"{own}-stream"}, {"name": f"{own}-name"}
+        snapshot = {**stream, "source": own, "version": 0}
+        events = [{"type": f"{own}-type", "data": own}] * 3
+        append = {"events": events, "tracking": {"source": own, "position": 1}}
+        parking = [{"position": 1, "action": "park", "reason": own}]
+        return {
+            "get_about": {},
+            "get_openapi": {},
+            "create_store": {"json": {"description": own, **self._settings}},
+            "get_store": {},
+            "update_store": {"json": {"tags": [own]}},
+            "append_to_stream": {
+                "params": stream,
+                "json": append,
+                "headers": {"Idempotency-Key": own},
+            },
+            "append_to_store": {"json": {"appends": [{"stream": None, "events": events}]}},
+            "get_outcome": {"params": {"key": own}},
+            "get_tracked": {"params": {"source": own}},
+            "read_stream": {"params": stream},
+            "read_store": {},
+            "read_selected": {"json": {"select": []}},
+            "get_event": {},
+            "get_event_data": {},
+            "follow": {},
+            "get_stream": {"params": stream},
+            "update_stream": {"params": stream, "json": {"max_count": 9}},
+            "record_snapshot": {"params": snapshot, "json": {"data": own}},
+            "list_snapshots": {},
+            "get_snapshot": {"params": snapshot},
+            "create_subscription": {"params": name, "json": {"ack_timeout": 600}},
+            "list_subscriptions": {},
+            "get_subscription": {"params": name},
+            "update_subscription": {"params": name, "json": {"window": 9}},
+            "claim_events": {"params": name, "json": {"limit": 1}},
+            "settle_events": {"params": name, "json": {"lease": self._lease, "nack": parking}},
+            "list_parked": {"params": name},
+            "get_stats": {},
+            "list_types": {},
+            "list_streams": {},
+            "run_sql": {"json": {"sql": "SELECT * FROM events"}},
+            "verify_store": {},
+            "download_backup": {},
+            "restore_backup": {"store": f"{own}-restored", "content": self._backup},
+            "copy_store": {"json": {"to": f"{own}-copy"}},
+            "delete_store": {"store": f"{own}-copy"},
+            "list_stores": {"params": {"figures": "true"}},
+            "list_trash": {},
+            "read_audit": {"params": {"limit": 1000}},
+            "list_clients": {},
+            "save_template": {"params": name, "json": {"max_events": 9}},
+            "list_templates": {},
+            "add_token": {"params": name, "json": {"stores": [own], "may": ["read"]}},
+            "list_tokens": {},
+            # From here on, the examples take away what the others have made.
+            "recover_store": {"store": f"{own}-copy"},
+            "replay_parked": {"params": name, "json": {"all": True}},
+            "discard_parked": {"params": name, "json": {"all": True}},
+            "reset_subscription": {"params": name, "json": {"after": 0}},
+            "delete_subscription": {"params": name},
+            "delete_snapshot": {"params": snapshot},
+            "truncate_stream": {"params": stream, "json": {"before_version": 1}},
+            "delete_stream": {"params": stream},
+            "scavenge_store": {},
+            "freeze_store": {},
+            "thaw_store": {},
+            "delete_template": {"params": name},
+            "rotate_token": {"params": name},
+            "delete_token": {"params": name},
+            "get_cluster": {},
+            "drain_node": {"params": {"node": self._node, "drained": "false"}},
+            "upgrade_cluster": {},
+        }
+
+    def routes(self, before: str = "") -> Iterator[Route]:
+        """All routes of the table in the order of the examples, or those before one of them."""
+        assert self.examples().keys() == BY_NAME.keys(), "each route needs an example"
+        for name in self.examples():
+            if name == before:
+                return
+            yield BY_NAME[name]
+
+    def send(self, client: httpx.Client, route: Route) -> httpx.Response:
+        """Send the example of a route. An event stream is read until it has caught up."""
+        arguments = self.examples()[route.name]
+        path = route.path.format(store=arguments.pop("store", self.id), position=1)
+        content = b""
+        with client.stream(route.method, path, **arguments) as streamed:
+            for part in streamed.iter_bytes():
+                content += part
+                if b"event: caught_up" in content:
+                    break
+        response = httpx.Response(streamed.status_code, headers=streamed.headers, content=content)
+        if response.is_success and route.name == "claim_events":
+            self._lease = response.json()["lease"]
+        elif response.is_success and route.name == "download_backup":
+            self._backup = content
+        return response
+
+    def fill(self, client: httpx.Client) -> None:
+        """With an administrator's client: make a store that has something of every kind."""
+        for route in self.routes(before="recover_store"):
+            response = self.send(client, route)
+            assert response.is_success, (route.name, response.text)
