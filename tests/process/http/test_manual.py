@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+from pathlib import Path
 
 from tests.support.docs.commands import HOWTO
 from tests.support.programs import program
@@ -13,10 +14,10 @@ from tests.support.server.api import Api, api
 __all__ = ["api"]
 
 
-def test_the_examples_run(api: Api) -> None:
+def test_the_examples_run(api: Api, tmp_path: Path) -> None:
     text = (HOWTO / "http.md").read_text("utf-8")
     variables = {
-        "PATH": os.path.dirname(program("curl")),
+        "PATH": os.pathsep.join(os.path.dirname(program(name)) for name in ("curl", "jq")),
         "API": f"http://127.0.0.1:{api.port}/api/v1",
         "TOKEN": api.token,
     }
@@ -24,7 +25,12 @@ def test_the_examples_run(api: Api) -> None:
     def run(language: str, *command: str) -> str:
         blocks = re.findall(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
         done = subprocess.run(
-            [*command, "".join(blocks)], env=variables, capture_output=True, text=True, check=False
+            [*command, "".join(blocks)],
+            env=variables,
+            cwd=tmp_path,
+            capture_output=True,
+            text=True,
+            check=False,
         )
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
@@ -33,5 +39,9 @@ def test_the_examples_run(api: Api) -> None:
     assert printed.count('"data":{"total": 19.90}') == 2
     assert '"source":"/warehouse"' in printed
     assert '"data":{"kilograms": 1.50}' in printed
+    assert printed.count("mailed order-1") == 1
+    assert '"attempts":3,"reason":"no total"' in printed
+    assert '{"count":1}' in printed
+    assert 'event: result\ndata: {"ok":true,"events":2,' in printed
     printed = run("js", program("node"), "--input-type=module", "--eval")
     assert re.fullmatch(r"read order-1 OrderPlaced\nfollowed OrderPaid up to c1\.\d+\.3\n", printed)

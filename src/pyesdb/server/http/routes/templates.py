@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 
-from pyesdb.model.errors import InvalidConfig, NotFound
+from pyesdb.model.errors import InvalidConfig
 from pyesdb.server.http import paging
 from pyesdb.server.http.fields import Parameters, StoreId, doc, given
 from pyesdb.server.http.request import Request
@@ -55,7 +55,7 @@ async def save_template(request: Request, query: OfTemplate, body: TemplateSetti
     await request.handle.db.save_template(query.name, **given(body))
 
 
-@routes.add("DELETE", "/template", right="admin", errors=[InvalidConfig, NotFound])
+@routes.add("DELETE", "/template", right="admin", errors=[InvalidConfig])
 async def delete_template(request: Request, query: OfTemplate) -> None:
     """Remove a template. The stores that use it keep its settings."""
     await request.handle.db.remove_template(query.name)
