@@ -1,5 +1,6 @@
 """The pages Access, Server, Cluster and API."""
 
+import re
 import shlex
 from itertools import pairwise
 from pathlib import Path
@@ -129,8 +130,8 @@ def test_the_api_understands_each_curl_line(tmp_path: Path) -> None:
             for route in admin.get("/reference").all(".route"):
                 words = shlex.split(route.one("pre").raw_text.replace("\\\n", ""))
                 options = dict(pairwise(words))
-                if "--data-binary" in options:  # it needs a file
-                    continue
+                if re.search("@FILE|LEASE_|/cluster", route.one("pre").text):
+                    continue  # it needs a file, a lease or a cluster
                 client.put("/stores/orders", json={"durability": "os"})
                 address = next(word for word in words if word.startswith("http://"))
                 headers = {"content-type": "application/json"} if "--json" in options else {}
@@ -138,7 +139,7 @@ def test_the_api_understands_each_curl_line(tmp_path: Path) -> None:
                 with client.stream(method, address, content=body, headers=headers) as response:
                     if response.status_code not in (200, 201, 202, 204, 404, 409):
                         refused.append(f"{words}: {response.read().decode()}")
-        assert [each for each in refused if "cluster" not in each] == []
+        assert not refused, "\n".join(refused)
 
 
 @pytest.mark.slow

@@ -17,10 +17,13 @@ from pyesdb.server.http.table import document
 Json = dict[str, Any]
 _EXAMPLES: Json = {
     "store": "orders", "stream": "order-1", "type": "OrderPlaced", "data": {"total": 42},
-    "subscription": "send-receipts", "source": "shop", "sql": "SELECT count(*) FROM events",
-    "stores": ["orders"], "description": "The orders of the shop",
+    "name": "receipts", "source": "shop", "sql": "SELECT count(*) FROM events",
+    "stores": ["orders"], "description": "The orders of the shop", "may": ["read"],
+    "to": "orders-copy", "lease": "LEASE_FROM_THE_CLAIM", "node": "a",
 }  # fmt: skip
 """Values for parameters and fields, by name. Other values are derived from the schema."""
+_ALWAYS_SHOWN = ("data", "description", "positions", "ack")
+"""Optional fields without which an example would be refused, or do nothing."""
 
 
 class Input(NamedTuple):
@@ -66,7 +69,7 @@ def _example(name: str, schema: Json) -> Any:
         case "string":
             return f"my-{name or 'value'}"
         case _:
-            wanted = {*schema.get("required", ()), "data", "description"}
+            wanted = {*schema.get("required", ()), *_ALWAYS_SHOWN}
             fields: Json = schema.get("properties", {})
             return {each: _example(each, field) for each, field in fields.items() if each in wanted}
 
