@@ -43,6 +43,7 @@ def test_a_scan_that_finds_little_goes_in_spans_and_finds_it_all(
     monkeypatch.setattr(read, "SPAN", 30)
     monkeypatch.setattr(plan, "_NARROW", 5)
     monkeypatch.setattr(plan, "_STREAMS_MAX", 2)
+    monkeypatch.setattr(plan, "_BROAD", 200)  # the prefix "b-" has more streams, and "a-" fewer
     pieces: list[Read] = []
     real = Read._fetch
     monkeypatch.setattr(Read, "_fetch", lambda r, reader: (pieces.append(r), real(r, reader))[1])

@@ -101,6 +101,9 @@ SELECT coalesce(max(touched), 0) FROM stream;
 -- name: streams_matching
 SELECT id FROM stream WHERE name >= ? AND name < ? ORDER BY name LIMIT ?;
 
+-- name: stream_at_offset
+SELECT 1 FROM stream WHERE name >= ? AND name < ? ORDER BY name LIMIT 1 OFFSET ?;
+
 -- name: system_streams
 SELECT id FROM stream WHERE name >= '$' AND name < '%' AND name <> '$events' ORDER BY name;
 
@@ -157,6 +160,10 @@ AND (SELECT e.stream FROM event e WHERE e.position = d.position) IN (?)
 -- name: and_stream_prefix
 AND (SELECT e.stream FROM event e WHERE e.position = d.position) IN
     (SELECT id FROM stream WHERE name >= ? AND name < ?)
+
+-- name: and_broad_prefix
+AND EXISTS (SELECT 1 FROM event e CROSS JOIN stream s ON s.id = e.stream
+    WHERE e.position = d.position AND s.name >= ? AND s.name < ?)
 
 -- name: hidden_events
 SELECT coalesce(sum(first - swept), 0) FROM stream WHERE first > swept;

@@ -142,6 +142,7 @@ INDEXES = {
     "visible_from": "sqlite_autoindex_stream_1",
     "streams_listed": "sqlite_autoindex_stream_1",
     "streams_matching": "sqlite_autoindex_stream_1",
+    "stream_at_offset": "COVERING INDEX sqlite_autoindex_stream_1",
     "system_streams": "sqlite_autoindex_stream_1",
     "count_of_type": "COVERING INDEX event_by_type (type=? AND rowid>? AND rowid<?)",
     "streams_from": "sqlite_autoindex_stream_1 (name>? AND name<?)",

@@ -22,6 +22,9 @@ PARAMETERS_MAX = 30_000
 
 _STREAMS_MAX = 64
 """Streams that are walked one by one; more are a filter of a scan."""
+_BROAD = 20_000
+"""With more streams than this in a prefix, a filter looks up each event's stream. Otherwise every
+statement first collects the streams, which makes the check of one event cheaper."""
 _NARROW = 1000
 """A tag with fewer events than this is rare."""
 TOP = chr(0x10FFFF) * 129  # sorts after every name with the prefix: names have at most 128 of it
@@ -140,7 +143,9 @@ class Plan:
             filters.add("and_payload", *field)
         for _, prefix in ranges:
             if prefix:
-                filters.add("and_stream_prefix", prefix, prefix + TOP)
+                names_between = prefix, prefix + TOP
+                is_broad = reader.all("stream_at_offset", *names_between, _BROAD)
+                filters.add("and_broad_prefix" if is_broad else "and_stream_prefix", *names_between)
         self._drive(walks, streams, types, filters, few=few and bool(walks))
 
     def _drive(
