@@ -111,6 +111,24 @@ def test_a_form_from_another_origin_changes_nothing(
     assert store.stats().events == 1
 
 
+@pytest.mark.parametrize("site", ["same-site", "cross-site"])
+def test_another_site_may_only_link_to_a_page(
+    admin: Browser, store: pyesdb.Store, site: str
+) -> None:
+    def status(path: str, destination: str) -> int:
+        headers = {"sec-fetch-site": site, "sec-fetch-dest": destination}
+        return admin.client.get(f"/stores/{store.id}{path}", headers=headers).status_code
+
+    assert (status("/sql", "document"), status("/sql", "image")) == (200, 403)
+    assert (status("/backup", "document"), status("/verify", "document")) == (403, 403)
+
+
+def test_a_path_never_becomes_a_link_to_another_host(admin: Browser) -> None:
+    page = admin.get(f"{admin.origin}//127.0.0.1:1/")
+    assert (page.status, page.response.url.path) == (404, "//127.0.0.1:1/")
+    assert [link["href"] for link in page.all("a") if link["href"].startswith("//")] == []
+
+
 def test_a_get_changes_nothing(admin: Browser, store: pyesdb.Store) -> None:
     admin.get(f"/stores/{store.id}/append", stream="s", type="T", idempotency_key="k")
     admin.get("/logout")

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import pkgutil
 import re
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 from starlette.requests import Request
@@ -17,10 +15,10 @@ from starlette.routing import Match, Route
 
 from pyesdb.model import errors as e
 from pyesdb.model.versions import Token
-from pyesdb.server.console import forms, frame, live, login, pages
+from pyesdb.server.console import forms, frame, live, login
 from pyesdb.server.console.cookies import YEAR_S, Cookies, signing_key
 from pyesdb.server.console.rendering import render, static_files
-from pyesdb.server.console.routes import ACTIONS, PAGES, Action, Done, Form, Page, View
+from pyesdb.server.console.routes import ACTIONS, PAGES, Action, Done, Form, Page, View, load_pages
 from pyesdb.server.console.visit import THEMES, Visit, zone_named
 from pyesdb.server.web.bodies import read_body
 
@@ -55,8 +53,7 @@ class Console:
     """Answers the requests of browsers."""
 
     def __init__(self, handles: Handles) -> None:
-        for module in pkgutil.iter_modules(pages.__path__):
-            import_module(f"{pages.__name__}.{module.name}")
+        load_pages()
         self._handles = handles
         self._key = signing_key(handles.options.access.get("cluster"))
         self._submissions = forms.Submissions()
@@ -86,6 +83,8 @@ class Console:
         try:
             if request.method == "POST":
                 forms.check_origin(visit)
+            if request.headers.get("sec-fetch-dest") != "document":
+                forms.check_own_page(visit)  # other sites may link to a page, but not load it
             response = await handler(visit)
         except e.Unauthenticated as error:
             if visit.options.authenticate is None:

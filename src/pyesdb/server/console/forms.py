@@ -38,6 +38,15 @@ def check_origin(visit: Visit) -> None:
     check_browser(headers, None)
 
 
+def check_own_page(visit: Visit) -> None:
+    """Raise AccessDenied if the browser reports that another site's page caused the request."""
+    if visit.is_from_elsewhere:
+        raise AccessDenied(
+            "A page of another site has sent this request, so nothing was done. Use the link in "
+            "the console."
+        )
+
+
 def decode(body: bytes) -> dict[str, str]:
     """Return the fields of a form. Browsers send each line break as CR LF, which is undone."""
     try:

@@ -117,6 +117,8 @@ class Visit(Values):
         """The store in the path, or "" for a page about the whole database."""
         self.is_poll = "console-seen" in request.headers
         """True if a live page asks for its update."""
+        self.is_from_elsewhere = request.headers.get("sec-fetch-site", "").endswith("-site")
+        """True if a page of another origin caused the request. Only TLS and loopback show it."""
 
     @cached_property
     def theme(self) -> str:
@@ -131,8 +133,8 @@ class Visit(Values):
 
     @cached_property
     def path(self) -> str:
-        """The path of this page below the root."""
-        return quote(self.request.scope["path"]).removeprefix(self.root) or "/"
+        """The path of this page below the root. With two leading slashes it would name a host."""
+        return "/" + quote(self.request.scope["path"]).removeprefix(self.root).lstrip("/")
 
     def url(self, path: str, /, **parameters: object) -> str:
         """Return the address of a page. Parameters that are None or empty are left out.

@@ -31,6 +31,7 @@ class Period(NamedTuple):
 
 
 PERIODS = {
+    "5m": Period(60, 5, 12),
     "15m": Period(60, 15, 12),
     "1h": Period(60, 60, 10),
     "24h": Period(96, 900, 16),
@@ -134,12 +135,14 @@ async def _histogram(visit: Visit) -> Histogram:
 
 
 async def _fit(visit: Visit, end: datetime) -> str:
-    """Choose a period: 15 minutes if that has all events, else the shortest that has any."""
+    """Choose a period: less than an hour if that has all events, else the shortest that has any."""
     lengths = [0, *[period.columns * period.step_s * _US for period in PERIODS.values()]]
     times = tuple(to_us(end) - length for length in lengths)
-    head, quarter, *starts = await visit.ask(b.PositionsAt(times))
-    longer = zip(list(PERIODS)[1:], starts, strict=True)
-    return next((name for name, start in longer if start < head), "1h") if quarter else "15m"
+    head, *starts = await visit.ask(b.PositionsAt(times))
+    for name, start in zip(PERIODS, starts, strict=True):
+        if start == 0 if name.endswith("m") else start < head:
+            return name
+    return "1h"
 
 
 @page("/stores/{store}/code")

@@ -10,6 +10,7 @@ from pyesdb.model import monitoring as m
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.wording import counted
 from pyesdb.server.console import filter_line, formats, setting_fields
+from pyesdb.server.console.forms import check_own_page
 from pyesdb.server.console.frame import remember_store, store_view
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
 from pyesdb.server.console.visit import Visit, attempt
@@ -136,12 +137,14 @@ async def copy(visit: Visit) -> Question:
 @page("/stores/{store}/backup")
 async def backup(visit: Visit) -> Response:
     """Send a backup. It changes nothing, so it also works in a read-only console."""
+    check_own_page(visit)
     return await backups.download(visit.request.scope, visit.handle, visit.store_id)
 
 
 @page("/stores/{store}/verify")
 async def verify(visit: Visit) -> View:
     """Check the file of a store. Leaving the page cancels the check."""
+    check_own_page(visit)
     return View("verified.html", result=await visit.store.verify())
 
 

@@ -60,7 +60,6 @@ async function run() {
   const { liveUrl, seen: first } = one("main")?.dataset ?? {};
   let seen = first ?? "";
   let pause = PAUSE_MS;
-  document.body.classList.toggle("offline", Boolean(liveUrl) && document.body.classList.contains("offline"));
   while (liveUrl && !document.hidden && !signal.aborted) {
     await sleep(pause, signal);
     try {
@@ -68,8 +67,10 @@ async function run() {
         headers: { "Console-Seen": seen },
         signal: AbortSignal.any([signal, AbortSignal.timeout(ANSWER_MAX_MS)]),
       });
-      if (response.redirected || [403, 404].includes(response.status)) location.reload();
-      if (!response.ok) throw new Error(`The server answered with status ${response.status}.`);
+      const isGone = response.redirected || [403, 404].includes(response.status);
+      // A reload would lose the input of a dialog, or the answer to the form that removed the store.
+      if (isGone && !one("dialog[open]")) location.reload();
+      if (isGone || !response.ok) throw new Error(`The server answered with status ${response.status}.`);
       seen = one("main", page)?.dataset.seen ?? "";
       // A page that is slow to build is requested less often.
       pause = Math.max(PAUSE_MS, 10 * Number(response.headers.get("Console-Took-Ms")));
@@ -88,5 +89,8 @@ for (const name of ["pointerup", "pointercancel", "contextmenu"]) {
   document.addEventListener(name, () => (isPressed = false));
 }
 document.addEventListener("visibilitychange", run);
-document.addEventListener("swapped", run);
+document.addEventListener("swapped", () => {
+  document.body.classList.remove("offline"); // the server has just sent this page
+  run();
+});
 run();
