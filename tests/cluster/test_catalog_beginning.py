@@ -24,7 +24,7 @@ def test_each_node_makes_the_same_catalog_from_its_log(
 
     def as_in_a_new_cluster(self: Replication, *args: Any) -> Any:
         if args == ("$system", 0):
-            return catalog_log._make_catalog(self, cluster)
+            return catalog_log._make_catalog(self, cluster, [])
         return create(self, *args)
 
     monkeypatch.setattr(Replication, "create", as_in_a_new_cluster)

@@ -47,6 +47,8 @@ class Seen:
         self.until = 0
         self.asked = False
         """Whether a user parked it."""
+        self.acked = False
+        """Whether a user acknowledged it. A late ack may count after it was delivered again."""
         self.not_before = 0
         """The time to which it was deferred."""
 
@@ -180,7 +182,8 @@ class Consumers(RuleBasedStateMachine):
     def check_before(self, key: str, event: Any, position: int, other: Seen) -> None:
         if other.state in (DEFERRED, DROPPED):
             return
-        if other.state == SAID:  # else it would not have come
+        left = other.state in (OPEN, "dead") or (other.state in KEYS and self.late(other))
+        if other.state == SAID or (other.acked and left):  # else it would not have come
             other.state = DONE
         if other.state == PARKED and not self.parks_streams:
             return
@@ -202,6 +205,7 @@ class Consumers(RuleBasedStateMachine):
             return
         position = self.holding(key)[which % len(self.holding(key))]
         self.consumers[key].ack(self.hands[key].pop(position))
+        self.events[position].acked = True
         if self.events[position].state == key:
             self.events[position].state = SAID
         if durable:
@@ -314,7 +318,8 @@ class Consumers(RuleBasedStateMachine):
         after = max(0, head - back)
         self.store.reset_subscription("sub", after=after)
         for position, seen in self.events.items():
-            seen.state, seen.not_before = OPEN if position > after else DONE, 0
+            seen.state = OPEN if position > after else DONE
+            seen.acked, seen.not_before = False, 0
         self.hands = {key: {} for key in self.consumers}
 
     @rule()
@@ -325,7 +330,11 @@ class Consumers(RuleBasedStateMachine):
 
     def adopt_parked(self) -> None:
         """What was lost too often is parked by whoever notices it."""
-        for position, parked in self.parked().items():
+        found = self.parked()
+        for position, seen in self.events.items():
+            if seen.state == PARKED and seen.acked and position not in found:
+                seen.state = DONE
+        for position, parked in found.items():
             seen = self.events[position]
             if seen.state != PARKED:
                 assert seen.state in (OPEN, "dead", SAID, DEFERRED, DROPPED) or self.late(seen), (
@@ -371,11 +380,8 @@ class Consumers(RuleBasedStateMachine):
                 consumer.ack(self.hands["x"].pop(event.position))
                 consumer.flush()
                 self.events[event.position].state = DONE
-        left = {
-            p: seen.state
-            for p, seen in self.events.items()
-            if seen.state not in (DONE, SAID, DROPPED)
-        }
+        over = DONE, SAID, DROPPED
+        left = {p: e.state for p, e in self.events.items() if e.state not in over and not e.acked}
         assert not left, left
         info = self.store.subscription_info("sub")
         assert (info.in_flight, info.parked, info.deferred) == (0, 0, 0)
