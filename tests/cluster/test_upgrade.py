@@ -23,6 +23,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import UpgradeCluster
 from pyesdb.model.commands import Nack, RaiseMachine, Settle, required, with_digest
 from pyesdb.model.results import ClusterUpgrade, ServerState
+from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.store.reading import answers
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster import later_node
@@ -32,6 +33,9 @@ from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import overview
 from tests.support.cluster.serving import Cluster
 from tests.support.machine.plugin import Recorder
+from tests.support.server.api import ok, problem
+from tests.support.server.http import http_client
+from tests.support.server.tools import serving
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -157,6 +161,23 @@ def test_no_event_is_deferred_before_the_upgrade(nodes: Nodes) -> None:
         consumer.defer(consumer.get(60), until=timedelta(hours=1))
     assert versions(nodes, "shop") == {TODAY}
     assert [db.store("shop").subscription_info("sub").deferred for db in nodes.databases] == [1] * 3
+
+
+def test_the_http_api_defers_no_event_before_the_upgrade(nodes: Nodes) -> None:
+    nodes.databases[0].create_store("shop").append("s", [NewEvent("E"), NewEvent("E")])
+    options = ServiceOptions({"cluster": "secret"}, overview=overview(nodes))
+    with (
+        serving(nodes.databases[0], options=options) as server,
+        http_client(server.port, "secret") as client,
+    ):
+        path = "/stores/shop/subscription"
+        ok(client.put(f"{path}?name=n", json={"ack_timeout": 600}))
+        lease = ok(client.post(f"{path}/claim?name=n"))["lease"]
+        nack = {"position": 2, "action": "defer", "until": "2999-01-01T00:00:00Z"}
+        body = {"lease": lease, "ack": [1], "nack": [nack]}
+        problem(client.post(f"{path}/settle?name=n", json=body), 409, "newer_format")
+        assert ok(client.post("/cluster/upgrade")) == {"before": 2, "machine": TODAY}
+        assert ok(client.post(f"{path}/settle?name=n", json=body)) == {"settled": 2}
 
 
 def test_a_release_that_names_no_machine_version_knows_the_second() -> None:
