@@ -17,7 +17,7 @@ from pyesdb.server.app import App
 from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.server.listening import Listener
 from pyesdb.server.native.websocket import websockets_of
-from pyesdb.server.web.connection import KEEP_ALIVE_S, connections_of
+from pyesdb.server.web.connection import KEEP_ALIVE_S, ServerLoop
 from pyesdb.wire.messages import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -129,8 +129,9 @@ def configured(application: App, listener: Listener) -> uvicorn.Config:
         ws_max_size=FRAME_BYTES_MAX,
         ws_per_message_deflate=False,
         ws_ping_interval=20.0,
-        loop="asyncio",  # other loops would bypass `Listener.accept`
-        http=connections_of(listener),
+        loop=f"{ServerLoop.__module__}:{ServerLoop.__name__}",
+        http="h11",
+        reset_contextvars=False,  # a request finds its connection in a context variable
         timeout_keep_alive=KEEP_ALIVE_S,
         lifespan="off",
         proxy_headers="FORWARDED_ALLOW_IPS" in os.environ,  # else a client could hide its address

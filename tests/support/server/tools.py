@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import uvicorn
@@ -26,7 +26,7 @@ class Serving:
         config = configured(self.app, listener)
         config.timeout_graceful_shutdown = 1
         self._server = uvicorn.Server(config)
-        run: Callable[[], None] = lambda: asyncio.run(self._server.serve([listener]))  # noqa: E731
+        run = partial(self._server.run, [listener])
         self._thread = threading.Thread(target=run, name="test-server", daemon=True)
         self._thread.start()
 

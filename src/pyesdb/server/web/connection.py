@@ -1,6 +1,7 @@
-"""The HTTP connection of `pyesdb serve`: uvicorn's protocol, with limits that uvicorn lacks.
+"""The HTTP connection of `pyesdb serve`: adds the limits that uvicorn lacks.
 
-It overrides only the methods of asyncio's protocols. A request finds it in the state of its scope.
+It wraps the protocol that uvicorn gives to the event loop, and calls only the methods that asyncio
+defines. So it depends on no class of uvicorn.
 """
 
 from __future__ import annotations
@@ -10,13 +11,13 @@ import socket
 import time
 import weakref
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
-
-from uvicorn.protocols.http.h11_impl import H11Protocol
+from typing import TYPE_CHECKING, Any, cast
 
 from pyesdb.server.web.exchange import CONNECTION, PART_BYTES
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pyesdb.server.listening import Listener
     from pyesdb.server.web.exchange import Exchange
     from pyesdb.server.web.traffic import Traffic
@@ -39,18 +40,32 @@ LINGER_S = 1.0
 """How long a client may continue to send after a response that closes its connection."""
 
 
-class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
+class ServerLoop(asyncio.SelectorEventLoop):
+    """The event loop of a server. Other loops would also bypass `Listener.accept`."""
+
+    async def create_server(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, protocol_factory: Callable[[], asyncio.Protocol], *, sock: Listener, **options: Any
+    ) -> asyncio.Server:
+        """Serve a listener, and wrap the protocol of each connection in an `HttpConnection`."""
+        buffer, strangers = memoryview(bytearray(READ_BYTES)), asyncio.Lock()
+
+        def connection() -> HttpConnection:
+            return HttpConnection(protocol_factory(), sock, buffer, strangers)
+
+        return await super().create_server(connection, sock=sock, **options)
+
+
+class HttpConnection(asyncio.BufferedProtocol):
     """The connection of one HTTP client, or of a Python client until its WebSocket begins."""
 
-    listener: Listener
-    buffer: memoryview
-    """The receive buffer of all connections of the listener."""
-    strangers: asyncio.Lock
-    """Gives turns to the connections without an accepted token."""
-
-    def __init__(self, *, app_state: dict[str, Any], **options: Any) -> None:
-        # A WebSocket keeps this state, and should not keep this object.
-        super().__init__(app_state={**app_state, CONNECTION: weakref.ref(self)}, **options)
+    def __init__(
+        self, http: asyncio.Protocol, listener: Listener, buffer: memoryview, turns: asyncio.Lock
+    ) -> None:
+        self._http, self._listener = http, listener
+        self._buffer = buffer
+        """The receive buffer of all connections of the listener."""
+        self._strangers = turns
+        """Gives turns to the connections without an accepted token."""
         self._exchange: Exchange | None = None
         self.backlog = 0
         """An upper bound on the received bytes that no request has used. Requests reduce it.
@@ -67,22 +82,24 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
         self._turn: asyncio.Task[None] | None = None
         self._lost = asyncio.Event()
 
-    def connection_made(self, transport: asyncio.Transport) -> None:  # pyright: ignore[reportIncompatibleMethodOverride]
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the first request."""
-        super().connection_made(transport)
-        self._wire = transport
+        self._http.connection_made(transport)
+        self._wire = cast("asyncio.Transport", transport)
         self._abort_after(HEAD_S)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next read."""
-        return self.buffer
+        return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         """Parse the bytes that have arrived."""
         self.backlog += nbytes
         began = time.perf_counter()
         if not self._is_discarding:
-            self.data_received(bytes(self.buffer[:nbytes]))
+            # The tasks of requests inherit this. Tasks that outlive them must not keep this object.
+            CONNECTION.set(weakref.ref(self))
+            self._http.data_received(bytes(self._buffer[:nbytes]))
         if self._is_websocket():
             self._release()
         elif nbytes == READ_BYTES:
@@ -95,7 +112,7 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
     async def _resume_in_turn(self) -> None:
         parsed_s, self._parsed_s = self._parsed_s, 0.0
         if self._traffic is None:
-            async with self.strangers:
+            async with self._strangers:
                 await asyncio.sleep(0)
         else:
             self._traffic.share.add_cost(time.monotonic(), parsed_s)
@@ -109,16 +126,20 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
     def pause_writing(self) -> None:
         """Note that the send buffer is full."""
         self.is_writable = False
-        super().pause_writing()
+        self._http.pause_writing()
 
     def resume_writing(self) -> None:
         """Note that the send buffer has room."""
         self.is_writable = True
-        super().resume_writing()
+        self._http.resume_writing()
+
+    def eof_received(self) -> bool | None:
+        """Pass on the end of the client's data."""
+        return self._http.eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the request, and stop counting the connection in its token's share."""
-        super().connection_lost(exc)
+        self._http.connection_lost(exc)
         if self._exchange is not None:
             self._exchange.cancel()
         self._release()
@@ -144,7 +165,7 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
         if self._traffic is not None:  # a proxy sends the requests of several tokens
             self._traffic.leave()
         else:
-            self.listener.admit(self._wire)
+            self._listener.admit(self._wire)
             # Otherwise the kernel buffers megabytes, and a slow reader looks like a stalled one.
             with suppress(AttributeError, OSError):
                 option = socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, PART_BYTES
@@ -202,14 +223,3 @@ class HttpConnection(H11Protocol, asyncio.BufferedProtocol):
         if not self._lost.is_set():
             self._wire.abort()
             await self._lost.wait()
-
-
-def connections_of(listener: Listener) -> type[H11Protocol]:
-    """Return the HTTP protocol class for one listener."""
-
-    class Accepted(HttpConnection):
-        buffer = memoryview(bytearray(READ_BYTES))
-        strangers = asyncio.Lock()
-
-    Accepted.listener = listener
-    return Accepted

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
@@ -14,8 +15,8 @@ if TYPE_CHECKING:
     from pyesdb.server.asgi import Application, Message, Receive, Scope, Send
     from pyesdb.server.web.traffic import Traffic
 
-CONNECTION = "pyesdb.connection"
-"""The key under which an ASGI server may offer a weak reference to a `Connection`."""
+CONNECTION: ContextVar[Callable[[], Connection | None]] = ContextVar("pyesdb.connection")
+"""A weak reference to the connection of this request. Only `pyesdb serve` sets it."""
 _KEY = "pyesdb.exchange"
 PART_BYTES = 64 << 10
 """A response is sent in parts of this size. A client must read one in `CLIENT_READ_MAX_S`."""
@@ -48,7 +49,7 @@ class Exchange:
 
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
         self._scope, self._receive, self._send = scope, receive, send
-        offered = scope.get("state", {}).get(CONNECTION)
+        offered = CONNECTION.get(None)
         self._connection: Connection | None = offered and offered()
         self.at_end: list[Callable[[], object]] = []
         """Callbacks that run after the response has ended."""
