@@ -81,23 +81,38 @@ def decision_of(answer: Any) -> list[Any]:
     return listed_or_one(answer, NewEvent, Append)
 
 
-_PAUSE_S, _PAUSE_MAX_S = 0.001, 0.1
+_CROWD = 32
+"""The longest pause after a conflict leaves time for this many attempts of other callers."""
+_CHANCES = 16
+"""A pause leaves time for at least this many more pauses of its length."""
+_PAUSE_MAX_S = 1.0
+_LAST_ATTEMPT_S = 0.1
+"""No attempt begins so near the deadline, unless attempts are much quicker. An append that the
+deadline interrupts would have an unknown outcome."""
 
 
 class Deadline:
     """The deadline of a `handle` call."""
 
     def __init__(self, timeout_s: float) -> None:
-        self._end = time.monotonic() + timeout_s
+        self._attempt_began = time.monotonic()
+        self._end = self._attempt_began + timeout_s
 
     def pause_s(self, retries: int) -> float | None:
         """Return the pause after a conflict, or None if no time remains for a retry.
 
-        The pause is random and grows with each conflict, so that concurrent callers on one stream
-        do not keep colliding, however many there are.
+        The pause is random, and is measured in attempts: the slower an attempt is, the fewer
+        callers can try without colliding. It grows with each conflict, and shrinks as the deadline
+        nears, so that the caller that has waited longest tries most often.
         """
-        found = random() * min(_PAUSE_MAX_S, _PAUSE_S * 2 ** min(retries, 20))
-        return found if time.monotonic() + found < self._end else None
+        now = time.monotonic()
+        attempt_s, left_s = now - self._attempt_began, self._end - now
+        if left_s <= min(4 * attempt_s, _LAST_ATTEMPT_S):
+            return None
+        attempts = min(2 << min(retries, 20), _CROWD)
+        found = random() * min(attempts * attempt_s, left_s / _CHANCES, _PAUSE_MAX_S)
+        self._attempt_began = now + found
+        return found
 
     @property
     def left(self) -> float:

@@ -1,0 +1,36 @@
+"""How long `handle` pauses after a conflict."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from pyesdb.api import decisions
+
+
+def longest_pauses(patch: pytest.MonkeyPatch, attempt_s: float) -> list[float]:
+    """The pauses of a call with a timeout of 15 s that always conflicts."""
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    patch.setattr(decisions, "time", clock)
+    patch.setattr(decisions, "random", lambda: 1.0)
+    deadline, pauses = decisions.Deadline(15), list[float]()
+    while True:
+        clock.now += attempt_s
+        if (pause := deadline.pause_s(len(pauses))) is None:
+            assert 14.8 < clock.now < 15  # the deadline has interrupted no attempt
+            return pauses
+        pauses.append(pause)
+        clock.now += pause
+
+
+def test_slower_attempts_get_longer_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    for attempt_s in 0.001, 0.02:
+        attempts = [pause / attempt_s for pause in longest_pauses(monkeypatch, attempt_s)]
+        assert attempts[:6] == pytest.approx([2, 4, 8, 16, 32, 32])
+
+
+def test_a_caller_near_its_deadline_tries_most_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses = longest_pauses(monkeypatch, 0.02)
+    assert pauses[-1] < pauses[0] / 2
+    assert len(pauses) > 50
