@@ -10,6 +10,7 @@ import pyesdb
 from pyesdb.api import requests
 from pyesdb.api.sync.consumer import check_run, is_any
 from pyesdb.api.typed import resolved
+from pyesdb.model.durations import seconds
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import check_tags
 from pyesdb.model.subscriptions import int_setting
@@ -37,6 +38,7 @@ class ConsumerPlan:
     after: Literal[0, "end"]
     settings: pyesdb.SubscriptionSettings
     handler: Callable[[Any, pyesdb.DeliveredEvent], Any]
+    delay: timedelta | None
 
 
 @dataclass(frozen=True)
@@ -81,13 +83,15 @@ class Declaration:
         select: pyesdb.Selector,
         *,
         after: Literal[0, "end"] = 0,
+        delay: pyesdb.Duration | None = None,
         **settings: Unpack[pyesdb.SubscriptionSettings],
     ) -> Callable[[H], H]:
         """Register `handler(store, event)` for the selected events of every store.
 
         The worker creates the persistent subscription `name` in each store, and applies `settings`
         to an existing one. A new subscription starts at the store's first event, or with
-        `after="end"` at the moment when the worker first serves the store.
+        `after="end"` at the moment when the worker first serves the store. With `delay`, each
+        event is deferred until that long after it was created, and only then given to the handler.
 
         If the handler returns, the event is acknowledged. If it returns `Defer(until)`, the event
         is delivered again then. If it raises, the event is retried and finally parked, as in
@@ -98,12 +102,13 @@ class Declaration:
             raise RequestError(
                 f'after must be 0 or "end", not {after!r}: each store has its own positions.'
             )
+        wait = None if delay is None else timedelta(seconds=seconds(delay, "delay"))
 
         def registered(handler: H) -> H:
             check_run(handler, 1)
             if is_any(handler, inspect.iscoroutinefunction) and not self.is_async:
                 raise RequestError("An asynchronous handler needs AsyncWorker.")
-            self._add(ConsumerPlan(name, select, after, settings, handler))
+            self._add(ConsumerPlan(name, select, after, settings, handler, wait))
             return handler
 
         return registered

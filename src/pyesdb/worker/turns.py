@@ -7,6 +7,7 @@ Written once as coroutines. With a synchronous database they block instead of wa
 import inspect
 import time
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -121,7 +122,7 @@ class Turns:
         while not self._stopped:
             found: DeliveredEvent | float = await settled(consumer._poll(job, eager=self._strict))
             if isinstance(found, DeliveredEvent):
-                await self._handle(job, consumer, found, lambda event: plan.handler(store, event))
+                await self._handle(job, consumer, found, partial(_answer, plan, store))
             elif found > 0:
                 return await self._rest(job, store, found)
             if time.monotonic() >= end:
@@ -204,6 +205,13 @@ class Turns:
             self._projectors.discard(projector)
         job.prepared = True
         return 0.0 if status.lag else inf
+
+
+def _answer(plan: ConsumerPlan, store: Any, event: DeliveredEvent) -> Any:
+    """Call the handler, or defer an event whose delay has not passed."""
+    if plan.delay is not None and to_datetime(now_us()) < event.created + plan.delay:
+        return Defer(event.created + plan.delay)
+    return plan.handler(store, event)
 
 
 async def _prepare(plan: ConsumerPlan, store: Any) -> None:

@@ -274,6 +274,23 @@ def test_run_until_idle_leaves_a_deferred_event_until_the_clock_is_moved(local: 
             assert local.handled == handled
 
 
+def test_a_delay_counts_from_the_creation_of_each_event(rig: Harness) -> None:
+    worker = rig.worker()
+    worker.consumer("reminders", E, delay=timedelta(days=1))(rig.note)
+    with frozen_clock(datetime(2100, 1, 1, tzinfo=UTC)) as clock:
+        store = rig.db.create_store("t-1")
+        write(store)
+        clock.move(hours=12)
+        write(store)
+        for hours, count in (11, 0), (1, 1), (12, 2):
+            clock.move(hours=hours)
+            result_of(worker.run_until_idle(rig.target))
+            assert rig.handled == [("t-1", 1), ("t-1", 2)][:count]
+    for wrong in 0, -1, "1d":
+        with pytest.raises(pyesdb.RequestError, match="delay"):
+            worker.consumer("other", E, delay=wrong)
+
+
 def test_run_until_idle_gives_up_on_endless_work(local: Harness) -> None:
     worker = local.worker()
     worker.consumer("echo", E)(lambda store, _: write(store))
