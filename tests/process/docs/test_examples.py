@@ -1,7 +1,7 @@
 """Every ```python block of the README and of docs/ runs: page by page, in order, one namespace.
 
 `programs/` has the checks that would make the pages too long. `check_PAGE.py` imports the blocks of
-its page as the module `shop`.
+its page as the module `shop`. For a framework's page, that module is its file in examples/shops.
 """
 
 import importlib.util
@@ -46,7 +46,8 @@ def case(page: Path) -> Any:
     return pytest.param(page, id=str(page.relative_to(ROOT)), marks=marks)
 
 
-WITH_CODE = [page for page in PAGES if BLOCK.search(page.read_text("utf-8"))]
+SHOPS = {path.stem.removeprefix("with_"): path for path in ROOT.glob("examples/shops/with_*.py")}
+WITH_CODE = [page for page in PAGES if page.stem in SHOPS or BLOCK.search(page.read_text("utf-8"))]
 
 
 @pytest.mark.parametrize("page", [case(page) for page in WITH_CODE])
@@ -54,7 +55,8 @@ def test_the_examples_of_a_page_run(page: Path, tmp_path: Path) -> None:
     """The README twice in one folder: the second time it meets what the first has left there."""
     script = tmp_path / f"page-{page.stem}.py"  # no name of a module that it imports
     if (check := PROGRAMS / f"check_{page.stem}.py").exists():
-        (tmp_path / "shop.py").write_text(program(page), "utf-8")
+        code = SHOPS[page.stem].read_text("utf-8") if page.stem in SHOPS else program(page)
+        (tmp_path / "shop.py").write_text(code, "utf-8")
         shutil.copy(PROGRAMS / "waiting.py", tmp_path)
         script = Path(shutil.copy(check, tmp_path))
     else:
@@ -75,7 +77,7 @@ def test_what_the_pages_say_without_an_example(name: str, tmp_path: Path) -> Non
 
 
 FENCES = {
-    "python", "sh", "sql", "text", "{include}", "{toctree}", "{eval-rst}",
+    "python", "sh", "sql", "text", "{include}", "{literalinclude}", "{toctree}", "{eval-rst}",
     "docker", "ini", "js", "nginx", "toml", "ts", "yaml",
 }  # fmt: skip
 

@@ -1,11 +1,11 @@
-"""Checks the application of docs/howto/celery.md, imported as `shop`."""
+"""Checks examples/shops/with_celery.py, imported as `shop`."""
 
 import subprocess
 import sys
 from pathlib import Path
 from uuid import uuid4
 
-from shop import app, database, main, ship
+from shop import app, database, ship, worker
 from waiting import wait_until
 
 from pyesdb import NewEvent
@@ -79,7 +79,7 @@ def test_a_worker():
 
 if __name__ == "__main__":
     if sys.argv[1:] == ["hand-over"]:
-        main()
+        worker.run()
     else:
         for folder in ("queue", "control", "results"):
             Path(folder).mkdir()

@@ -1,4 +1,4 @@
-"""Checks the application of docs/howto/django.md, imported as `shop`."""
+"""Checks examples/shops/with_django.py, imported as `shop`."""
 
 import asyncio
 import re

@@ -1,4 +1,4 @@
-"""Checks the application of docs/howto/fastapi.md, imported as `shop`."""
+"""Checks examples/shops/with_fastapi.py, imported as `shop`."""
 
 import re
 import signal

@@ -1,4 +1,4 @@
-"""Checks the application of docs/howto/litestar.md, imported as `shop`."""
+"""Checks examples/shops/with_litestar.py, imported as `shop`."""
 
 import re
 import sqlite3

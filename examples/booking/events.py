@@ -1,0 +1,71 @@
+"""Everything that can happen in a hall."""
+
+from dataclasses import dataclass
+from typing import get_args
+
+from pyesdb import EventTypes
+
+
+@dataclass(frozen=True)
+class CustomerRegistered:
+    """The only event with personal data. All other events know a customer by id."""
+
+    name: str
+    email: str
+
+
+@dataclass(frozen=True)
+class CourseScheduled:
+    """A course is open for booking. `waiting_places` limits its waiting list."""
+
+    course: str
+    places: int
+    waiting_places: int
+
+
+@dataclass(frozen=True)
+class BookingEvent:
+    """Something happened to a customer's booking for a course."""
+
+    course: str
+    customer: str
+
+
+class PlaceReserved(BookingEvent):
+    """The customer has a place, and must pay for it in time."""
+
+
+class WaitingListJoined(BookingEvent):
+    """The customer waits for a place."""
+
+
+class PlaceReleased(BookingEvent):
+    """The customer did not pay in time, and has lost the place."""
+
+
+@dataclass(frozen=True)
+class PlacePaid(BookingEvent):
+    """The place is the customer's to keep."""
+
+    payment: str
+
+
+@dataclass(frozen=True)
+class PaymentRejected(BookingEvent):
+    """A payment arrived when there was no place to pay for. It must be refunded."""
+
+    payment: str
+
+
+CourseEvent = (
+    CourseScheduled
+    | PlaceReserved
+    | WaitingListJoined
+    | PlaceReleased
+    | PlacePaid
+    | PaymentRejected
+)
+
+types = EventTypes()
+for event_class in (CustomerRegistered, *get_args(CourseEvent)):
+    types.add(event_class)

@@ -1,0 +1,78 @@
+"""The web application and the worker together, with a frozen clock."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from fastapi.testclient import TestClient
+
+from booking.web import app
+from booking.worker import worker
+from pyesdb.testing import FrozenClock
+
+Output = pytest.CaptureFixture[str]
+
+
+@pytest.fixture
+def bern(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pyesdb_clock: FrozenClock
+) -> Iterator[TestClient]:
+    """A hall whose course "lead" has one place, and one more on its waiting list."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("PYESDB_URL", raising=False)
+    monkeypatch.setenv("PYESDB_DATA_DIR", "halls")
+    with TestClient(app, base_url="http://testserver/halls/bern") as client:
+        client.put("http://testserver/halls/bern").raise_for_status()
+        client.put("/courses/lead", json={"places": 1, "waiting_places": 1}).raise_for_status()
+        yield client
+
+
+def register(hall: TestClient, name: str) -> str:
+    details = {"name": name, "email": f"{name}@example.org"}
+    return hall.post("/customers", json=details).json()["customer"]
+
+
+def book(hall: TestClient, customer: str) -> str:
+    answer = hall.put(f"/courses/lead/bookings/{customer}").json()
+    return answer.get("status") or answer["detail"]
+
+
+def pay(hall: TestClient, customer: str) -> None:
+    webhook = {"course": "lead", "customer": customer, "payment": "payment-1"}
+    hall.post("/payments", json=webhook).raise_for_status()
+
+
+def test_a_paid_place_is_kept(bern: TestClient, pyesdb_clock: FrozenClock, capsys: Output) -> None:
+    ada = register(bern, "ada")
+    assert book(bern, ada) == "reserved"
+    pay(bern, ada)
+    pay(bern, ada)
+    pyesdb_clock.move(days=1)
+    worker.run_until_idle()
+    assert book(bern, ada) == "paid"
+    assert bern.get("/places").json() == {"lead": 0}
+    assert capsys.readouterr().out.count("Thank you") == 1
+
+
+def test_an_unpaid_place_is_passed_on_and_a_late_payment_refunded(
+    bern: TestClient, pyesdb_clock: FrozenClock, capsys: Output
+) -> None:
+    ada, bob = register(bern, "ada"), register(bern, "bob")
+    assert [book(bern, ada), book(bern, bob)] == ["reserved", "waiting"]
+    for minutes, status in (14, "waiting"), (1, "reserved"):
+        pyesdb_clock.move(minutes=minutes)
+        worker.run_until_idle()
+        assert book(bern, bob) == status
+    pay(bern, ada)
+    worker.run_until_idle()
+    assert "refund of payment-1" in capsys.readouterr().out
+
+
+def test_an_erased_customer_gets_no_mail(bern: TestClient, capsys: Output) -> None:
+    worker.run_until_idle()
+    ada = register(bern, "ada")
+    book(bern, ada)
+    assert bern.delete(f"/customers/{ada}").json() == {"erased": True}
+    worker.run_until_idle()
+    assert capsys.readouterr().out == ""
+    assert book(bern, ada) == "The customer is not registered."

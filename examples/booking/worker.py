@@ -1,0 +1,41 @@
+"""The background work of all halls. Run it with `pyesdb work booking.worker:worker`."""
+
+import os
+from datetime import timedelta
+
+from booking import rules, services
+from booking.events import types
+from booking.halls import change_course, find_customer
+from booking.places import free_places, read_model
+from pyesdb import DeliveredEvent, Store, select
+from pyesdb.worker import Worker
+
+TIME_TO_PAY = timedelta(seconds=float(os.environ.get("BOOKING_SECONDS_TO_PAY", "900")))
+MAILS = {
+    "PlaceReserved": "A place in {course} is reserved for you. Please pay now.",
+    "PlacePaid": "Thank you for your payment. See you at {course}!",
+    "PlaceReleased": "Your reservation for {course} has expired.",
+}
+
+worker = Worker(prefix="hall-", types=types)
+worker.projection(free_places, into=read_model)
+
+
+@worker.consumer("deadlines", select.event_type("PlaceReserved"), delay=TIME_TO_PAY)
+def release_unless_paid(hall: Store, event: DeliveredEvent) -> None:
+    """When the time to pay is over, pass the place on if it is still unpaid."""
+    release = rules.release(event.body.customer)
+    change_course(hall, event.body.course, release, event.effect_id("release"))
+
+
+@worker.consumer("refunds", select.event_type("PaymentRejected"))
+def refund(hall: Store, event: DeliveredEvent) -> None:
+    """Return a payment that came too late."""
+    services.refund(event.body.payment, idempotency_key=event.effect_id("refund"))
+
+
+@worker.consumer("mails", select.event_type(*MAILS))
+def send_mail(hall: Store, event: DeliveredEvent) -> None:
+    """Inform the customer, unless the customer has been erased."""
+    if customer := find_customer(hall, event.body.customer):
+        services.send_mail(customer.email, MAILS[event.type].format(course=event.body.course))
