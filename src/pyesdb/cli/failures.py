@@ -48,14 +48,15 @@ _RECOVER = " (recover_store)"
 """The end of a message about a store in the trash."""
 
 
-def report(error: pyesdb.PyesdbError, *, as_json: bool) -> int:
-    """Print an error of the event store. Returns the exit code."""
+def report(error: pyesdb.PyesdbError, *, as_json: bool, store_id: str = "") -> int:
+    """Print an error of the event store, with `store_id` if it is given. Returns the exit code."""
     code = exits.exit_code(error)
     advice = _next(error)
     if as_json:
         fields = {name: _plain(value) for name, value in vars(error).items()}
         described = {
             **fields,
+            **({"store": store_id} if store_id else {}),
             "code": error.code,
             "message": masked(str(error)),
             "next": advice,
@@ -66,7 +67,7 @@ def report(error: pyesdb.PyesdbError, *, as_json: bool) -> int:
         click.echo(json.dumps(described), err=True)
         return code
     message = str(error) if not advice or _is_invalid_export(error) else _event_only(str(error))
-    _print_error(type(error).__name__, message, advice)
+    _print_error(type(error).__name__, f"{store_id}: {message}" if store_id else message, advice)
     return code
 
 
@@ -143,9 +144,9 @@ class Failures:
     def __init__(self) -> None:
         self.code = exits.OK
 
-    def add(self, error: pyesdb.PyesdbError) -> None:
+    def add(self, error: pyesdb.PyesdbError, store_id: str = "") -> None:
         """Print the error and keep its exit code."""
-        code = report(error, as_json=current().json)
+        code = report(error, as_json=current().json, store_id=store_id)
         self.code = self.code or code
 
 

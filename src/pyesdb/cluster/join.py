@@ -78,6 +78,15 @@ class Joined(NamedTuple):
     peers: Peers
     recovery: Recovery
     heartbeats: Heartbeats
+    placement: Placement
+
+    def is_first_host(self, incarnation: int) -> bool:
+        """Whether this node is the first reachable one of a store's nodes.
+
+        Nodes that reach each other agree on that node, so it can do work that is needed only once.
+        """
+        reachable = filter(self.heartbeats.is_reachable, self.placement.hosts(incarnation))
+        return next(reachable, None) == self.placement.own
 
 
 class DirectoryOwner(msgspec.Struct):
@@ -168,7 +177,7 @@ def join(
             overview.running(),
         ):
             _record(node, replication, zones, is_new=known is None)
-            yield Joined(database, overview, peers, recovery, heartbeats)
+            yield Joined(database, overview, peers, recovery, heartbeats, placement)
         catalog.raise_reason()
 
 

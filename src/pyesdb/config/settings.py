@@ -78,6 +78,10 @@ def _backup_every(value: object) -> float:
     return seconds(value, "backup_every")
 
 
+def _scavenge_every(value: object) -> float:
+    return seconds(value, "scavenge_every")
+
+
 def _directory(value: object) -> str:
     if not isinstance(value, str) or not value or "\0" in value:
         raise InvalidConfig(f"backup_to must be the path of a directory, not {value!r:.60}")
@@ -218,6 +222,12 @@ SERVER = (
     ),
     Setting("backup_every", _backup_every, 86400.0, "how old the newest backup of a store may get"),
     Setting("backup_keep", _number("backup_keep", 1, 10_000), 7, "backups of each store to keep"),
+    Setting(
+        "scavenge_every",
+        _scavenge_every,
+        None,
+        "interval between scavenges of all stores; without it, there are no scheduled scavenges",
+    ),
     Setting(
         "max_transfer_bytes",
         _number("max_transfer_bytes", 1, _MANY),

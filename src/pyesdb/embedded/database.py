@@ -181,6 +181,8 @@ class EmbeddedDatabase:
                 return tuning.remove_template(node, request.name)
             case a.BackUpStore():
                 return backup.backup_store(node, request.store_id, request.path, on_progress)
+            case a.CompareBackup():
+                return backup.is_current(node, request.store_id, request.manifest)
             case a.RestoreBackup():
                 limits = self._max_stores, self.default
                 with self._keeping_default():

@@ -154,6 +154,17 @@ class BackUpStore(Request[BackupInfo], frozen=True):
     path: str | PathLike[str]
 
 
+class CompareBackup(Request[bool], frozen=True):
+    """Whether a new backup of a store would have the same content as the one with this manifest."""
+
+    CHANGES: ClassVar[bool] = False
+    LONG: ClassVar[bool] = True  # like a backup, it checks the pages of the store's file
+
+    store_id: str
+    manifest: bytes
+    """The manifest as JSON."""
+
+
 class RestoreBackup(Request[str], frozen=True):
     """Make a store of a backup; the answer is its id."""
 

@@ -43,7 +43,7 @@ class ServerSettings(StoreSettings, total=False):
 
     `max_stores`: stores in the directory at most; `max_open_stores`: stores kept open at most.
     `file_system`: "any" also accepts a directory on a network or shared file system.
-    `backup_...`, `max_transfer_bytes` and `keep_free_bytes` are for `pyesdb serve`.
+    `backup_...`, `scavenge_every`, `max_transfer_bytes` and `keep_free_bytes` are for servers.
     """
 
     max_stores: int
@@ -52,6 +52,7 @@ class ServerSettings(StoreSettings, total=False):
     backup_to: str
     backup_every: float | timedelta
     backup_keep: int
+    scavenge_every: float | timedelta
     max_transfer_bytes: int
     keep_free_bytes: int
 

@@ -30,6 +30,7 @@ from pyesdb.sqlite import files
 from pyesdb.sqlite.compacting import Compacting
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.store import leftovers
+from pyesdb.store.reading.answers import hidden_events
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.telemetry.log import logger
 
@@ -73,6 +74,15 @@ def scavenge(
     return ScavengeResult(
         events, given_back, held_by, is_done and not is_shared, is_done and is_shared
     )
+
+
+def is_worthwhile(runtime: StoreRuntime) -> bool:
+    """Hide the expired events, and return whether a default scavenge has anything to remove."""
+    runtime.expire_if_used()
+    if runtime.peek(hidden_events):
+        return True
+    is_clean = runtime.peek(leftovers.removed)[1]  # False after an interrupted scavenge
+    return not is_clean and files.size_with_log(runtime.path) <= REWRITE_BYTES
 
 
 def _forget(runtime: StoreRuntime, timeout_s: float, going: Callable[[], None]) -> None:

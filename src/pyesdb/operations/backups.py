@@ -8,6 +8,7 @@ this very store are deleted. A store with the same id in another database, or fr
 removed and created again, has another history. A restored store continues its history.
 """
 
+import os
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -16,12 +17,18 @@ from math import inf
 from os import PathLike, fspath
 from pathlib import Path
 
+import msgspec
+
 import pyesdb
 from pyesdb.config.mistyped_addresses import looks_like_an_address
+from pyesdb.embedded.database import EmbeddedDatabase
+from pyesdb.model.administration import CompareBackup
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.operations import catalog_record, erased_backups
 from pyesdb.operations.backup_files import backups_in, ids_in, manifest_of, new_name
-from pyesdb.sqlite.archive import read_manifest
+from pyesdb.operations.cluster import is_cluster
+from pyesdb.sqlite import files
+from pyesdb.sqlite.archive import read_manifest, verified_sha256
 from pyesdb.telemetry.log import logger
 
 PATIENCE_S = 15.0
@@ -29,12 +36,16 @@ PATIENCE_S = 15.0
 
 @dataclass(frozen=True)
 class BackedUp:
-    """The result for one store: `info` of its backup, or why there is none (`error`)."""
+    """The result for one store: `info` of its backup, or why there is none (`error`).
+
+    `unchanged`: the store was not copied, and its backup is a hard link to the previous backup.
+    """
 
     store_id: str
     info: pyesdb.BackupInfo | None
     deleted: tuple[str, ...] = ()
     error: str = ""
+    unchanged: bool = False
 
 
 def newest_backups(directory: str | PathLike[str]) -> dict[str, Path]:
@@ -57,7 +68,8 @@ def back_up(
     Without `stores`, stores that are created meanwhile are backed up, too, and a store that is
     removed before its backup has no row. If a store fails, its row has the error, and the others
     continue. Busy stores are tried again at the end, for 15 seconds in total.
-    `on_progress(done, total)` counts stores.
+    `on_progress(done, total)` counts stores. A store that has not changed since its newest backup
+    is not copied again: its new backup is a hard link to that file.
 
     Old backups are deleted only if they are complete, and belong to an existing store and to its
     own history. Without `stores`, the call also records the templates and access tokens, marks the
@@ -189,17 +201,47 @@ def back_up_one(
     name = new_name(store_id)
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        info = db.backup_store(store_id, folder / name, on_progress=on_progress)
+        linked = _link_if_unchanged(db, store_id, folder / name, on_progress)
+        info = linked or db.backup_store(store_id, folder / name, on_progress=on_progress)
     except (pyesdb.PyesdbError, OSError) as error:
         full = isinstance(error, pyesdb.DiskFull)
         may_pass = isinstance(error, pyesdb.PyesdbError) and error.retryable and not full
         return BackedUp(store_id, None, error=str(error)), may_pass
     deleted: list[str] = []
+    error_text = ""
     try:
         for old in _older(directory, folder / name, store_id)[: -keep + 1 or None]:
             old.unlink(missing_ok=True)
             deleted.append(str(old))
     except OSError as error:
         error_text = f"an old backup could not be deleted: {error}"
-        return BackedUp(store_id, info, tuple(deleted), error_text), False
-    return BackedUp(store_id, info, tuple(deleted)), False
+    return BackedUp(store_id, info, tuple(deleted), error_text, linked is not None), False
+
+
+def _link_if_unchanged(
+    db: pyesdb.Database, store_id: str, target: Path, on_progress: Callable[[int, int], None] | None
+) -> pyesdb.BackupInfo | None:
+    """Give the store's newest backup a second name, if it is intact and the store is unchanged.
+
+    Returns None if a full backup is needed: also if the server is too old to compare, or the file
+    system has no hard links.
+    """
+    backend = db._backend  # pyright: ignore[reportPrivateUsage]
+    if is_cluster(db) and not isinstance(backend, EmbeddedDatabase):
+        return None  # a client is promised all acknowledged events, and that check writes an entry
+    try:
+        if not (earlier := backups_in(target.parent.parent, store_id)):
+            return None
+        manifest = read_manifest(earlier[-1])
+        if not backend.administer(CompareBackup(store_id, msgspec.json.encode(manifest))):
+            return None
+        sha256 = verified_sha256(earlier[-1], manifest, on_progress or (lambda _, __: None))
+        size = earlier[-1].stat().st_size
+        os.utime(earlier[-1])  # for programs that copy or delete backups by their age
+        target.hardlink_to(earlier[-1])
+    except (pyesdb.PyesdbError, OSError) as error:
+        logger.info("The last backup of store %s cannot be reused: %s", store_id, error)
+        return None
+    files.sync(target.parent)
+    place = os.path.abspath(target), store_id, manifest.incarnation, manifest.position
+    return pyesdb.BackupInfo(*place, size, sha256)

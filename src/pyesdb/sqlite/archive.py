@@ -10,6 +10,7 @@ byte is covered. Invariant: a file without its trailer is never accepted as a ba
 """
 
 import os
+from collections.abc import Callable
 from hashlib import sha256
 from pathlib import Path
 from struct import Struct as Layout
@@ -178,6 +179,27 @@ def _damaged(path: Path, what: str) -> Corrupt:
     return Corrupt(f"{path} is damaged in {what}: use another backup")
 
 
+def verified_sha256(path: Path, manifest: Manifest, on_step: Callable[[int, int], None]) -> str:
+    """Check a backup's content against its manifest, and return the hash of the whole file.
+
+    Raises Corrupt.
+    """
+    hashed, done = sha256(), 0
+    with typed_errors(path), path.open("rb") as file:
+        while chunk := file.read(min(_CHUNK, manifest.bytes - done)):
+            hashed.update(chunk)
+            done += len(chunk)
+            on_step(done, manifest.bytes)
+        _check_hash(path, manifest, hashed.hexdigest())
+        hashed.update(file.read())
+    return hashed.hexdigest()
+
+
+def _check_hash(path: Path, manifest: Manifest, found: str) -> None:
+    if found != manifest.sha256:
+        raise _damaged(path, "its content, whose SHA-256 does not match the manifest")
+
+
 def extract(path: Path, manifest: Manifest, target: Path) -> Steps:
     """Write the store's file of a backup into a new file, step by step; raises Corrupt, DiskFull.
 
@@ -194,5 +216,4 @@ def extract(path: Path, manifest: Manifest, target: Path) -> Steps:
                 file.write(chunk)
                 done += len(chunk)
                 yield done, manifest.bytes
-    if hashed.hexdigest() != manifest.sha256:
-        raise _damaged(path, "its content, whose SHA-256 does not match the manifest")
+    _check_hash(path, manifest, hashed.hexdigest())

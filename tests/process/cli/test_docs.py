@@ -17,6 +17,7 @@ SESSION = Path(__file__).parent / "session.md"
 PAGES = {
     "session": "",
     "command-line": "",
+    "many-stores": "pyesdb store create tenant-acme --tags gold --data saas > /dev/null\n",
     "retention": """
 export PYESDB_DATA_DIR=shop
 pyesdb store create shop > /dev/null

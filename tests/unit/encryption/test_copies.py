@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb import NewEvent, select
+from pyesdb import NewEvent, encryption, select
+from pyesdb.operations import back_up
 from tests.support.encryption.fixtures import A, B, Open
 from tests.support.encryption.plaintext import SECRETS, fill, found_in
 from tests.support.encryption.reading import numbers
@@ -148,3 +149,15 @@ def test_recovered_under_another_id_it_needs_its_key_there(
             store.version("needle-stream")
         keys["y"] = [C, A]
         assert numbers(db.store("y")) == [0, 1, 2]
+
+
+def test_a_round_does_not_link_a_backup_with_an_old_key(
+    open_db: Open, keys: dict[str, Any], tmp_path: Path
+) -> None:
+    with open_db() as db:
+        db.create_store("x")
+        for key in A, B:
+            keys["x"] = [key, A]
+            encryption.rekey_store(db, "x")
+            rows = [back_up(db, tmp_path / "b", stores=["x"])[0] for _ in range(2)]
+            assert [row.unchanged for row in rows] == [False, True]

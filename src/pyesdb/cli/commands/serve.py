@@ -4,7 +4,7 @@ import os
 import signal
 import sys
 from collections.abc import Generator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
@@ -152,6 +152,7 @@ def serve(
 
         if schedule is not None:
             stack.enter_context(schedule.running())
+        stack.enter_context(_scavenging(db, settings, joined))
         server.run(ready)
         logger.info("stopped")
     return exits.OK
@@ -266,6 +267,20 @@ def _joined(cluster: "Cluster") -> Generator["Joined"]:
             yield joined
     finally:
         signal.signal(signal.SIGTERM, before)
+
+
+def _scavenging(
+    db: pyesdb.Database, settings: Loaded, joined: "Joined | None"
+) -> AbstractContextManager[None]:
+    """Scavenge on a schedule for the duration of a block, if the settings have an interval."""
+    from pyesdb.operations.scavenge_schedule import ScavengeSchedule
+
+    every_s = settings.process("scavenge_every")
+    if every_s is None:
+        return nullcontext()
+    if joined is None:
+        return ScavengeSchedule(db, every_s).running()
+    return ScavengeSchedule(db, every_s, joined.is_first_host).running()
 
 
 def _backup_schedule(db: pyesdb.Database, settings: Loaded) -> "BackupSchedule | None":

@@ -348,7 +348,10 @@ class Cleaned(Document):
 
 
 class Backup(Document, kw_only=True):
-    """A backup; with --all, why there is none (`error`) and which old ones were deleted."""
+    """A backup; with --all, why there is none (`error`) and which old ones were deleted.
+
+    `unchanged`: the store was not copied, and `path` is a hard link to its previous backup.
+    """
 
     store: str
     path: str | None
@@ -358,6 +361,7 @@ class Backup(Document, kw_only=True):
     sha256: Sometimes[str] = UNSET
     deleted: tuple[str, ...] | UnsetType = UNSET
     error: str | UnsetType = UNSET
+    unchanged: bool | UnsetType = UNSET
 
 
 class Restored(Document):

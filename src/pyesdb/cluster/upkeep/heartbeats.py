@@ -52,6 +52,10 @@ class Heartbeats:
         self._notify = notify
         self._connection.soon(self._report)
 
+    def is_reachable(self, node: str) -> bool:
+        """Whether a node's heartbeats arrive."""
+        return self._missed[node.encode()] <= MISSED_MAX
+
     def _report(self) -> None:
         unreachable = sum(missed > MISSED_MAX for missed in self._missed.values())
         self._notify(unreachable + self.is_clock_wrong)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
+import msgspec
 from msgspec.structs import replace
 
 from pyesdb.machine.control import previous_incarnations
@@ -61,6 +62,32 @@ def backup_store(
             with typed_errors(target):
                 backup.discard(part)
     return replace(info, path=str(target))
+
+
+def is_current(node: Node, store_id: str, encoded: bytes) -> bool:
+    """Whether a backup with this manifest has the store's present events, settings and key.
+
+    False if this node cannot be sure. Raises StoreNotFound, StoreFailed, RequestError.
+    """
+    check_store_id(store_id)
+    try:
+        old = msgspec.json.decode(encoded, type=archive.Manifest)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise RequestError(f"The manifest is invalid: {error}") from None
+    try:
+        moment = snapshot_of(node, store_id)
+    except StoreElsewhere:
+        return False
+    with closing(moment):
+        new = _manifest(node, store_id, moment, old.bytes, old.sha256, encrypted=bool(moment.key))
+        if moment.key and not (old.key and old.key.fits(moment.key)):
+            return False
+    if (logs := node.replication) is not None:
+        is_stale = logs.stale_since(new.incarnation) is not None
+        if is_stale or logs.last_entry(new.incarnation) > new.seq:
+            return False
+    new = replace(new, created=old.created, key=old.key)  # each key check has its own salt
+    return msgspec.json.decode(msgspec.json.encode(new), type=archive.Manifest) == old
 
 
 def _fetch_backup(node: Node, store_id: str, incarnation: int, part: Path) -> BackupInfo:
@@ -165,11 +192,21 @@ def _write(
 ) -> tuple[archive.Manifest, archive.Digest]:
     """Write a complete, durable backup under a temporary name."""
     copy_of(moment, part, on_progress)
+    digest, encrypted = archive.Digest(part), archive.encrypted(part)
+    manifest = _manifest(node, store_id, moment, digest.bytes, digest.sha256, encrypted=encrypted)
+    archive.seal(part, manifest, digest)
+    return manifest, digest
+
+
+def _manifest(
+    node: Node, store_id: str, moment: FileSnapshot, size: int, sha256: str, *, encrypted: bool
+) -> archive.Manifest:
+    """Describe a snapshot whose copy has this size and hash."""
     record = _CATALOG if store_id == SYSTEM else node.catalog.get(store_id)
     if record is None:
         raise StoreRemoved(f"store {store_id!r} was removed")
     template = node.catalog.template(record.template) if record.template else None
-    state, digest = newest_state(moment.all), archive.Digest(part)
+    state = newest_state(moment.all)
     from importlib.metadata import version
 
     layers = {
@@ -180,7 +217,7 @@ def _write(
     replicas = {
         name: found.pop("replicas") for name, found in layers.items() if "replicas" in found
     }
-    manifest = archive.Manifest(
+    return archive.Manifest(
         format=files.FORMAT,
         store_id=store_id,
         incarnation=record.incarnation,
@@ -188,11 +225,11 @@ def _write(
         position=state.position,
         seq=state.seq,
         chain=state.chain.hex(),
-        bytes=digest.bytes,
-        sha256=digest.sha256,
+        bytes=size,
+        sha256=sha256,
         created=to_datetime(now_us()).isoformat(timespec="seconds"),
         pyesdb=version("pyesdb"),
-        encrypted=archive.encrypted(part),
+        encrypted=encrypted,
         frozen=bool(moment.identity.get("frozen", 0)),
         settings=layers["settings"],
         server=layers["server"],
@@ -202,5 +239,3 @@ def _write(
         lives=previous_incarnations(moment.identity),
         replicas=replicas,
     )
-    archive.seal(part, manifest, digest)
-    return manifest, digest

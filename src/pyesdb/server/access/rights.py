@@ -114,7 +114,7 @@ def _of_request(request: a.Request[Any]) -> list[Need]:
             return [("read", store_id)]
         case a.CopyStore(source=source, target=target):
             return [("read", source), ("manage", target)]
-        case a.BackUpStore(store_id=store_id):
+        case a.BackUpStore(store_id=store_id) | a.CompareBackup(store_id=store_id):
             return [("manage", store_id)]
         case (
             a.CreateStore(store_id=store_id)

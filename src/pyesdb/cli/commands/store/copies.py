@@ -138,13 +138,14 @@ def _lacking(db: pyesdb.Database) -> str:
 def _print_row(row: "BackedUp") -> None:
     text = row.error or (f"{row.info.bytes:,} bytes in {row.info.path}" if row.info else "")
     show.say(
-        f"{row.store_id}: {text}",
+        f"{row.store_id}: {text}{' (unchanged)' if row.unchanged else ''}",
         Backup(
             store=row.store_id,
             path=None if row.info is None else row.info.path,
             position=None if row.info is None else row.info.position,
             deleted=row.deleted,
             error=row.error,
+            unchanged=row.unchanged,
         ),
     )
 

@@ -16,8 +16,8 @@ from pyesdb.cli.options.settings import (
     database_options,
     given_settings,
     setting_options,
-    store_argument,
 )
+from pyesdb.cli.options.stores import ChosenStores, store_or_filter
 from pyesdb.cli.options.values import DURATION, DURATION_WITH_UNIT
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import (
@@ -58,7 +58,7 @@ def trash() -> None:
 
 
 @click.command()
-@store_argument
+@store_or_filter
 @click.option(
     "--template",
     metavar="NAME|none",
@@ -67,45 +67,58 @@ def trash() -> None:
 )
 @setting_options
 @database_options
-def update(store_id: str, template: str | None) -> None:
+def update(
+    store_id: str | None, prefix: str | None, with_tags: Sequence[str], template: str | None
+) -> int:
     """Change settings of a store, or its template.
 
-    The value `none` resets a setting to its inherited value.
+    The value `none` resets a setting to its inherited value. --tag selects stores, whereas --tags
+    replaces their tags.
     """
+    chosen = ChosenStores.of(store_id, prefix, with_tags)
     given = given_settings(clearing=True)
     if not given and template is None:
         raise click.UsageError("specify at least one setting, like --timeout 30, or --template")
     moved: dict[str, Any] = (
         {} if template is None else {"template": None if template == "none" else template}
     )
-    with database() as db:
+
+    def change(store_id: str) -> None:
         found = db.update_store(store_id, **given, **moved)
-    rows = {key: Setting(value=getattr(found, key), origin=found.origin(key)) for key in given}
-    texts = [f"{k}={text.setting(k, row.value)} ({row.origin})" for k, row in rows.items()]
-    texts += [f"template={name or 'none'}" for name in moved.values()]
-    show.say(
-        f"{store_id}: {', '.join(texts)}", StoreSettings(store=store_id, settings=rows, **moved)
-    )
+        rows = {key: Setting(value=getattr(found, key), origin=found.origin(key)) for key in given}
+        texts = [f"{k}={text.setting(k, row.value)} ({row.origin})" for k, row in rows.items()]
+        texts += [f"template={name or 'none'}" for name in moved.values()]
+        show.say(
+            f"{store_id}: {', '.join(texts)}", StoreSettings(store=store_id, settings=rows, **moved)
+        )
+
+    with database() as db:
+        return chosen.for_each(db, change)
 
 
 @click.command()
-@store_argument
+@store_or_filter
 @database_options
-def freeze(store_id: str) -> None:
+def freeze(store_id: str | None, prefix: str | None, with_tags: Sequence[str]) -> int:
     """Make a store read-only."""
-    with database() as db:
-        db.freeze_store(store_id)
-    show.say(f"{store_id} is frozen", StoreState(store=store_id, status=StoreStatus.FROZEN))
+    return _set_status(ChosenStores.of(store_id, prefix, with_tags), StoreStatus.FROZEN)
 
 
 @click.command()
-@store_argument
+@store_or_filter
 @database_options
-def thaw(store_id: str) -> None:
+def thaw(store_id: str | None, prefix: str | None, with_tags: Sequence[str]) -> int:
     """Let a frozen store accept writes again."""
+    return _set_status(ChosenStores.of(store_id, prefix, with_tags), StoreStatus.RUNNING)
+
+
+def _set_status(chosen: ChosenStores, status: StoreStatus) -> int:
+    def change(store_id: str) -> None:
+        (db.freeze_store if status is StoreStatus.FROZEN else db.thaw_store)(store_id)
+        show.say(f"{store_id} is {status}", StoreState(store=store_id, status=status))
+
     with database() as db:
-        db.thaw_store(store_id)
-    show.say(f"{store_id} is running", StoreState(store=store_id, status=StoreStatus.RUNNING))
+        return chosen.for_each(db, change)
 
 
 @click.command()

@@ -18,6 +18,7 @@ from pyesdb.cli.options.settings import (
     setting_options,
     store_argument,
 )
+from pyesdb.cli.options.stores import ChosenStores, store_or_filter
 from pyesdb.cli.options.values import DURATION
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import (
@@ -155,7 +156,7 @@ def config(store_id: str) -> None:
 
 
 @store.command()
-@store_argument
+@store_or_filter
 @click.option(
     "--rewrite/--no-rewrite",
     default=None,
@@ -164,12 +165,20 @@ def config(store_id: str) -> None:
     "--rewrite.",
 )
 @database_options
-def scavenge(store_id: str, rewrite: bool | None) -> None:
+def scavenge(
+    store_id: str | None, prefix: str | None, with_tags: Sequence[str], rewrite: bool | None
+) -> int:
     """Remove hidden events and free their space.
 
     The store stays in use meanwhile.
     """
-    with database() as db, progress(f"scavenging {store_id}") as bar:
+    chosen = ChosenStores.of(store_id, prefix, with_tags)
+    with database() as db:
+        return chosen.for_each(db, lambda each: _scavenge(db, each, rewrite))
+
+
+def _scavenge(db: pyesdb.Database, store_id: str, rewrite: bool | None) -> None:
+    with progress(f"scavenging {store_id}") as bar:
         done = db.store(store_id).scavenge(on_progress=bar.at, rewrite=rewrite)
     removed = text.counted(done.events, "event")
     summary = f"{store_id}: {removed} removed, {done.bytes:,} bytes freed"

@@ -7,9 +7,9 @@ import click
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.failures import Failures
 from pyesdb.cli.options.completing import store_ids
 from pyesdb.cli.options.settings import current, database, database_options, is_remote
+from pyesdb.cli.options.stores import ChosenStores, filter_options
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Verified
 from pyesdb.cli.output.progress import progress
@@ -19,27 +19,30 @@ from pyesdb.store import damage
 @click.command()
 @click.argument("store_ids", nargs=-1, metavar="STORE_ID...", shell_complete=store_ids)
 @click.option("--all", "everything", is_flag=True, help="Every store, and the catalog ($system).")
+@filter_options
 @database_options
-def verify(store_ids: Sequence[str], everything: bool) -> int:
+def verify(
+    store_ids: Sequence[str], everything: bool, prefix: str | None, with_tags: Sequence[str]
+) -> int:
     """Check stores against the history of their writes.
 
     It checks pages, history, counters and indexes. It only reads, and the stores stay in use. The
     exit code is 1 if anything is wrong.
     """
-    if everything == bool(store_ids):
-        raise click.UsageError("specify store ids, or --all")
-    whole, failed = True, Failures()
+    if everything + bool(store_ids) + (prefix is not None or bool(with_tags)) != 1:
+        raise click.UsageError("specify store ids, or --all, or --prefix and --tag (one or both)")
+    chosen = None if everything else ChosenStores(store_ids, prefix, with_tags)
+    verdicts: list[bool] = []
+
+    def check(store_id: str) -> None:
+        with progress(f"verifying {store_id}") as bar:
+            found = _verify(db, store_id, bar.at)
+        _show(store_id, found)
+        verdicts.append(found.ok)
+
     with database(read_only=True) as db:
-        for store_id in store_ids or db.list_stores(system=True):
-            try:
-                with progress(f"verifying {store_id}") as bar:
-                    found = _verify(db, store_id, bar.at)
-            except pyesdb.PyesdbError as error:
-                failed.add(error)
-                continue
-            _show(store_id, found)
-            whole = whole and found.ok
-    return failed.code or (exits.OK if whole else exits.FAILED)
+        chosen = chosen or ChosenStores(list(db.list_stores(system=True)), None, ())
+        return chosen.for_each(db, check) or (exits.OK if all(verdicts) else exits.FAILED)
 
 
 def _verify(

@@ -1,0 +1,64 @@
+"""`--prefix` and `--tag`, with which a command acts on many stores instead of named ones."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+import click
+
+import pyesdb
+from pyesdb.cli.failures import Failures, report_warning
+from pyesdb.cli.options.completing import store_ids
+from pyesdb.cli.options.settings import F, current
+
+
+def filter_options(command: F) -> F:
+    """Add the parameters `prefix` and `with_tags`."""
+    command = click.option(
+        "--tag",
+        "with_tags",
+        multiple=True,
+        help="Instead of STORE_ID: every store with this tag (repeatable: all).",
+    )(command)
+    return click.option(
+        "--prefix", help="Instead of STORE_ID: every store whose id starts with this."
+    )(command)
+
+
+def store_or_filter(command: F) -> F:
+    """Add the optional argument `store_id`, and the parameters `prefix` and `with_tags`."""
+    argument = click.argument("store_id", required=False, shell_complete=store_ids)
+    return argument(filter_options(command))
+
+
+@dataclass(frozen=True)
+class ChosenStores:
+    """The stores of a command line: `ids`, or else the stores that match the filters."""
+
+    ids: Sequence[str]
+    prefix: str | None
+    tags: Sequence[str]
+
+    def __post_init__(self) -> None:
+        if self.prefix == "" or "" in self.tags:  # an unset variable must not match every store
+            raise click.UsageError("--prefix or --tag is empty. Specify a value, or omit it")
+        if bool(self.ids) == (self.prefix is not None or bool(self.tags)):
+            raise click.UsageError("specify either STORE_ID, or --prefix and --tag (one or both)")
+
+    @classmethod
+    def of(cls, store_id: str | None, prefix: str | None, tags: Sequence[str]) -> "ChosenStores":
+        """Take the parameters that `store_or_filter` adds."""
+        return cls(() if store_id is None else (store_id,), prefix, tags)
+
+    def for_each(self, db: pyesdb.Database, act: Callable[[str], None]) -> int:
+        """Call `act` with each store's id, and return the exit code of the first failure."""
+        found = self.ids or list(db.list_stores(prefix=self.prefix, tags=self.tags or None))
+        if not found:
+            message = "No store matches the filters. `pyesdb store list` shows the stores."
+            report_warning(message, RuntimeWarning, as_json=current().json)
+        failed = Failures()
+        for store_id in found:
+            try:
+                act(store_id)
+            except pyesdb.PyesdbError as error:
+                failed.add(error, store_id="" if self.ids else store_id)
+        return failed.code

@@ -1,0 +1,76 @@
+"""Scavenges that a server runs by itself."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.operations import back_up
+from pyesdb.operations.scavenge_schedule import ScavengeSchedule
+from tests.support.clock import Clock
+from tests.support.server.serve_command import COMMAND
+from tests.support.waiting import until
+
+DAY_S = 86400.0
+
+
+def with_hidden_event(db: pyesdb.Database, store_id: str) -> pyesdb.Store:
+    store = db.create_store(store_id)
+    store.append("s", NewEvent("E"))
+    store.delete_stream("s")
+    return store
+
+
+def test_a_round_takes_the_stores_that_need_it(clock: Clock, tmp_path: Path) -> None:
+    with pyesdb.open(tmp_path / "data", durability="os") as db:
+        deleted = with_hidden_event(db, "deleted")
+        expired = db.create_store("expired", max_age=60)
+        expired.append("s", NewEvent("E"))
+        with_hidden_event(db, "frozen")
+        db.freeze_store("frozen")
+        foreign = with_hidden_event(db, "of-another-node").info().incarnation
+        schedule = ScavengeSchedule(db, DAY_S, lambda incarnation: incarnation != foreign)
+        assert schedule.scavenge_due() == []
+        clock.move(seconds=DAY_S)
+        assert schedule.scavenge_due() == ["deleted", "expired"]
+        assert deleted.stats().events == expired.stats().events == 0
+
+        with_hidden_event(db, "later")
+        assert schedule.scavenge_due() == []
+        back_up(db, tmp_path / "backups", stores=["deleted", "expired"])
+        clock.move(seconds=DAY_S)
+        assert schedule.scavenge_due() == ["later"]
+        rows = back_up(db, tmp_path / "backups", stores=["deleted", "expired"])
+        assert [row.unchanged for row in rows] == [True, True]
+
+
+def test_a_failing_store_stops_no_other(
+    clock: Clock, data_dir: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with pyesdb.open(data_dir, durability="os") as db:
+        with_hidden_event(db, "a")
+        with_hidden_event(db, "b")
+    (data_dir / "stores" / "a" / "store.db").unlink()
+    with pyesdb.open(data_dir) as db:
+        schedule = ScavengeSchedule(db, DAY_S)
+        clock.move(seconds=DAY_S)
+        assert schedule.scavenge_due() == ["b"]
+    assert "The scavenge of store a failed" in caplog.text
+
+
+@pytest.mark.slow
+def test_serve_follows_the_setting(data_dir: Path, tmp_path: Path) -> None:
+    settings = tmp_path / "pyesdb.toml"
+    settings.write_text('scavenge_every = "0.1s"\n')
+    command = [*COMMAND, "serve", "--port", "0", "--data", data_dir, "--config", settings]
+    with pyesdb.open(data_dir) as db, subprocess.Popen(command) as server:
+        try:
+            store = with_hidden_event(db, "a")
+            until(lambda: store.stats().events == 0)
+        finally:
+            server.terminate()
+    assert server.returncode == 0
