@@ -29,7 +29,7 @@ def _type(schema: Json) -> str:
         return " or ".join(dict.fromkeys(map(_type, schema["anyOf"])))
     if "enum" in schema:
         return " or ".join(f"`{value}`" for value in schema["enum"])
-    kind = schema.get("format") or schema.get("contentEncoding") or schema.get("type", "any JSON")
+    kind = schema.get("contentEncoding") or schema.get("format") or schema.get("type", "any JSON")
     if kind == "array" and "items" in schema:
         return f"list of {_type(schema['items'])}"
     if isinstance(schema.get("additionalProperties"), dict):

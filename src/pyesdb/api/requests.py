@@ -251,7 +251,9 @@ def reached(found: q.Reached, at_least: Token | int, store_id: str, incarnation:
 
 def not_reached(at_least: object) -> DeadlineExceeded:
     """Build the error for a read that timed out while waiting for `at_least`."""
-    return DeadlineExceeded(f"{at_least} was not reached before the deadline")
+    return DeadlineExceeded(
+        f"The store did not reach at_least={at_least} before the deadline. Try again."
+    )
 
 
 def stream_names(prefix: object, after: object, limit: object, *, system: object) -> q.StreamNames:

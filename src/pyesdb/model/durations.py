@@ -6,6 +6,7 @@ from pyesdb.model import limits
 from pyesdb.model.errors import InvalidConfig, RequestError
 
 Duration = float | timedelta
+SECONDS_MAX = 10**10
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _US = timedelta(microseconds=1)
 _YEAR_S = 366 * 86_400
@@ -51,8 +52,9 @@ def seconds(value: object, what: str) -> float:
         value = value.total_seconds()
     if isinstance(value, bool) or not isinstance(value, (int, float)):
         raise InvalidConfig(f"{what} must be seconds or a timedelta, not {value!r:.60}")
-    if not 0 < value < 10**10:
-        raise InvalidConfig(f"{what} must be more than 0 seconds, not {value!r:.60}")
+    if not 0 < value < SECONDS_MAX:
+        bound = f"less than {SECONDS_MAX:,}" if value > 0 else "more than 0"
+        raise InvalidConfig(f"{what} must be {bound} seconds, not {value!r:.60}")
     return float(value)
 
 

@@ -94,6 +94,16 @@ def test_a_cursor_belongs_to_its_read_and_its_store(api: Api, shop: Shop) -> Non
     problem(shop.send("GET", "/events", page=cursor), 410, "history_changed")
 
 
+def test_a_later_read_continues_after_the_cursor_of_a_page(api: Api, shop: Shop) -> None:
+    fill(shop, 2)
+    cursor = shop.get("/events")["cursor"]
+    shop.store.append("s", [NewEvent("E"), NewEvent("E")])
+    assert positions(*shop.pages("/events", after=cursor, limit=1)) == [3, 4]
+    api.db.remove_store(shop.id)
+    api.db.create_store(shop.id).append("s", [NewEvent("E") for _ in range(9)])
+    problem(shop.send("GET", "/events", after=cursor), 410, "history_changed")
+
+
 def test_a_page_has_a_limited_size(shop: Shop) -> None:
     for _ in range(5):
         shop.store.append("s", NewEvent("E", bytes(1_000_000)))

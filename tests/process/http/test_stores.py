@@ -58,6 +58,7 @@ def test_settings_are_changed_and_left_to_a_template(root: Shop, shop: Shop) -> 
     assert ok(shop.send("PATCH", "", {}))["template"] is None
     problem(shop.send("PATCH", "", {"max_events": -1}), 400, "invalid_config")
     assert root.send("DELETE", "/template", name="free").status_code == 204
+    problem(root.send("DELETE", "/template", name="free"), 404, "not_found")
     gone = problem(shop.send("PATCH", "", {"template": "free"}), 400, "invalid_config")
     assert "()" not in gone["detail"]
 

@@ -58,6 +58,7 @@ class _Parameter(NamedTuple):
     hint: Any
     kinds: frozenset[type[inspect.Type]]
     is_list: bool
+    pattern: str | None
 
     def convert(self, texts: list[str], what: str) -> Any:
         if len(texts) > 1 and not self.is_list:
@@ -66,7 +67,18 @@ class _Parameter(NamedTuple):
         try:
             return msgspec.convert(values if self.is_list else values[0], self.hint)
         except msgspec.ValidationError as error:
-            raise RequestError(f"The {what} is invalid: {_explained(error)}.") from None
+            raise RequestError(f"The {what} is invalid: {self._why(error, texts[0])}.") from None
+
+    def _why(self, error: Exception, text: str) -> str:
+        """Explain a refusal. msgspec's "got `string`" does not help, as every value is text."""
+        why = _explained(error)
+        if inspect.BoolType in self.kinds:
+            return f"Send `true` or `false`, not {text[:80]!r}"
+        if inspect.DateTimeType in self.kinds and "RFC3339" in why:
+            return f"{text[:80]!r} is not a time like 2030-01-31T12:00:00Z. Write a + as %2B"
+        if "matching regex" in why:
+            return f"{'A value' if self.is_list else repr(text[:80])} does not match {self.pattern}"
+        return why.replace("got `string`", f"got {text[:80]!r}")
 
     def _value(self, text: str) -> Any:
         if inspect.IntType in self.kinds and _INTEGER.fullmatch(text):
@@ -82,8 +94,9 @@ class _Parameter(NamedTuple):
 def _parameter(hint: Any) -> _Parameter:
     members = list(_members(inspect.type_info(hint)))
     items = [each.item_type for each in members if isinstance(each, inspect.CollectionType)]
-    kinds = [type(each) for each in (_members(items[0]) if items else members)]
-    return _Parameter(hint, frozenset(kinds), is_list=bool(items))
+    members = list(_members(items[0])) if items else members
+    pattern = next((each.pattern for each in members if isinstance(each, inspect.StrType)), None)
+    return _Parameter(hint, frozenset(map(type, members)), bool(items), pattern)
 
 
 @cache
@@ -248,6 +261,8 @@ def _decoder(kind: Any) -> tuple[msgspec.json.Decoder[Any], _Shape | None]:
 
 def decode_body(kind: type[T], body: bytes) -> T:
     """Decode a JSON body. Raises RequestError."""
+    if not body:
+        raise RequestError("The body is empty, but this route needs JSON.")
     decoder, shape = _decoder(kind)
     try:
         if shape is not None:

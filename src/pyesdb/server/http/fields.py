@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from pyesdb.model import limits
+from pyesdb.model.durations import SECONDS_MAX
 
 JSON = "application/json"
 NDJSON = "application/x-ndjson"
@@ -17,23 +18,28 @@ def doc(text: str) -> Meta:
     return Meta(description=text)
 
 
-def _text(most: int) -> Meta:
-    return Meta(min_length=1, max_length=most)
+def rule(**keywords: Any) -> Meta:
+    """Return an annotation that only documents a rule, because the library's check explains it."""
+    return Meta(extra_json_schema=keywords)
+
+
+def _name(most: int) -> Meta:
+    no_controls = {"pattern": "^[^\\x00-\\x1f\\x7f-\\x9f\u2028\u2029]+$"}
+    return Meta(min_length=1, max_length=most, extra_json_schema=no_controls)
 
 
 Number = Annotated[int, Meta(ge=0, lt=limits.POSITION_MAX)]
 """A position or a version."""
 Position = Annotated[int, Meta(ge=1, lt=limits.POSITION_MAX)]
-Seconds = Annotated[float, Meta(gt=0, lt=10**10)]
-StoreId = Annotated[str, Meta(extra_json_schema={"pattern": "^[a-z][a-z0-9_-]{0,62}$"})]
-"""The pattern is only documented, because `check_store_id` gives a better message."""
-StreamName = Annotated[str, _text(limits.STREAM_NAME_BYTES_MAX)]
-TypeName = Annotated[str, _text(limits.TYPE_BYTES_MAX)]
-Tag = Annotated[str, _text(limits.TAG_BYTES_MAX)]
-Label = Annotated[str, _text(limits.SOURCE_BYTES_MAX)]
+Seconds = Annotated[float, Meta(gt=0, lt=SECONDS_MAX)]
+StoreId = Annotated[str, rule(pattern="^[a-z][a-z0-9_-]{0,62}$")]
+StreamName = Annotated[str, _name(limits.STREAM_NAME_BYTES_MAX)]
+TypeName = Annotated[str, _name(limits.TYPE_BYTES_MAX)]
+Tag = Annotated[str, _name(limits.TAG_BYTES_MAX)]
+Label = Annotated[str, _name(limits.SOURCE_BYTES_MAX)]
 """The name of a source or a subscription."""
 KEY_BYTES_MAX = 255
-Key = Annotated[str, _text(KEY_BYTES_MAX)]
+Key = Annotated[str, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
 CursorText = Annotated[str, Meta(pattern=r"^c1\.[0-9]{1,19}\.[0-9]{1,18}$")]
 TokenText = Annotated[str, Meta(pattern=r"^t1\.[0-9]{1,19}\.[0-9]{1,18}$")]
 Expected = Number | Literal["any", "no_stream", "exists"]

@@ -68,6 +68,9 @@ class _Schemas:
             # Generators of clients treat a field with a default as required.
             for field in each.get("properties", {}).values():
                 field.pop("default", None)
+                for option in field.get("anyOf", [field]):
+                    if "contentEncoding" in option:  # many tools know only this older keyword
+                        option["format"] = "byte"
             if self.named.setdefault(name, each) != each:
                 raise TypeError(f"Two structs of the API are named {name}. Rename one.")
         return schema
@@ -156,6 +159,9 @@ def document_of(routes: Sequence[Route]) -> Json:
             "description": (
                 "The HTTP API of an event store. Unknown or repeated parameters and fields are "
                 "refused. A list in a body has at most 10,000 items. "
+                "The maximum length of a name or a key counts bytes of UTF-8. "
+                "An integer is written without a fraction or an exponent. "
+                "Streams whose names begin with `$` cannot be written. "
                 "An error's description lists its usual codes; a kind such as "
                 "`unavailable` stands for all errors of that kind."
             ),

@@ -11,11 +11,13 @@ from pyesdb.model import limits
 from pyesdb.model.errors import InvalidSelector
 from pyesdb.model.filters import filter_selector
 from pyesdb.model.selectors import Query, QueryItem, Selector, any_stream, select
-from pyesdb.server.http.fields import Parameters, StreamName, Strict, Tag, TypeName, doc
+from pyesdb.server.http.fields import Parameters, StreamName, Strict, Tag, TypeName, doc, rule
 
 P = TypeVar("P", bound=Parameters)
 _PARTS_MAX = 100
 """Combining patterns takes quadratic time."""
+_Pattern = Annotated[str, Meta(min_length=1, max_length=limits.STREAM_NAME_BYTES_MAX)]
+_Prefix = Annotated[str, rule(maxLength=limits.STREAM_NAME_BYTES_MAX - 1, pattern="^[^*]+$")]
 
 
 class Alternative(Strict, kw_only=True, omit_defaults=True):
@@ -29,11 +31,11 @@ class Alternative(Strict, kw_only=True, omit_defaults=True):
     ] = ()
     tags: Annotated[tuple[Tag, ...], doc("All of these tags.")] = ()
     stream_patterns: Annotated[
-        tuple[StreamName, ...], doc("All of these patterns, in which `*` matches any text.")
+        tuple[_Pattern, ...], doc("All of these patterns, in which `*` matches any text.")
     ] = ()
-    type_patterns: Annotated[tuple[StreamName, ...], doc("Like `stream_patterns`.")] = ()
+    type_patterns: Annotated[tuple[_Pattern, ...], doc("Like `stream_patterns`.")] = ()
     payload: Annotated[
-        dict[str, str | int | float | bool | None],
+        dict[Annotated[str, Meta(min_length=1)], str | int | float | bool | None],
         doc('All of these values in the data, by path: `{"customer.id": 42}`.'),
     ] = field(default_factory=dict)  # pyright: ignore[reportUnknownVariableType]
 
@@ -92,7 +94,7 @@ def _scalar(key: str) -> Any:
 
 _FILTER: dict[str, Any] = {
     "stream": Annotated[tuple[StreamName, ...], doc("Any of these streams.")],
-    "prefix": Annotated[tuple[StreamName, ...], doc("Any of these prefixes of stream names.")],
+    "prefix": Annotated[tuple[_Prefix, ...], doc("Any of these prefixes of stream names.")],
     "type": Annotated[tuple[TypeName, ...], doc("Any of these types.")],
     "tag": Annotated[tuple[Tag, ...], doc("All of these tags.")],
     "payload": Annotated[

@@ -6,6 +6,7 @@ import msgspec
 
 from pyesdb.model import browsing as b
 from pyesdb.model.errors import InvalidStreamName
+from pyesdb.model.names import check_stream
 from pyesdb.server.http import paging
 from pyesdb.server.http.fields import Reading, StreamName, doc
 from pyesdb.server.http.request import Request
@@ -73,6 +74,8 @@ class StreamList(msgspec.Struct):
 @routes.add("GET", f"{STORE}/streams", right="read", errors=[InvalidStreamName])
 async def list_streams(request: Request, query: StreamsQuery) -> StreamList:
     """List the streams of a store."""
+    if query.prefix is not None:
+        check_stream(query.prefix)
     pages = paging.Pages("streams", request.store_id, query.prefix, query.deleted)
     after = pages.after(query.page, str) or ""
     found = await request.ask(b.StreamRows(query.prefix or "", after, query.limit, query.deleted))

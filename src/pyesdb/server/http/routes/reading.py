@@ -17,7 +17,16 @@ from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import Cursor
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import CloudEvent, Event, Format, Time, encode_event, one_line
-from pyesdb.server.http.fields import JSON, NDJSON, Number, Reading, StreamName, Strict, doc
+from pyesdb.server.http.fields import (
+    JSON,
+    NDJSON,
+    CursorText,
+    Number,
+    Reading,
+    StreamName,
+    Strict,
+    doc,
+)
 from pyesdb.server.http.problems import Problem, problem_of
 from pyesdb.server.http.request import STEP_EVENTS, Request
 from pyesdb.server.http.routing import STORE, Routes
@@ -37,7 +46,7 @@ Version = Annotated[
     doc("The version of the stream when the read began. Send it as `expected`."),
 ]
 Head = Annotated[int, doc("The position up to which the store was examined, for a `condition`.")]
-HeadCursor = Annotated[str, doc("`head` as a cursor, from which to follow the store.")]
+HeadCursor = Annotated[str, doc("`head` as a cursor, for `after` in a later read or a follower.")]
 
 
 class StreamPage(msgspec.Struct):
@@ -259,7 +268,10 @@ async def read_stream(request: Request, query: StreamRead) -> Response:
 class StoreRead(Paged, kw_only=True):
     """The query of a read of all streams."""
 
-    after: Annotated[Number, doc("Read only events after this position.")] = 0
+    after: Annotated[
+        Number | CursorText,
+        doc("Begin after this position or cursor. Only a cursor detects a recreated store."),
+    ] = 0
     before: Annotated[Number | None, doc("Read only events before this position.")] = None
 
 
@@ -276,8 +288,13 @@ class ReadBody(Strict):
 
 async def _read_store(request: Request, query: StoreRead, select: Selector | None) -> Response:
     """Read with the queries behind `read_all`, which reveal how far a scan has come."""
+    after = query.after
+    if isinstance(after, str):
+        await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
+        incarnation = await request.incarnation()
+        after = requests.position_after(Cursor.parse(after), request.store_id, incarnation)
     asked = requests.read_all(
-        query.after,
+        after,
         query.before,
         query.as_of,
         select,

@@ -8,6 +8,7 @@ from msgspec import UNSET, UnsetType
 from pyesdb.model import browsing as b
 from pyesdb.model import errors as e
 from pyesdb.model import results
+from pyesdb.model.names import check_label, check_stream
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Time, data_fields, raw_object
 from pyesdb.server.http.fields import (
@@ -59,6 +60,10 @@ class SnapshotList(msgspec.Struct):
 @routes.add("GET", f"{STORE}/snapshots", right="read", errors=[e.InvalidStreamName])
 async def list_snapshots(request: Request, query: SnapshotsQuery) -> SnapshotList:
     """List the snapshots of a store, without their data."""
+    if query.source is not None:
+        check_label(query.source, "source")
+    if query.stream is not None:
+        check_stream(query.stream)
     pages = paging.Pages("snapshots", request.store_id, query.source, query.stream)
     after = pages.after(query.page, b.SnapshotKey)
     found = await request.ask(b.SnapshotRows(query.source, query.stream, after, query.limit))

@@ -1,23 +1,49 @@
 """The routes that list, create, describe, change and remove stores."""
 
-from typing import TYPE_CHECKING, Annotated, Any, get_args, get_type_hints
+from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from pyesdb.config.settings import TABLE
 from pyesdb.model import administration as a
+from pyesdb.model import limits
 from pyesdb.model import monitoring as m
 from pyesdb.model.config import Origin, StoreConfig
+from pyesdb.model.durations import SECONDS_MAX
 from pyesdb.model.errors import InvalidConfig, StoreAlreadyExists
 from pyesdb.model.results import StoreInfo, StoreStatus
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Time
-from pyesdb.server.http.fields import Parameters, StoreId, Strict, Tag, doc, given
+from pyesdb.server.http.fields import Parameters, StoreId, Strict, Tag, doc, given, rule
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Routes
 
 routes = Routes("Stores")
+_COUNT = rule(minimum=1, maximum=2**53)
+_SECONDS = rule(exclusiveMinimum=0, exclusiveMaximum=SECONDS_MAX)
+_RANGES: dict[str, Any] = {
+    "timeout": Annotated[float, rule(exclusiveMinimum=0, maximum=limits.TIMEOUT_MAX_S)],
+    "replicas": Annotated[int, rule(enum=[1, 3, 5])],
+    **dict.fromkeys(
+        ("max_events", "max_bytes", "max_streams", "max_count"), Annotated[int, _COUNT]
+    ),
+    "max_event_bytes": Annotated[int, rule(minimum=1, maximum=limits.EVENT_BYTES_MAX)],
+    "max_append_events": Annotated[int, rule(minimum=1, maximum=limits.APPEND_EVENTS_MAX)],
+    "max_append_bytes": Annotated[int, rule(minimum=1, maximum=limits.APPEND_BYTES_MAX)],
+    "snapshots_keep": Annotated[int, rule(minimum=0, maximum=2**31)],
+    **dict.fromkeys(("max_age", "idle_close_after"), Annotated[float, _SECONDS]),
+    "dedup_window": Annotated[
+        float, rule(minimum=limits.DEDUP_WINDOW_MIN_S, exclusiveMaximum=SECONDS_MAX)
+    ],
+    "trash_keep": Annotated[float, rule(minimum=0, exclusiveMaximum=SECONDS_MAX)],
+    "indexed_payload": Annotated[
+        tuple[Annotated[str, rule(minLength=1, maxLength=255)], ...], rule(maxItems=32)
+    ],
+    "description": Annotated[str, rule(maxLength=4096)],
+    "tags": Annotated[tuple[Tag, ...], rule(maxItems=limits.TAGS_MAX)],
+}
+"""The values that `config.settings` accepts. The conformance test compares the two."""
 
 
 def settings_struct(name: str, about: str, *, nullable: bool = False, **more: Any) -> Any:
@@ -27,9 +53,7 @@ def settings_struct(name: str, about: str, *, nullable: bool = False, **more: An
     """
     hints, fields = get_type_hints(StoreConfig), dict[str, Any]()
     for setting in TABLE:
-        hint = hints[setting.name]
-        if type(None) in get_args(hint):
-            hint = get_args(hint)[0]
+        hint = _RANGES.get(setting.name, hints[setting.name])
         fields[setting.name] = Annotated[(hint | None) if nullable else hint, doc(setting.about)]
     optional = [(field, hint | UnsetType, UNSET) for field, hint in (fields | more).items()]
     return msgspec.defstruct(name, optional, bases=(Strict,), namespace={"__doc__": about})

@@ -4,7 +4,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 
-from pyesdb.model.errors import InvalidConfig
+from pyesdb.model.errors import InvalidConfig, NotFound
+from pyesdb.model.names import check_template_name
 from pyesdb.server.http import paging
 from pyesdb.server.http.fields import Parameters, StoreId, doc, given
 from pyesdb.server.http.request import Request
@@ -55,7 +56,11 @@ async def save_template(request: Request, query: OfTemplate, body: TemplateSetti
     await request.handle.db.save_template(query.name, **given(body))
 
 
-@routes.add("DELETE", "/template", right="admin", errors=[InvalidConfig])
+@routes.add("DELETE", "/template", right="admin", errors=[InvalidConfig, NotFound])
 async def delete_template(request: Request, query: OfTemplate) -> None:
     """Remove a template. The stores that use it keep its settings."""
-    await request.handle.db.remove_template(query.name)
+    name = check_template_name(query.name)
+    try:
+        await request.handle.db.remove_template(name)
+    except InvalidConfig as error:  # the name is valid, so the template is missing
+        raise NotFound(str(error)) from None
