@@ -174,7 +174,7 @@ class Run:
             if schedule.next_time() < inf:
                 self._wake_one()
             if isinstance(found, Tenant):
-                found.store = None
+                await self._turns.release(found)
                 await settled(self._backend.close_files(found.store_id))
             else:
                 await self._turn(found)

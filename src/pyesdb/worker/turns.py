@@ -23,7 +23,7 @@ from pyesdb.model.subscriptions import DeliveredEvent, SubscriptionInfo, checked
 from pyesdb.projections.blocking import entered, left, settled
 from pyesdb.telemetry.clock import now_us
 from pyesdb.worker.declared import ConsumerPlan, Declaration, Defer, ProjectionPlan
-from pyesdb.worker.schedule import Job
+from pyesdb.worker.schedule import Job, Tenant
 from pyesdb.worker.status import Failure
 
 TURN_S = 0.1
@@ -65,6 +65,8 @@ class Turns:
         self._database = database
         self._strict = strict
         self._consumers: dict[Job, Any] = {}
+        self._unfinished: dict[Job, Any] = {}
+        """The consumers that have used up a turn. They may hold events, and acks to send."""
         self._projectors: set[Any] = set()
         self._handlers_failed: set[Job] = set()
         self._stopped = False
@@ -112,21 +114,26 @@ class Turns:
     # -- consumers
 
     async def _consume(self, job: Job, plan: ConsumerPlan, store: Any) -> float:
-        consumer = self._consumers.get(job)
+        consumer = self._unfinished.pop(job, None) or self._consumers.get(job)
         if consumer is None:
             if not job.prepared:
                 await _prepare(plan, store)
                 job.prepared = True
-            consumer = self._consumers[job] = await entered(store.consume(plan.name))
-        end = time.monotonic() + TURN_S
+            consumer = await entered(store.consume(plan.name))
+        self._consumers[job] = consumer
+        end, claimed = time.monotonic() + TURN_S, False
         while not self._stopped:
             found: DeliveredEvent | float = await settled(consumer._poll(job, eager=self._strict))
             if isinstance(found, DeliveredEvent):
                 await self._handle(job, consumer, found, partial(_answer, plan, store))
             elif found > 0:
                 return await self._rest(job, store, found)
+            elif not claimed:  # a turn that only claims would make no progress
+                claimed = True
+                continue
             if time.monotonic() >= end:
                 break
+        self._unfinished[job] = self._consumers.pop(job)
         return 0.0
 
     async def _rest(self, job: Job, store: Any, wait_s: float) -> float:
@@ -171,15 +178,26 @@ class Turns:
             await left(handling)
 
     async def _close(self, job: Job, cause: BaseException | None = None) -> None:
-        if (consumer := self._consumers.pop(job, None)) is not None:
+        consumer = self._unfinished.pop(job, None) or self._consumers.pop(job, None)
+        if consumer is not None:
             await left(consumer, cause)
+
+    async def release(self, tenant: Tenant) -> None:
+        """Before a store is closed: close the consumers that would write to it in the background.
+
+        If one of its jobs begins a turn meanwhile, that turn opens another consumer.
+        """
+        tenant.store = None
+        for job in tenant.jobs:
+            if (consumer := self._unfinished.pop(job, None)) is not None:
+                await left(consumer)
 
     async def close(self, cause: BaseException | None) -> None:
         """Close the open consumers: store their acks, and return the events that they hold.
 
         Several threads or tasks may call this, once their turns have ended.
         """
-        for job in list(self._consumers):
+        for job in [*list(self._consumers), *list(self._unfinished)]:
             if not job.running:
                 await self._close(job, cause)
 

@@ -197,6 +197,29 @@ def test_an_idle_store_has_no_open_files(local: Harness, monkeypatch: pytest.Mon
         assert "pyesdb-poll" not in [thread.name for thread in threading.enumerate()]
 
 
+def test_a_store_that_is_closed_between_turns_has_no_events_in_flight(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Acks that are sent in the background would open the store again, beyond the limit."""
+    monkeypatch.setattr(turns, "TURN_S", 0.0)
+    monkeypatch.setattr("pyesdb.worker.schedule.OPEN_MAX", 0)
+    stores, worker, held = (
+        [local.db.create_store(f"t-{n}") for n in "ab"],
+        local.worker(concurrency=1),
+        [],
+    )
+
+    @worker.consumer("notes", E)
+    def note(store: Any, event: Any) -> None:
+        others = [other for other in stores if other.id != store.id]
+        held.append(sum(info.in_flight for info in others[0].subscriptions()))
+
+    for store in stores:
+        write(store, 3)
+    worker.run_until_idle()
+    assert held == [0] * 6
+
+
 def test_unselected_events_do_not_stay_as_lag(local: Harness) -> None:
     store, worker = local.db.create_store("t-1"), local.worker()
     worker.consumer("notes", E)(local.note)
