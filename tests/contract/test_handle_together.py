@@ -12,6 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, NewEvent, select
+from pyesdb.deciders import queueing
 from tests.support.contract.other import other
 from tests.support.contract.shop import SEATS, Seats, Sold, SoldOut, next_seat, seat_types
 from tests.support.contract.tools import one
@@ -90,6 +91,40 @@ def test_tasks_sell_each_seat_once_and_count_their_retries(data_dir: Path) -> No
             assert retries == tries - 6 * EACH > 0
 
     asyncio.run(main())
+
+
+def test_competing_calls_take_turns(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without a queue, every commit would make all other callers decide again."""
+    monkeypatch.setattr("pyesdb.api.decisions.random", lambda: 0.0)
+
+    async def main() -> list[int]:
+        async with pyesdb.open_async(data_dir, durability="os") as db:
+            store = db.store(types=seat_types())
+
+            async def buy() -> int:
+                calls = [await store.handle(SEATS, HALL, in_hall, timeout=100) for _ in range(3)]
+                return max(call.retries for call in calls)
+
+            return await asyncio.gather(*[buy() for _ in range(20)])
+
+    assert 1 <= max(asyncio.run(main())) <= 5
+    assert not queueing._last
+
+
+def test_a_blocked_call_does_not_fail_the_calls_in_its_queue(own_store: Any) -> None:
+    states: list[Seats] = []
+
+    def decide(seats: Seats) -> None:
+        states.append(seats)
+        if len(states) == 1:
+            own_store.append("s", one("Sold", {"seat": 0}))
+        else:  # this call is now first in the queue, and waits for the call after it
+            assert own_store.handle(SEATS, "s", lambda _: None, timeout=100).retries == 0
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("pyesdb.api.decisions._QUEUE_SHARE", 0.0001)
+        assert own_store.handle(SEATS, "s", decide, timeout=100).retries == 1
+    assert not queueing._last
 
 
 def test_processes_sell_each_seat_once(data_dir: Path) -> None:

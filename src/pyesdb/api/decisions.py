@@ -1,7 +1,8 @@
 """Validates the arguments of both `handle` methods, and turns a decision into an append."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from inspect import isasyncgen, iscoroutine
 from random import random
 from typing import Any, TypeVar
@@ -86,6 +87,7 @@ _CROWD = 32
 _CHANCES = 16
 """A pause leaves time for at least this many more pauses of its length."""
 _PAUSE_MAX_S = 1.0
+_QUEUE_SHARE = 0.75
 _LAST_ATTEMPT_S = 0.1
 """No attempt begins so near the deadline, unless attempts are much quicker. An append that the
 deadline interrupts would have an unknown outcome."""
@@ -98,12 +100,13 @@ class Deadline:
         self._attempt_began = time.monotonic()
         self._end = self._attempt_began + timeout_s
 
-    def pause_s(self, retries: int) -> float | None:
+    def pause_s(self, retries: int, followers: int = 0) -> float | None:
         """Return the pause after a conflict, or None if no time remains for a retry.
 
         The pause is random, and is measured in attempts: the slower an attempt is, the fewer
         callers can try without colliding. It grows with each conflict, and shrinks as the deadline
-        nears, so that the caller that has waited longest tries most often.
+        nears, so that the caller that has waited longest tries most often. A call that holds up
+        `followers` in its queue pauses less.
         """
         now = time.monotonic()
         attempt_s, left_s = now - self._attempt_began, self._end - now
@@ -111,8 +114,15 @@ class Deadline:
             return None
         attempts = min(2 << min(retries, 20), _CROWD)
         found = random() * min(attempts * attempt_s, left_s / _CHANCES, _PAUSE_MAX_S)
+        found /= 1 + followers
         self._attempt_began = now + found
         return found
+
+    @contextmanager
+    def queueing(self) -> Generator[float]:
+        """Yield how long the call may wait in a queue. The remaining time is for its attempts."""
+        yield max(0.0, self._end - time.monotonic()) * _QUEUE_SHARE
+        self._attempt_began = time.monotonic()
 
     @property
     def left(self) -> float:

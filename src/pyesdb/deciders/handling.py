@@ -185,13 +185,19 @@ class Keep(msgspec.Struct):
     metadata: dict[str, Any]
 
 
+class Queue(msgspec.Struct):
+    """Step: wait for the earlier calls of this process that compete for the target; no result."""
+
+    conflicted: bool
+
+
 class Pause(msgspec.Struct):
     """Step: wait after a conflict; result: whether there is time to try again."""
 
     retries: int
 
 
-Step = Known | Load | Decide | Propose | Reread | Holds | Keep | Pause
+Step = Known | Load | Decide | Propose | Reread | Holds | Keep | Queue | Pause
 Steps = Generator[Step, Any, Handled[S]]
 
 
@@ -219,6 +225,7 @@ def handling(order: Order[S]) -> Steps[S]:
     retries = 0
     conflict: PyesdbError | None = None
     while True:
+        yield Queue(conflict is not None)
         fold, at = yield from _load(order, keeping)
         events: list[Any] = yield Decide(fold.state)
         try:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Generator
+from contextlib import suppress
 from inspect import isasyncgen, isawaitable
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -9,7 +10,8 @@ from pyesdb.model.errors import SnapshotNotFound
 
 if TYPE_CHECKING:
     from pyesdb.api.decisions import Deadline
-    from pyesdb.deciders.handling import Holds, Load, Order, Step
+    from pyesdb.deciders.handling import Holds, Load, Order, Queue, Step
+    from pyesdb.deciders.queueing import Ticket
 
 T = TypeVar("T")
 
@@ -18,20 +20,27 @@ async def run_steps(
     store: Any, order: "Order[Any]", steps: "Generator[Step, Any, T]", deadline: "Deadline"
 ) -> T:
     """Run the steps of a decision or of a load, and return their result."""
+    from pyesdb.deciders.queueing import Ticket
+
+    ticket = Ticket((store._place, order.target, asyncio.get_running_loop()), asyncio.Event)
     try:
         step = next(steps)
         while True:
             try:
-                answer = await _carried_out(store, order, step, deadline)
+                answer = await _carried_out(store, order, step, deadline, ticket)
             except BaseException as error:  # noqa: BLE001  (the generator handles the error)
                 step = steps.throw(error)
             else:
                 step = steps.send(answer)
     except StopIteration as end:
         return end.value
+    finally:
+        ticket.leave()
 
 
-async def _carried_out(store: Any, order: "Order[Any]", step: "Step", deadline: "Deadline") -> Any:
+async def _carried_out(
+    store: Any, order: "Order[Any]", step: "Step", deadline: "Deadline", ticket: "Ticket"
+) -> Any:
     """Run one step and return its result."""
     from pyesdb.api import decisions
     from pyesdb.deciders import handling as h
@@ -45,7 +54,9 @@ async def _carried_out(store: Any, order: "Order[Any]", step: "Step", deadline: 
             )
         case h.Propose():
             name, arguments, more = decisions.proposal(order, step, store._place, deadline)
-            return await getattr(store, name)(*arguments, **more)
+            result = await getattr(store, name)(*arguments, **more)
+            ticket.leave()
+            return result
         case h.Reread():
             if span := decisions.stored_span(order, step.result):
                 async for event in store.read_all(**span):
@@ -57,11 +68,10 @@ async def _carried_out(store: Any, order: "Order[Any]", step: "Step", deadline: 
             return await store.record_snapshot(
                 step.source, order.target, step.version, step.data, step.metadata
             )
+        case h.Queue():
+            return await _wait_in_queue(step, deadline, ticket)
         case h.Pause():
-            pause = deadline.pause_s(step.retries)
-            if pause is not None:
-                await asyncio.sleep(pause)
-            return pause is not None
+            return await _paused(deadline.pause_s(step.retries, ticket.followers))
         case h.Known():
             return await store.outcome(order.command_id)
 
@@ -74,6 +84,18 @@ async def _decided(answer: Any) -> Any:
         waiting: Awaitable[Any] = answer
         return await waiting
     return answer
+
+
+async def _wait_in_queue(step: "Queue", deadline: "Deadline", ticket: "Ticket") -> None:
+    if ahead := ticket.join(conflicted=step.conflicted):
+        with deadline.queueing() as limit_s, suppress(TimeoutError):
+            await asyncio.wait_for(ahead.wait(), limit_s)
+
+
+async def _paused(pause_s: float | None) -> bool:
+    if pause_s is not None:
+        await asyncio.sleep(pause_s)
+    return pause_s is not None
 
 
 async def _loaded(store: Any, order: "Order[Any]", step: "Load") -> Any:

@@ -1,5 +1,6 @@
 """Runs the steps of `Store.handle` and `state` on the calling thread."""
 
+import threading
 import time
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -8,7 +9,8 @@ from pyesdb.model.errors import SnapshotNotFound
 
 if TYPE_CHECKING:
     from pyesdb.api.decisions import Deadline
-    from pyesdb.deciders.handling import Holds, Load, Order, Step
+    from pyesdb.deciders.handling import Holds, Load, Order, Queue, Step
+    from pyesdb.deciders.queueing import Ticket
 
 T = TypeVar("T")
 
@@ -17,20 +19,27 @@ def run_steps(
     store: Any, order: "Order[Any]", steps: "Generator[Step, Any, T]", deadline: "Deadline"
 ) -> T:
     """Run the steps of a decision or of a load, and return their result."""
+    from pyesdb.deciders.queueing import Ticket
+
+    ticket = Ticket((store._place, order.target, None), threading.Event)
     try:
         step = next(steps)
         while True:
             try:
-                answer = _carried_out(store, order, step, deadline)
+                answer = _carried_out(store, order, step, deadline, ticket)
             except BaseException as error:  # noqa: BLE001  (the generator handles the error)
                 step = steps.throw(error)
             else:
                 step = steps.send(answer)
     except StopIteration as end:
         return end.value
+    finally:
+        ticket.leave()
 
 
-def _carried_out(store: Any, order: "Order[Any]", step: "Step", deadline: "Deadline") -> Any:
+def _carried_out(
+    store: Any, order: "Order[Any]", step: "Step", deadline: "Deadline", ticket: "Ticket"
+) -> Any:
     """Run one step and return its result."""
     from pyesdb.api import decisions
     from pyesdb.deciders import handling as h
@@ -42,7 +51,9 @@ def _carried_out(store: Any, order: "Order[Any]", step: "Step", deadline: "Deadl
             return decisions.decision_of(decisions.decided(order.decide, step.state))
         case h.Propose():
             name, arguments, more = decisions.proposal(order, step, store._place, deadline)
-            return getattr(store, name)(*arguments, **more)
+            result = getattr(store, name)(*arguments, **more)
+            ticket.leave()
+            return result
         case h.Reread():
             if span := decisions.stored_span(order, step.result):
                 for event in store.read_all(**span):
@@ -54,13 +65,24 @@ def _carried_out(store: Any, order: "Order[Any]", step: "Step", deadline: "Deadl
             return store.record_snapshot(
                 step.source, order.target, step.version, step.data, step.metadata
             )
+        case h.Queue():
+            return _wait_in_queue(step, deadline, ticket)
         case h.Pause():
-            pause = deadline.pause_s(step.retries)
-            if pause is not None:
-                time.sleep(pause)
-            return pause is not None
+            return _paused(deadline.pause_s(step.retries, ticket.followers))
         case h.Known():
             return store.outcome(order.command_id)
+
+
+def _wait_in_queue(step: "Queue", deadline: "Deadline", ticket: "Ticket") -> None:
+    if ahead := ticket.join(conflicted=step.conflicted):
+        with deadline.queueing() as limit_s:
+            ahead.wait(limit_s)
+
+
+def _paused(pause_s: float | None) -> bool:
+    if pause_s is not None:
+        time.sleep(pause_s)
+    return pause_s is not None
 
 
 def _loaded(store: Any, order: "Order[Any]", step: "Load") -> Any:

@@ -1,0 +1,48 @@
+"""A queue for the calls of one process that conflict over the same target.
+
+The queue only saves attempts and makes them fair; the append's condition keeps decisions correct.
+So it needs no lock, and a call may stop waiting at any time.
+"""
+
+import os
+from collections.abc import Callable, Hashable
+from typing import Any
+
+_last: dict[Hashable, "Ticket"] = {}
+"""The last ticket of each queue. A target without conflicts has no queue."""
+os.register_at_fork(after_in_child=_last.clear)
+
+
+class Ticket:
+    """One call's place in the queue `key`. `new_event` makes an Event of threading or asyncio."""
+
+    def __init__(self, key: Hashable, new_event: Callable[[], Any]) -> None:
+        self._key = key
+        self._new_event = new_event
+        self._left: Any = None
+        self._number = 0
+
+    def join(self, *, conflicted: bool) -> Any:
+        """Join the queue if it exists or the call has conflicted, unless the call is in it.
+
+        Returns the event that the preceding call sets when it leaves, or None.
+        """
+        before = _last.get(self._key) if _last else None
+        if self._left is not None or not (before or conflicted):
+            return None
+        self._left, self._number = self._new_event(), before._number + 1 if before else 0
+        _last[self._key] = self
+        return before._left if before else None
+
+    @property
+    def followers(self) -> int:
+        """How many calls have joined after this one."""
+        last = _last.get(self._key) if self._left is not None else None
+        return max(0, last._number - self._number) if last else 0
+
+    def leave(self) -> None:
+        """Let the next call proceed. Calling it again has no effect."""
+        if self._left is not None:
+            if _last.get(self._key) is self:
+                _last.pop(self._key, None)
+            self._left.set()
