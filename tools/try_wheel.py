@@ -2,7 +2,7 @@
 
 The wheel and its locked dependencies alone (no extras), in a temporary folder: the demo and every
 README block, twice in a row, from the same folder; then the tutorial, the page on asyncio and
-`pyesdb bench`.
+`pyesdb bench`. At last it adds the extra `server`, and fetches the console's pages and files.
 """
 
 import os
@@ -48,6 +48,15 @@ def install(folder: Path) -> Path:
     return python
 
 
+def add_server(python: Path, folder: Path) -> None:
+    """Install only what the extra `server` asks for, from the locked files."""
+    (wheel,) = folder.glob("*.whl")
+    pip = (str(python), "-m", "pip", "--disable-pip-version-check", "--quiet")
+    locked, files = str(ROOT / "requirements" / "run.txt"), str(folder / "locked")
+    run(*pip, "download", "--no-deps", "--require-hashes", "-r", locked, "-d", files, cwd=folder)
+    run(*pip, "install", "--no-index", "--find-links", files, f"{wheel}[server]", cwd=folder)
+
+
 def readme(folder: Path) -> tuple[Path, Path]:
     """The README's Python blocks and its shell blocks, each as one script."""
     from tests.support.docs.examples import program
@@ -85,6 +94,8 @@ def main() -> int:
         for each in ("tutorial.md", "howto/async.md"):
             run(str(python), "-W", "error", str(page(each, folder)), cwd=folder)
         run(str(python.parent / "pyesdb"), "bench", "--seconds", "0.05", cwd=folder)
+        add_server(python, folder)
+        run(str(python), str(ROOT / "tools" / "crawl_console.py"), cwd=folder)
     print("wheel: demo and README ran twice from an empty environment")
     return 0
 
