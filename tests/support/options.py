@@ -48,6 +48,7 @@ class Options:
         False, "let hypothesis shorten a failing example, which takes minutes", action="store_true"
     )
     replay: int = _option(16, "replay the log of one in so many stores (16); 0: none", type=int)
+    picture: str = _option("", "the file to which the test of the console's picture writes it")
 
     def as_arguments(self) -> list[str]:
         """The same options, for another run of pytest."""
