@@ -77,17 +77,21 @@ def test_it_waits_for_a_parked_event_and_is_no_lag_meanwhile(bookings: Any) -> N
         assert seen(consumer) == [(2, 1), (1, 1)]
 
 
-def test_it_does_not_hold_back_a_scavenge(bookings: Any) -> None:
+def test_it_survives_retention_but_not_an_erasure(clock: Any, bookings: Any) -> None:
     with bookings.consume("sub") as consumer:
-        for event in taken(consumer, 2):
-            consumer.defer(event, until=HOUR)
-    bookings.truncate_stream("booking", before_version=1)
+        for hours, event in enumerate(taken(consumer, 2), 1):
+            consumer.defer(event, until=clock.now + hours * HOUR)
+    bookings.set_stream_metadata("booking", max_count=1)
     result = bookings.scavenge()
-    assert (result.events, result.held_by) == (1, ())
+    assert (result.events, result.held_by) == (0, ("sub",))
+    clock.move(hours=1)
+    with bookings.consume("sub") as consumer:
+        assert seen(consumer) == [(1, 1)]
     assert figures(bookings) == (1, 0, 0)
-    assert bookings.verify().ok
     bookings.delete_stream("booking")
     assert figures(bookings) == (0, 0, 0)
+    result = bookings.scavenge()
+    assert (result.events, result.held_by) == (2, ())
 
 
 @pytest.mark.slow

@@ -3,8 +3,8 @@
 A DEFERRED delivery is outside the queue of its stream. When its time has come, a claim makes it
 OVERDUE, and `Subscription.set_heads` puts it into the queue after the events that were there first.
 
-Invariants: a deferred event blocks no other event, and no scavenge. The work of a command does not
-grow with the number of deferred events.
+Invariants: a deferred event blocks no other event. The work of a command does not grow with the
+number of deferred events.
 """
 
 from pyesdb.machine.state import ACTIVE

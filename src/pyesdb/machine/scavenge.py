@@ -55,8 +55,6 @@ def _sweep(
     if not rows:
         return 0, 0, True
     cut = rows[-1][0] + 1
-    if tx.defers:
-        tx.run("drop_deferred", stream.id, rows[-1][1])
     _keep_digests(tx, stream, rows, cut)
     freed = 0
     for start in range(0, len(rows), _ROWS):

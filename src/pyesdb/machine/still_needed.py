@@ -1,7 +1,7 @@
 """Which hidden events persistent subscriptions still need. A scavenge keeps only these.
 
-A subscription needs each delivered event that is not acknowledged, parked ones included, and each
-event after its cursor that it selects. It does not need a deferred event.
+A subscription needs each delivered event that is not acknowledged, parked and deferred ones
+included, and each event after its cursor that it selects.
 """
 
 from collections.abc import Callable

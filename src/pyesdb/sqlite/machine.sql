@@ -253,7 +253,7 @@ SELECT min((SELECT min(d.position) FROM delivery d WHERE d.subscription = s.id))
 SELECT id, name, clauses, cursor FROM subscription ORDER BY id;
 
 -- name: owes
-SELECT 1 FROM delivery WHERE subscription = ? AND position = ? AND state <> 5;
+SELECT 1 FROM delivery WHERE subscription = ? AND position = ?;
 
 -- name: add_subscription
 INSERT INTO subscription (id, name, clauses, settings, cursor, created) VALUES (?, ?, ?, ?, ?, ?);
@@ -409,8 +409,3 @@ UPDATE delivery SET state = ?, due = 0 WHERE subscription = ? AND position IN (?
 SELECT subscription, position FROM delivery INDEXED BY delivery_behind
 WHERE subscription IN (SELECT id FROM subscription) AND stream = ? AND state <> 1 AND state >= 4
 ORDER BY subscription, state, position LIMIT ?;
-
--- name: drop_deferred
-DELETE FROM delivery INDEXED BY delivery_behind
-WHERE subscription IN (SELECT id FROM subscription) AND stream = ? AND state <> 1 AND state = 5
-    AND position <= ?;

@@ -33,7 +33,7 @@ MAX_RETRIES = 2
 WINDOW = 4
 
 OPEN, SAID, DONE, PARKED = "open", "said", "done", "parked"
-DEFERRED, DROPPED = "deferred", "dropped"
+DEFERRED = "deferred"
 
 
 class Seen:
@@ -42,8 +42,7 @@ class Seen:
     def __init__(self, stream: str) -> None:
         self.stream = stream
         self.state: Any = OPEN
-        """OPEN, SAID (its ack may be durable), DONE, PARKED, DEFERRED, DROPPED (a scavenge may have
-        removed it while it was deferred), or the consumer that has it."""
+        """OPEN, SAID (its ack may be durable), DONE, PARKED, DEFERRED, or its consumer."""
         self.until = 0
         self.asked = False
         """Whether a user parked it."""
@@ -72,7 +71,6 @@ class Consumers(RuleBasedStateMachine):
         self.store = self.db.store()
         self.events: dict[int, Seen] = {}
         self.hidden = False
-        self.truncated: set[str] = set()
         self.consumers: dict[str, Any] = {}
         self.hands: dict[str, dict[int, Any]] = {}
         self.parks_streams = self.settings.get("on_poison", "park_stream") == "park_stream"
@@ -116,12 +114,8 @@ class Consumers(RuleBasedStateMachine):
     def hide_and_scavenge(self, stream: str) -> None:
         if self.store.exists(stream):
             self.store.truncate_stream(stream, before_version=10_000)
-            self.truncated.add(stream)
             self.store.scavenge()
             self.hidden = True  # what a reset would deliver may be reclaimed
-            for seen in self.events.values():
-                if seen.state == DEFERRED and seen.stream in self.truncated:
-                    seen.state = DROPPED
 
     # -- consuming
 
@@ -160,7 +154,7 @@ class Consumers(RuleBasedStateMachine):
         if seen.state in KEYS or seen.state == "dead":
             assert self.late(seen), f"{event} is with {seen.state}, and comes to {key}"
         assert self.now >= seen.not_before, f"{event} comes before its time"
-        if self.in_order and seen.state in (DEFERRED, DROPPED):
+        if self.in_order and seen.state == DEFERRED:
             self.check_alone(event)
         if self.in_order:
             for position, other in self.events.items():
@@ -180,7 +174,7 @@ class Consumers(RuleBasedStateMachine):
                 assert not parked, f"{event} overtakes the parked event {position}"
 
     def check_before(self, key: str, event: Any, position: int, other: Seen) -> None:
-        if other.state in (DEFERRED, DROPPED):
+        if other.state == DEFERRED:
             return
         left = other.state in (OPEN, "dead") or (other.state in KEYS and self.late(other))
         if other.state == SAID or (other.acked and left):  # else it would not have come
@@ -337,9 +331,7 @@ class Consumers(RuleBasedStateMachine):
         for position, parked in found.items():
             seen = self.events[position]
             if seen.state != PARKED:
-                assert seen.state in (OPEN, "dead", SAID, DEFERRED, DROPPED) or self.late(seen), (
-                    seen.state
-                )
+                assert seen.state in (OPEN, "dead", SAID, DEFERRED) or self.late(seen), seen.state
                 assert parked.attempts > MAX_RETRIES
                 seen.state = PARKED
 
@@ -380,7 +372,7 @@ class Consumers(RuleBasedStateMachine):
                 consumer.ack(self.hands["x"].pop(event.position))
                 consumer.flush()
                 self.events[event.position].state = DONE
-        over = DONE, SAID, DROPPED
+        over = DONE, SAID
         left = {p: e.state for p, e in self.events.items() if e.state not in over and not e.acked}
         assert not left, left
         info = self.store.subscription_info("sub")

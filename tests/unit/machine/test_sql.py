@@ -136,7 +136,6 @@ INDEXES = {
     "subscription_deferred": "delivery_deferred (subscription=? AND state=?)",
     "deferred_until": "delivery_deferred (subscription=? AND state=? AND due<?)",
     "deferred_of_stream": "delivery_behind (subscription=? AND stream=? AND state>?)",
-    "drop_deferred": "delivery_behind (subscription=? AND stream=? AND state=? AND position<?)",
     "owed_positions": "PRIMARY KEY (subscription=?)",
     "newest_snapshot": "sqlite_autoindex_snapshot_1",
     "visible_from": "sqlite_autoindex_stream_1",
