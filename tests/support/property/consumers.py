@@ -50,6 +50,8 @@ class Seen:
         """Whether a user acknowledged it. A late ack may count after it was delivered again."""
         self.not_before = 0
         """The time to which it was deferred."""
+        self.passed_by: set[int] = set()
+        """Events that were claimed while it was parked. They may come first after its replay."""
 
 
 class Consumers(RuleBasedStateMachine):
@@ -179,7 +181,8 @@ class Consumers(RuleBasedStateMachine):
         left = other.state in (OPEN, "dead") or (other.state in KEYS and self.late(other))
         if other.state == SAID or (other.acked and left):  # else it would not have come
             other.state = DONE
-        if other.state == PARKED and not self.parks_streams:
+        passed = other.state == OPEN and event.position in other.passed_by
+        if (other.state == PARKED or passed) and not self.parks_streams:
             return
         mine = other.state == key and not self.late(other)
         assert other.state == DONE or mine, (
@@ -302,8 +305,10 @@ class Consumers(RuleBasedStateMachine):
         chosen = parked[::2] if some else parked
         call = self.store.replay_parked if replay else self.store.discard_parked
         assert call("sub", chosen if some else None) == len(chosen)
+        claimed = {e.position for c in self.consumers.values() for e in c._steps.in_flight.ready}
         for position in chosen:
             self.events[position].state = OPEN if replay else DONE
+            self.events[position].passed_by = claimed
 
     @rule(back=st.integers(0, 20))
     @precondition(lambda self: not self.hidden)
@@ -313,7 +318,7 @@ class Consumers(RuleBasedStateMachine):
         self.store.reset_subscription("sub", after=after)
         for position, seen in self.events.items():
             seen.state = OPEN if position > after else DONE
-            seen.acked, seen.not_before = False, 0
+            seen.acked, seen.not_before, seen.passed_by = False, 0, set()
         self.hands = {key: {} for key in self.consumers}
 
     @rule()
