@@ -215,7 +215,10 @@ def test_everything_is_restored_from_its_backups(data_dir: Path) -> None:
 def test_the_latest_release_and_today_take_turns_with_a_directory(
     start: Start, data_dir: Path
 ) -> None:
-    """Today reads beside it, upgrades the directory after it, and is then refused by it."""
+    """Today reads beside it, upgrades the directory after it, and is then refused by it.
+
+    The way back is an export.
+    """
     latest, backup = start("latest"), f"{data_dir}.backup"
     latest(f"db = open({str(data_dir)!r}, durability='os'); store = db.store()")
     latest("store.append('s', NewEvent('E')); store.save_subscription('sub', select.everything)")
@@ -229,6 +232,7 @@ def test_the_latest_release_and_today_take_turns_with_a_directory(
             consumer.defer(consumer.get(60), until=timedelta(days=1))
         assert db.store().subscription_info("sub").deferred == 1
         db.backup_store("default", backup)
+        export_events(db.store(), f"{backup}.jsonl")
         whole(db)
     for read_only in True, False:
         with pytest.raises(Raised, match=r"NewerFormat: .*upgrade pyesdb"):
@@ -236,6 +240,9 @@ def test_the_latest_release_and_today_take_turns_with_a_directory(
     latest(f"db = open({f'{data_dir}.other'!r}, durability='os')")
     with pytest.raises(Raised, match=r"NewerFormat: .*upgrade pyesdb"):
         latest(f"db.restore_backup({backup!r}, as_='x')")
+    latest("from pyesdb.transfer import import_events")
+    latest(f"import_events(db.store(), {f'{backup}.jsonl'!r})")
+    assert latest("[event.type for event in db.store().read('s')]") == ["E"]
     latest("db.close()")
 
 
@@ -313,15 +320,21 @@ def test_a_backup_has_nothing_that_the_older_version_removed(start: Start, data_
 
 
 @pytest.mark.encryption
-def test_its_encrypted_stores_open_with_their_key(start: Start, data_dir: Path) -> None:
+@pytest.mark.parametrize("release", RELEASES)
+def test_its_encrypted_stores_open_with_their_key(
+    start: Start, data_dir: Path, release: str
+) -> None:
     config = "config={'encryption': {'key': {'secret': 'a1' * 32}.get}}, durability='os'"
-    older, today = start("older"), start("today")
+    older, today = start(release), start("today")
     older(f"db = open({str(data_dir)!r}, {config})")
     older("db.create_store('secret').append('s', NewEvent('E', 'needle')); db.close()")
     today(f"db = open({str(data_dir)!r}, {config})")
     assert today("db.store('secret').append('s', NewEvent('E')).version") == 1
     assert today("[e.version for e in db.store('secret').read('s')]") == [0, 1]
-    assert today("db.store('secret').verify().ok")
+    today("from datetime import timedelta; store = db.store('secret')")
+    today("store.save_subscription('sub', select.everything)")
+    today("with store.consume('sub') as c: c.defer(c.get(60), until=timedelta(days=1))")
+    assert today("store.subscription_info('sub').deferred, store.verify().ok") == (1, True)
     today("db.close()")
     with pyesdb.open(data_dir) as db, pytest.raises(pyesdb.AccessDenied):
         db.store("secret").version("s")

@@ -1,4 +1,4 @@
-"""The released version and today's meet in one directory: the newcomer upgrades it, or waits."""
+"""A release and today's version meet in one directory: the newcomer upgrades it, or waits."""
 
 from __future__ import annotations
 
@@ -12,19 +12,21 @@ import pyesdb
 from pyesdb.node.directory import FORMAT
 from pyesdb.operations import verify_catalog
 from pyesdb.store.offline.commit import last_entry
-from tests.support.versions.fixtures import TODAY, Process, Raised, Start
+from tests.support.versions.fixtures import RELEASES, TODAY, Process, Raised, Start
 
 APPEND = "db.store().append('s', NewEvent('E')).version"
+latest_only = pytest.mark.parametrize("older", ["latest"], indirect=True)
+"""For tests that start several processes, and check only today's code."""
 
 
 def marker(data_dir: Path) -> int:
     return json.loads((data_dir / "pyesdb.json").read_text("utf-8"))["format"]
 
 
-@pytest.fixture
-def older(start: Start, data_dir: Path) -> Process:
-    """A process of the released version, with the directory open."""
-    process = start("older")
+@pytest.fixture(params=RELEASES)
+def older(request: pytest.FixtureRequest, start: Start, data_dir: Path) -> Process:
+    """A process of each release, with the directory open."""
+    process = start(request.param)
     process(f"db = open({str(data_dir)!r}, durability='os')")
     process("db.create_store('other').append('s', NewEvent('E'))")
     assert process(APPEND) == 0
@@ -41,7 +43,7 @@ def test_the_newcomer_is_refused_with_names_and_changes_nothing(
     older: Process, start: Start, data_dir: Path
 ) -> None:
     pid = older("__import__('os').getpid()")
-    before = files(data_dir)
+    before, old_format = files(data_dir), marker(data_dir)
     today = start("today")
     with pytest.raises(Raised, match=rf"DatabaseLocked: .*older release.*process {pid} \(.*child"):
         today(f"db = open({str(data_dir)!r})")
@@ -55,10 +57,11 @@ def test_the_newcomer_is_refused_with_names_and_changes_nothing(
         assert db.store().version("s") == 1
         assert older(APPEND) == 2
         assert db.store().version("s") == 2
-    assert marker(data_dir) == 1
+    assert marker(data_dir) == old_format < FORMAT
     older("db.close()")
 
 
+@latest_only
 def test_all_processes_that_have_it_open_are_named(older: Process, data_dir: Path) -> None:
     second = Process("older", Path(older("pyesdb.__file__")).parents[1])
     try:
@@ -91,8 +94,9 @@ def test_closed_it_is_upgraded_and_the_older_release_says_so(
 
 STOPPED = """
 from pathlib import Path
-from pyesdb.node import engine
+from sys import modules
 from time import sleep
+engine = modules.get('pyesdb.node.engine') or modules['pyesdb.node.node']
 real = engine.prepare
 def prepare(*args, **options):
     found = real(*args, **options)
@@ -104,8 +108,8 @@ engine.prepare = prepare
 try:
     db = open(BASE)
     said = 'opened'
-except NewerFormat as error:
-    said = 'refused'
+except (NewerFormat, AccessDenied) as error:
+    said = type(error).__name__
 engine.prepare = real
 """
 
@@ -125,6 +129,7 @@ def test_an_older_process_that_read_the_marker_before_the_upgrade_changes_no_cat
             db.store("other").append("s", pyesdb.NewEvent("E"))
             Path(f"{data_dir}.go").touch()
             waiting.result()
+            assert older("said") in ("opened", "NewerFormat")
             if older("said") == "opened":
                 for code in ("db.create_store('x')", "db.remove_store('other')"):
                     with pytest.raises(Raised, match="NewerFormat"):
@@ -145,6 +150,7 @@ def test_an_older_process_does_not_write_past_the_logs_of_a_cluster(
     """It looked at the directory before a cluster took it over, and gets the lock afterwards."""
     from pyesdb.cluster.admin.take_over import TakeOver
 
+    refusal = {"older": "NewerFormat", "latest": "AccessDenied"}[older.name]
     older("db.create_store('quiet').append('s', NewEvent('E'))")
     older("db.close()")
     older(f"BASE = {str(data_dir)!r}")
@@ -156,15 +162,17 @@ def test_an_older_process_does_not_write_past_the_logs_of_a_cluster(
         before = last_entry(data_dir / "stores" / "quiet" / "store.db", None)
         Path(f"{data_dir}.go").touch()
         waiting.result()
+        assert older("said") in ("opened", refusal)
         if older("said") == "opened":
             with pytest.raises(Raised, match="NewerFormat"):
                 older("db.store('quiet').append('s', NewEvent('E'))")
             older("db.close()")
         assert last_entry(data_dir / "stores" / "quiet" / "store.db", None) == before
-    with pytest.raises(Raised, match="NewerFormat"):
+    with pytest.raises(Raised, match=refusal):
         older(f"db = open({str(data_dir)!r})")
 
 
+@latest_only
 def test_workers_that_start_together_wait_for_the_one_that_upgrades(
     older: Process, data_dir: Path
 ) -> None:
@@ -208,6 +216,7 @@ db = open(BASE)
 """
 
 
+@latest_only
 def test_a_worker_waits_while_another_one_upgrades(older: Process, data_dir: Path) -> None:
     older("db.close()")
     workers = [Process("today", TODAY) for _ in range(2)]
@@ -230,6 +239,7 @@ def test_a_worker_waits_while_another_one_upgrades(older: Process, data_dir: Pat
             worker.end()
 
 
+@latest_only
 def test_an_exclusive_open_upgrades_and_stays_alone(
     older: Process, start: Start, data_dir: Path
 ) -> None:

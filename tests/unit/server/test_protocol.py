@@ -29,6 +29,7 @@ from tests.support.server.recorded import PLACE, Recorded, conversation
 from tests.support.server.tools import serving
 
 VERSIONS = sorted(PLACE.glob("*.json"))
+FRAME_BYTES = 4096 + 24
 decode, encode = msgspec.msgpack.decode, msgspec.msgpack.encode
 
 
@@ -55,8 +56,6 @@ def alike(old: Any, new: Any) -> bool:
     match old, new:
         case (list(), list()):
             return len(old) <= len(new) and all(map(alike, old, new))
-        case ({"held_by": _}, {"bytes": int()}) if old["bytes"] != new["bytes"] > 0:
-            return alike(old | {"bytes": new["bytes"]}, new)  # it depends on the pages of the file
         case (dict(), dict()):
             return all(name in new and alike(value, new[name]) for name, value in old.items())
         case (bytes(), bytes()) if len(old) == len(new) == 16:  # an id
@@ -100,7 +99,10 @@ def test_an_old_client_is_answered_as_before(recorded: Recorded, database: Any) 
                         found[message[1]] = message
     assert found.keys() == wanted.keys()
     for number, message in wanted.items():
-        assert alike(value_of(message), value_of(found[number])), number
+        old = value_of(message)
+        if isinstance(old, dict) and "held_by" in old:
+            old["bytes"] += FRAME_BYTES  # in format 3, the scavenge frees one more frame of the WAL
+        assert alike(old, value_of(found[number])), number
     assert database.store().stats().streams == 1
     assert "acme" in database.list_stores()
 
