@@ -33,12 +33,14 @@ def test_it_comes_at_its_time_and_is_neither_lag_nor_an_attempt(clock: Any, book
         consumer.defer(consumer.get(SOON_S), until=clock.now + HOUR)
         assert seen(consumer) == [(2, 1)]
     assert figures(bookings) == (1, 0, 0)
+    assert bookings.subscription_info("sub").next_deferred == clock.now + HOUR
     with bookings.consume("sub") as consumer:
         clock.move(seconds=3599)
         assert seen(consumer) == []
         clock.move(seconds=1)
         assert seen(consumer) == [(1, 1)]
     assert figures(bookings) == (0, 0, 0)
+    assert bookings.subscription_info("sub").next_deferred is None
 
 
 def test_a_waiting_consumer_wakes_up_for_it(bookings: Any) -> None:
@@ -47,7 +49,8 @@ def test_a_waiting_consumer_wakes_up_for_it(bookings: Any) -> None:
         consumer.defer(first, until=datetime.max.replace(tzinfo=UTC))
         consumer.defer(second, until=timedelta(milliseconds=20))
         again = consumer.get(SOON_S)
-        assert again.position == 2
+        assert (again.position, again.last_reason) == (2, "deferred")
+        assert bookings.subscription_info("sub").next_deferred == datetime.max.replace(tzinfo=UTC)
         consumer.ack(again)
         assert consumer.get(0.01) is None
 

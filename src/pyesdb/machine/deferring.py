@@ -9,6 +9,10 @@ number of deferred events.
 
 from pyesdb.machine.state import ACTIVE
 from pyesdb.machine.subscriptions import WAKE_ROWS, Subscription
+from pyesdb.model.durations import LAST_US
+
+REASON = "deferred"
+"""The reason of a delivery from its deferral until an attempt fails."""
 
 
 def defer(found: Subscription, position: int, stream: int, until: int) -> None:
@@ -16,7 +20,8 @@ def defer(found: Subscription, position: int, stream: int, until: int) -> None:
     tx = found.tx
     tx.flush()  # this entry may have deleted the stream
     if tx.all("stream_state", stream)[0][0] == ACTIVE:
-        tx.run("defer_delivery", until, found.id, position)
+        until = max(tx.now, min(until, LAST_US))  # it is shown as a time, and as lag since then
+        tx.run("defer_delivery", until, REASON, found.id, position)
     else:
         tx.find("drop_owed", [position], found.id)
 

@@ -12,7 +12,7 @@ _US = timedelta(microseconds=1)
 _YEAR_S = 366 * 86_400
 _LONGEST_S = 1e9
 _FIRST = (datetime(1, 1, 1, tzinfo=UTC) - _EPOCH) // _US
-_LAST = (datetime(9999, 12, 31, 23, 59, 59, 999_999, tzinfo=UTC) - _EPOCH) // _US
+LAST_US = (datetime(9999, 12, 31, 23, 59, 59, 999_999, tzinfo=UTC) - _EPOCH) // _US
 
 
 def to_us(moment: object, what: str = "time") -> int:
@@ -25,7 +25,7 @@ def to_us(moment: object, what: str = "time") -> int:
     if moment.tzinfo is None or moment.utcoffset() is None:
         raise RequestError(f"{what} must have a time zone: datetime.now(UTC), not datetime.now()")
     us = (moment - _EPOCH) // _US
-    if not _FIRST <= us <= _LAST:
+    if not _FIRST <= us <= LAST_US:
         raise RequestError(
             f"{what} must be in the years 1 to 9999 of UTC, not {moment.isoformat()}"
         )
@@ -35,7 +35,7 @@ def to_us(moment: object, what: str = "time") -> int:
 def time_us(value: object, what: str, now_us: int) -> int:
     """Microseconds since 1970 of an aware datetime, or of a timedelta from now; at least 0."""
     if isinstance(value, timedelta):
-        return max(0, min(_LAST, now_us + value // _US))
+        return max(0, min(LAST_US, now_us + value // _US))
     if not isinstance(value, datetime):
         raise RequestError(f"{what} must be a datetime or a timedelta, not {value!r:.60}")
     return max(0, to_us(value, what))

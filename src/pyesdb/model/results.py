@@ -179,6 +179,7 @@ class SubscriptionFigures(msgspec.Struct, frozen=True):
     parked: int
     consumers: int
     deferred: int = 0
+    next_deferred: datetime | None = None
 
 
 class StoreFigures(msgspec.Struct, frozen=True):

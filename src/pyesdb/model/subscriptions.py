@@ -77,7 +77,8 @@ class SubscriptionInfo(msgspec.Struct, frozen=True):
     other events of their stream; events blocked by a parked event do not count. `in_flight`: events
     that are delivered but not settled. `consumers`: the number of consumers that hold events.
     `oldest_unacked`: since when the oldest event in flight has been held. `deferred`: events
-    that were deferred, and that no consumer has found due yet.
+    that were deferred, and that no consumer has found due yet. `next_deferred`: when the first of
+    them is due. If that time stays in the past, the consumers have stopped or cannot keep up.
     """
 
     name: str
@@ -90,6 +91,7 @@ class SubscriptionInfo(msgspec.Struct, frozen=True):
     consumers: int
     oldest_unacked: datetime | None
     deferred: int = 0
+    next_deferred: datetime | None = None
 
 
 class ParkedEvent(msgspec.Struct, frozen=True):
@@ -110,7 +112,8 @@ class Lease(msgspec.Struct, frozen=True):
 
 class DeliveredEvent(RecordedEvent, frozen=True, gc=False, eq=False):
     """An event delivered to a consumer. `attempt` is 1 at the first delivery, and also counts
-    deliveries whose consumer was lost. `last_reason` says why the previous attempt failed.
+    deliveries whose consumer was lost. `last_reason` says why the previous attempt failed, or is
+    "deferred".
     """
 
     attempt: int

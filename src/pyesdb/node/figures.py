@@ -172,7 +172,9 @@ def _read(reader: Reader, store_id: str, status: StoreStatus) -> StoreSample:
         states = [subscription_state(reader, name) for name, _ in names]
         last = reader.all("created_at", stats.position)
     subscriptions = [
-        SubscriptionFigures(s.name, s.lag, s.in_flight, s.parked, s.consumers, s.deferred)
+        SubscriptionFigures(
+            s.name, s.lag, s.in_flight, s.parked, s.consumers, s.deferred, s.next_deferred
+        )
         for s in [state.info for state in states]
     ]
     counts = stats.events, stats.streams, stats.bytes, stats.position

@@ -381,7 +381,7 @@ DELETE FROM delivery WHERE subscription = ? AND position IN (?);
 SELECT state FROM stream WHERE id = ?;
 
 -- name: defer_delivery
-UPDATE delivery SET state = 5, consumer = x'', due = ?, attempt = attempt - 1
+UPDATE delivery SET state = 5, consumer = x'', due = ?, reason = ?, attempt = attempt - 1
 WHERE subscription = ? AND position = ?;
 
 -- name: deferred_until

@@ -209,6 +209,9 @@ SELECT iif((SELECT value FROM meta WHERE key = 'machine') < 3, NULL,
 SELECT count(*) FROM delivery WHERE subscription = ?1 AND state >= 4 AND state = 5
     AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1);
 
+-- name: delivery_reason
+SELECT reason FROM delivery WHERE subscription = ? AND position = ?;
+
 -- name: subscription_names
 SELECT name FROM subscription ORDER BY name;
 

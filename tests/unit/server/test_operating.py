@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -56,6 +57,20 @@ def test_metrics_say_what_clients_did(tmp_path: Path) -> None:
         assert found["pyesdb_disk_free_bytes",] > 0
     finally:
         server.close()
+
+
+def test_metrics_say_when_the_first_deferred_event_is_due(db: pyesdb.Database) -> None:
+    store, until = db.store(), datetime(2200, 1, 1, tzinfo=UTC)
+    store.append("s", pyesdb.NewEvent("E"))
+    for name in "deadlines", "other":
+        store.save_subscription(name, pyesdb.select.everything)
+    with store.consume("deadlines") as consumer:
+        consumer.defer(consumer.get(60), until=until)
+    found = read(app(db, open_to_all=True))
+    name = "pyesdb_subscription_next_deferred_timestamp_seconds"
+    assert {key[2]: found[key] for key in found if key[0] == name} == {
+        "deadlines": until.timestamp()
+    }
 
 
 def test_metrics_name_the_stores_of_their_reader_only(db: pyesdb.Database) -> None:

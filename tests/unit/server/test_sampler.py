@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterator
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -173,6 +174,30 @@ def test_subscriptions_in_trouble_come_first(served: Server, database: Any, cloc
     assert totals.curves.lag_s.values[-1] == behind.lag_s_curve.values[-1] == totals.lag_s
     store.discard_parked("parked")
     assert served.ask(m.ListSubscriptionRows(name="parked")).subscriptions[0].parked == 0
+
+
+def test_a_deferred_event_is_lag_only_from_its_time_on(
+    served: Server, database: Any, clock: Any
+) -> None:
+    def state() -> tuple[int, list[str]]:
+        served.sample(60)
+        (row,) = served.ask(m.ListSubscriptionRows()).subscriptions
+        return round(row.lag_s / 60), [problem.kind for problem in row.attention]
+
+    store = add(database, "a", 1)
+    store.save_subscription("deadlines", select.everything, ack_timeout=3600)
+    with store.consume("deadlines") as consumer:
+        consumer.defer(next(consumer), until=timedelta(hours=1))
+    assert state() == (0, [])
+    clock.move(minutes=59)
+    assert state() == (0, [])
+    clock.move(minutes=15)  # no consumer runs, and the store does not change
+    assert state() == (14, ["behind"])
+    with store.consume("deadlines") as consumer:
+        next(consumer)
+        assert state() == (0, [])
+        clock.move(minutes=10)
+        assert state() == (10, ["behind"])
 
 
 def test_a_failed_store_needs_attention_and_shows_no_path(served: Server, database: Any) -> None:

@@ -186,10 +186,11 @@ def _print_progress(found: pyesdb.SubscriptionInfo, before: pyesdb.SubscriptionI
         return
     moved = "" if before is None else f" ({found.position - before.position:+,})"
     oldest = "" if found.oldest_unacked is None else f", oldest {people.when(found.oldest_unacked)}"
+    due = "" if found.next_deferred is None else f", next due {people.when(found.next_deferred)}"
     click.echo(
         f"position {found.position:,}{moved}, lag {found.lag:,}, in flight {found.in_flight:,} "
         f"with {found.consumers} consumers{oldest}, parked {found.parked:,}, "
-        f"deferred {found.deferred:,}"
+        f"deferred {found.deferred:,}{due}"
     )
 
 

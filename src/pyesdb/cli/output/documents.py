@@ -441,6 +441,7 @@ class Subscription(Document):
     parked: int
     consumers: int
     deferred: int
+    next_deferred: datetime | None
     oldest_unacked: datetime | None
     settings: Mapping[str, Any]
 

@@ -259,6 +259,15 @@ def _of_subscriptions(shown: list[StoreFigures]) -> Iterator[Metric]:
         for store_id, found in pairs[:SUBSCRIPTIONS_MAX]:
             gauge.add_metric([store_id, found.name], getattr(found, name))
         yield gauge
+    gauge = GaugeMetricFamily(
+        "pyesdb_subscription_next_deferred_timestamp_seconds",
+        "When the first deferred event is due. It stays in the past if no consumer claims it.",
+        labels=labels,
+    )
+    for store_id, found in pairs[:SUBSCRIPTIONS_MAX]:
+        if found.next_deferred is not None:
+            gauge.add_metric([store_id, found.name], found.next_deferred.timestamp())
+    yield gauge
 
 
 def _of_server(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from pyesdb.model.durations import to_datetime
@@ -45,7 +46,7 @@ class SampledStore:
     """A store in the sampler's table."""
 
     __slots__ = (
-        "attention", "lag_s", "rate", "record", "recorded", "recorded_subscriptions",
+        "attention", "lag_s", "lags_from", "rate", "record", "recorded", "recorded_subscriptions",
         "refresh_after", "sample", "settings", "since", "subscriptions", "template",
     )  # fmt: skip
 
@@ -59,6 +60,8 @@ class SampledStore:
         self.recorded: StoreFigures | None = None
         """The figures that the history ends with. `sample` may be newer."""
         self.recorded_subscriptions = self.subscriptions
+        self.lags_from = inf
+        """From this time on a subscription has lag. A deferred event puts it in the future."""
         self.since = 0.0
         """Its history before this time is not known."""
         self.rate: float | None = None
@@ -89,9 +92,9 @@ class SampledStore:
 
     def update(self, sample: StoreSample, now: float) -> None:
         """Take over a sample. Lag grows with time, even if the sample has not changed."""
-        if sample is self.sample and not self.lag_s:
+        if sample is self.sample and now < self.lags_from:
             return
-        self.sample = sample
+        self.sample, self.lags_from = sample, inf
         store_id, figures = self.record.store_id, sample.figures
         attention: list[Attention] = []
         if figures.status is StoreStatus.FAILED:
@@ -102,7 +105,8 @@ class SampledStore:
                 attention.append(Attention("limit", store_id, "", value, limit, setting))
         found: dict[str, SampledSubscription] = {}
         for own, more in zip(figures.subscriptions, sample.subscriptions, strict=True):
-            lag_s = max(0.001, now - more.waiting_since.timestamp()) if more.waiting_since else 0.0
+            since = more.waiting_since.timestamp() if more.waiting_since else inf
+            lag_s, self.lags_from = max(0.0, now - since), min(self.lags_from, since)
             one = found[own.name] = SampledSubscription(own, more.position, lag_s, more.last_reason)
             before = self.subscriptions.get(own.name)
             is_still = before is not None and before.position == one.position

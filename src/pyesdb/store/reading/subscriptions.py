@@ -33,6 +33,8 @@ def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionI
     queued = reader.all("subscription_queued", number)[0][0]
     if parked and kept.parks_streams:  # later events of the stream wait for the parked one
         queued -= reader.all("subscription_barred", number)[0][0]
+    deferred = reader.all("subscription_deferred", number)[0][0]
+    until = reader.all("next_deferred", number)[0][0] if deferred else None
     return SubscriptionInfo(
         name=name,
         select=select,
@@ -43,7 +45,8 @@ def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionI
         parked=parked,
         consumers=consumers,
         oldest_unacked=None if due is None else to_datetime(due - kept.ack_timeout),
-        deferred=reader.all("subscription_deferred", number)[0][0],
+        deferred=deferred,
+        next_deferred=None if until is None else to_datetime(until),
     )
 
 

@@ -93,6 +93,7 @@ class Subscription(msgspec.Struct):
     in_flight: Annotated[int, doc("The events that are claimed and not settled.")]
     parked: int
     deferred: int
+    next_deferred: Annotated[Time | None, doc("When the first deferred event is due.")]
     consumers: Annotated[int, doc("How many consumers and leases hold events.")]
     oldest_unacked: Annotated[Time | None, doc("When the oldest event in flight was claimed.")]
 
@@ -107,6 +108,7 @@ def _subscription_of(info: SubscriptionInfo) -> Subscription:
         info.in_flight,
         info.parked,
         info.deferred,
+        info.next_deferred,
         info.consumers,
         info.oldest_unacked,
     )

@@ -4,6 +4,7 @@ from datetime import datetime
 from functools import cache
 from hashlib import blake2b
 
+from pyesdb.machine import deferring
 from pyesdb.machine.subscriptions import PARKED, decode_rules
 from pyesdb.model import browsing as b
 from pyesdb.model.checks import check_int
@@ -33,11 +34,19 @@ def subscription_state(reader: Reader, name: str) -> b.SubscriptionState:
 
 
 def _waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datetime | None:
-    """Return when the oldest event was recorded that is in flight, due, or not yet claimed."""
+    """Return when the oldest event was recorded that is in flight, due, or not yet claimed.
+
+    A deferred event is old on purpose. It waits since its time, which may be in the future. While
+    consumers work on such events, the oldest claim counts instead.
+    """
     owed = [position for position in reader.all("first_owed", number)[0] if position is not None]
-    position = min(owed) if owed else _next_selected(reader, info)
-    found = reader.all("created_from", position) if position else []
-    return to_datetime(found[0][0]) if found else None
+    first, times = min(owed, default=None), [info.next_deferred]
+    if info.in_flight and reader.all("delivery_reason", number, first) == [(deferring.REASON,)]:
+        first = None
+        times.append(info.oldest_unacked)
+    if position := first or _next_selected(reader, info):
+        times += [to_datetime(row[0]) for row in reader.all("created_from", position)]
+    return min(filter(None, times), default=None)
 
 
 def _next_selected(reader: Reader, info: SubscriptionInfo) -> int | None:
