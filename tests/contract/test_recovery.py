@@ -32,6 +32,26 @@ def made(db: Any, store_id: str = "a", type: str = "First", **settings: Any) -> 
     return incarnation
 
 
+def test_erasing_from_the_trash_spares_the_live_store(db: Any) -> None:
+    first, second, third = made(db), made(db), made(db)
+    live = db.create_store("a")
+    live.append("s", one("Live"))
+    db.erase_from_trash("a", incarnation=second)
+    assert trashed(db) == [("a", first), ("a", third)]
+    for incarnation in (second, live.info().incarnation):
+        with pytest.raises(pyesdb.StoreNotFound, match="nothing was erased"):
+            db.erase_from_trash("a", incarnation=incarnation)
+    for bad in ("1", True, -1, 1 << 70):
+        with pytest.raises(pyesdb.RequestError, match="incarnation"):
+            db.erase_from_trash("a", incarnation=bad)
+    db.erase_from_trash("a")
+    with pytest.raises(pyesdb.StoreNotFound, match="nothing was erased"):
+        db.erase_from_trash("a")
+    assert (trashed(db), types(live.read_all())) == ([], ["Live"])
+    erased = [event.json() for event in db.audit(store_id="a") if event.type == "StoreErased"]
+    assert [each["incarnation"] for each in erased] == [second, first, third]
+
+
 # -- what is recovered
 
 

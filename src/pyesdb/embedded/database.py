@@ -159,6 +159,8 @@ class EmbeddedDatabase:
             case a.RecoverStore():
                 limits = self._max_stores, self.default
                 return stores.recover_store(node, request.store_id, request.as_, *limits)
+            case a.EraseFromTrash():
+                return stores.erase_from_trash(node, request.store_id, request.incarnation)
             case a.ListTrash():
                 return listing.trash(node)
             case a.ListStores():

@@ -70,6 +70,13 @@ class RecoverStore(Request[str], frozen=True):
     as_: str | None
 
 
+class EraseFromTrash(Request[None], frozen=True):
+    """Erase the removed stores that had an id, or one of them. It never touches a live store."""
+
+    store_id: str
+    incarnation: int | None
+
+
 class ListTrash(Request[list[TrashedStore]], frozen=True):
     """The stores that can be recovered."""
 

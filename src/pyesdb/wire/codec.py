@@ -22,6 +22,7 @@ from pyesdb.config.settings import checked
 from pyesdb.model import administration as a
 from pyesdb.model import browsing, monitoring
 from pyesdb.model import queries as q
+from pyesdb.model.checks import check_optional_int
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import NewerFormat, PyesdbError, RequestError, error_for
 from pyesdb.model.events import Origin, RecordedEvent
@@ -194,6 +195,9 @@ def _checked(request: Request) -> Request:  # noqa: C901, PLR0912 (one case for 
             check_store_id(request.store_id)
             if request.as_ is not None:
                 check_store_id(request.as_)
+        case a.EraseFromTrash():
+            check_store_id(request.store_id)
+            check_optional_int(request.incarnation, "incarnation")
         case a.RemoveStore() | a.DescribeStore() | a.SetFrozen():
             _check_id(request.store_id)
         case _:

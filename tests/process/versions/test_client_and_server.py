@@ -184,6 +184,8 @@ def test_a_released_server_refuses_a_new_query_or_request_clearly(server: Server
             db.store()._ask(Previews())
         with pytest.raises(pyesdb.NewerFormat, match="too old for the call SumUpStores"):
             db._backend.administer(SumUpStores())
+        with pytest.raises(pyesdb.NewerFormat, match="too old for the call EraseFromTrash"):
+            db.erase_from_trash("gone")
         assert db.store().append("s", pyesdb.NewEvent("E")).version == 0
 
 

@@ -79,6 +79,7 @@ class Tour:
             "list_tokens": {},
             # From here on, the examples take away what the others have made.
             "recover_store": {"store": f"{own}-copy"},
+            "erase_from_trash": {"store": f"{own}-copy"},
             "replay_parked": {"params": name, "json": {"all": True}},
             "discard_parked": {"params": name, "json": {"all": True}},
             "reset_subscription": {"params": name, "json": {"after": 0}},
@@ -120,6 +121,8 @@ class Tour:
             self._lease = response.json()["lease"]
         elif response.is_success and route.name == "download_backup":
             self._backup = content
+        elif response.is_success and route.name == "recover_store":
+            client.delete(f"/stores/{self.id}-copy")  # the next example erases it
         return response
 
     def fill(self, client: httpx.Client) -> None:

@@ -11,8 +11,10 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.embedded.database import node_of
 from pyesdb.node.recovery import reconcile
 from pyesdb.operations import back_up, backups_in, erased_backups, newest_backups, rebuild_catalog
+from pyesdb.operations.backup_files import manifest_of
 from pyesdb.operations.backup_schedule import BackupSchedule
 from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock
@@ -134,6 +136,18 @@ def test_a_new_store_with_the_id_keeps_its_own(shop: Any, folder: Path) -> None:
     assert sorted((folder / "acme").iterdir()) == backups_in(folder, "acme")
     assert all(b"Ada" not in path.read_bytes() for path in backups_in(folder, "acme"))
     assert newest_backups(folder)["acme"] == backups_in(folder, "acme")[-1]
+
+
+def test_erasing_from_the_trash_marks_only_the_removed_store(shop: Any, folder: Path) -> None:
+    rounds(shop, folder, 1)
+    shop.remove_store("acme")
+    shop.create_store("acme")
+    rounds(shop, folder, 1)
+    shop.erase_from_trash("acme")
+    erased = node_of(shop).catalog.purged_by_id()
+    old, new = backups_in(folder, "acme")
+    erased_backups.mark(folder, manifest_of(old).database, erased)
+    assert (erased_backups.is_erased(old), erased_backups.is_erased(new)) == (True, False)
 
 
 def test_backups_under_a_former_id_go_too(shop: Any, folder: Path) -> None:

@@ -79,6 +79,24 @@ def test_a_removal_that_a_slow_node_goes_on_with_leaves_the_next_store_alone(
     assert [event.type for event in database.store("shop").read("s")] == ["Later"]
 
 
+def test_an_interrupted_erasure_from_the_trash_is_finished_and_spares_later_stores(
+    database: Any,
+) -> None:
+    def remove_one() -> None:
+        database.create_store("shop")
+        database.remove_store("shop")
+
+    remove_one()
+    remove_one()
+    erase = a.EraseFromTrash("shop", None)
+    begin(database, erase)
+    remove_one()
+    later = database.trash()[-1].incarnation
+    answer(database, erase, carrying_out(database, erase), again=True)
+    assert [found.incarnation for found in database.trash()] == [later]
+    assert [path.name for path in node_of(database).layout.trash.iterdir()] == [f"shop.{later}"]
+
+
 def test_a_change_that_comes_late_to_its_first_node_undoes_no_later_one(database: Any) -> None:
     database.create_store("shop")
     change = a.UpdateStore("shop", {"description": "first"})

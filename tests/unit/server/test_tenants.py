@@ -63,6 +63,7 @@ DATABASE: dict[str, Callable[[Any, str, Path], Any]] = {
     "create_store": lambda db, other, _: db.create_store(other),
     "remove_store": lambda db, other, _: db.remove_store(other, missing_ok=True, purge=True),
     "recover_store": lambda db, other, _: db.recover_store(other, as_=f"{MINE}"),
+    "erase_from_trash": lambda db, other, _: db.erase_from_trash(other),
     "get_store_status": lambda db, other, _: db.get_store_status(other),
     "get_store_config": lambda db, other, _: db.get_store_config(other),
     "update_store": lambda db, other, _: db.update_store(other, max_events=1),
@@ -116,7 +117,6 @@ STORE: dict[str, Callable[[Any], Any]] = {
     "handle": lambda store: store.handle(
         Decider(initial=lambda: 0, evolve=lambda state, _: state), "order-1", lambda _: None
     ),
-    "sql": lambda store: store.sql("SELECT * FROM events"),
     "state": lambda store: store.state(
         Decider(initial=lambda: 0, evolve=lambda state, _: state), "order-1"
     ),

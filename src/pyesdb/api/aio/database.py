@@ -66,6 +66,10 @@ class AsyncDatabase:
         """See `Database.recover_store`."""
         return self.store(await self._backend.administer(a.RecoverStore(store_id, as_)))
 
+    async def erase_from_trash(self, store_id: str, *, incarnation: int | None = None) -> None:
+        """See `Database.erase_from_trash`."""
+        await self._backend.administer(a.EraseFromTrash(store_id, incarnation))
+
     async def trash(self) -> list[TrashedStore]:
         """See `Database.trash`."""
         return await self._backend.administer(a.ListTrash())

@@ -82,6 +82,14 @@ class Database:
         """
         return self.store(self._backend.administer(a.RecoverStore(store_id, as_)))
 
+    def erase_from_trash(self, store_id: str, *, incarnation: int | None = None) -> None:
+        """Permanently erase the stores in the trash that had this id, or only one `incarnation`.
+
+        A live store with the same id is not affected. In a cluster, traces can remain: see
+        "Personal data". Raises StoreNotFound if the trash has no such store.
+        """
+        self._backend.administer(a.EraseFromTrash(store_id, incarnation))
+
     def trash(self) -> list[TrashedStore]:
         """Return the stores that can be recovered, in order of removal."""
         return self._backend.administer(a.ListTrash())

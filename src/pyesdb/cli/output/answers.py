@@ -45,6 +45,7 @@ ANSWERS: dict[str, type[msgspec.Struct]] = {
     "store freeze": d.StoreState,
     "store list": d.Store,
     "store recover": d.Recovered,
+    "store erase": d.Removed,
     "store rekey": d.Rekeyed,
     "store remove": d.Removed,
     "store restore": d.Restored,

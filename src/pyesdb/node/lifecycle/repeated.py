@@ -39,6 +39,8 @@ def finish_request(node: Node, request: a.Request[Any], event: RequestEvent) -> 
     reconcile(node, event.store_id, time.monotonic() + FINISH_S)
     if isinstance(request, a.RemoveStore) and request.purge:
         purging.purge(node, event.store_id, event.position)
+    elif isinstance(request, a.EraseFromTrash):
+        purging.erase_from_trash(node, event.store_id, request.incarnation, event.position)
     if event.type == CREATED:
         wait_for_copies(node, event.store_id, event.position)
     record = node.catalog.get(event.store_id)

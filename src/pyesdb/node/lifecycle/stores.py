@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from pyesdb.config import settings as table
+from pyesdb.model.checks import check_optional_int
 from pyesdb.model.errors import (
     AccessDenied,
     InvalidConfig,
@@ -263,6 +264,20 @@ def _make_short_copy(node: Node, record: c.Record) -> None:
     with suppress(StoreNotFound, StoreRemoved, StoreStarting):  # removed meanwhile, or long
         copies.check_copy(node, record.store_id)
         node.runtime(record.store_id, _TIMEOUT_S)
+
+
+def erase_from_trash(node: Node, store_id: str, incarnation: int | None) -> None:
+    """Erase the removed stores of an id, or one incarnation. Raises StoreNotFound."""
+    node.writable()
+    check_store_id(store_id)
+    check_optional_int(incarnation, "incarnation")
+    with full_disk.using_reserve(node.layout):
+        if not purging.erase_from_trash(node, store_id, incarnation):
+            which = "" if incarnation is None else f" with the incarnation {incarnation}"
+            raise StoreNotFound(
+                f"The trash has no store {store_id!r}{which}, so nothing was erased. It may have "
+                "been recovered or erased already."
+            )
 
 
 def recover_store(

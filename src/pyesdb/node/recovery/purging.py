@@ -50,6 +50,25 @@ def purge(node: Context, store_id: str, up_to: int = POSITION_MAX) -> bool:
     return bool(found)
 
 
+def erase_from_trash(
+    node: Context, store_id: str, incarnation: int | None, up_to: int = POSITION_MAX
+) -> bool:
+    """Erase the removed stores of an id, or one incarnation. Return False if none was erased.
+
+    Unlike `purge`, it keeps the directories that were set aside under this id, because they may
+    be copies of a live store. `sweep` deletes those that belong to an erased store.
+    """
+    erased = [
+        _erase(node, record, None, _TIMEOUT_S)
+        for record in node.catalog.trash(store_id)
+        if incarnation in (None, record.incarnation) and record.removal <= up_to
+    ]
+    reconcile.sweep(node)  # an interrupted attempt may have recorded an erasure, and left the files
+    drafts.sweep(node)
+    redacting.redact(node)
+    return any(erased)
+
+
 def _delete_set_aside(node: Context, store_id: str) -> None:
     """Delete directories of this id that were set aside because the catalog did not know them."""
     with typed_errors(node.layout.trash):
@@ -71,8 +90,11 @@ def expire(node: Context) -> None:
         redacting.redact(node)
 
 
-def _erase(node: Context, record: c.Record, now: int | None, timeout_s: float) -> None:
-    """Erase one incarnation; with `now` (us) only if the catalog then says that it has expired."""
+def _erase(node: Context, record: c.Record, now: int | None, timeout_s: float) -> bool:
+    """Erase one incarnation; with `now` (us) only if the catalog then says that it has expired.
+
+    Returns False if this call has not erased it.
+    """
     found: c.Record | None = record
     while found is not None and (now is None or found.trash_until <= now):
         try:
@@ -80,4 +102,5 @@ def _erase(node: Context, record: c.Record, now: int | None, timeout_s: float) -
         except WrongExpectedVersion:  # the id's stream changed: read the catalog again
             found = find(node, record.store_id, record.incarnation)
         else:
-            return
+            return True
+    return False

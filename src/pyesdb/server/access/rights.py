@@ -120,6 +120,7 @@ def _of_request(request: a.Request[Any]) -> list[Need]:
             a.CreateStore(store_id=store_id)
             | a.UpdateStore(store_id=store_id)
             | a.RemoveStore(store_id=store_id)
+            | a.EraseFromTrash(store_id=store_id)
             | a.SetFrozen(store_id=store_id)
         ):
             return [("manage", store_id)]

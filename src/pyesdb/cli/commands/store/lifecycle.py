@@ -1,4 +1,4 @@
-"""`pyesdb store ...`: recover, trash, update, freeze, thaw, clean."""
+"""`pyesdb store ...`: recover, erase, trash, update, freeze, thaw, clean."""
 
 import time
 from collections.abc import Sequence
@@ -23,6 +23,7 @@ from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import (
     Cleaned,
     Recovered,
+    Removed,
     Setting,
     StoreSettings,
     StoreState,
@@ -45,6 +46,31 @@ def recover(store_id: str, as_: str | None) -> None:
         f"{info.store_id} is {info.status}",
         Recovered.of(info, store=info.store_id),
     )
+
+
+@click.command()
+@click.argument("store_id", shell_complete=removed_ids)
+@click.option(
+    "--incarnation",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Erase only this store, not all that had the id. `store trash --json` shows the number.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask before erasing.")
+@database_options
+def erase(store_id: str, incarnation: int | None, yes: bool) -> None:
+    """Erase a removed store from the trash. A live store with its id stays."""
+    from pyesdb.operations.cluster import is_cluster
+
+    what = store_id if incarnation is None else f"incarnation {incarnation} of {store_id}"
+    show.confirm(f"Erase {what} from the trash permanently?", yes=yes)
+    with database() as db:
+        db.erase_from_trash(store_id, incarnation=incarnation)
+        erased = not is_cluster(db)
+    summary = f"{what} is erased from the trash"
+    if not erased:
+        summary += '. The nodes of a cluster can keep traces: see "Personal data" in the manual'
+    show.say(summary, Removed(store=store_id, removed=True, purged=True, erased=erased))
 
 
 @click.command()
@@ -188,5 +214,5 @@ def _outcome(row: "Row") -> str:
     return row.error or ("yes" if row.done else "no (dry run)")
 
 
-COMMANDS = (recover, trash, update, freeze, thaw, clean)
+COMMANDS = (recover, erase, trash, update, freeze, thaw, clean)
 """The commands that `pyesdb store` gets from this module."""

@@ -92,6 +92,23 @@ async def recover_store(request: Request, query: RecoveryQuery) -> Store:
     return await described(request, store.id)
 
 
+class ErasureQuery(Parameters):
+    """The query of an erasure."""
+
+    incarnation: Annotated[
+        Number | None, doc("Erase only this store, not all that had the id.")
+    ] = None
+
+
+@routes.add("DELETE", "/trash/{store}", right="manage")
+async def erase_from_trash(request: Request, query: ErasureQuery) -> None:
+    """Permanently erase the removed stores that had this id.
+
+    A live store with the same id is not affected.
+    """
+    await request.handle.db.erase_from_trash(request.store_id, incarnation=query.incarnation)
+
+
 @routes.add(
     "GET",
     f"{STORE}/backup",
