@@ -1,7 +1,7 @@
 """The tools of `pyesdb mcp`. Their docstrings are the descriptions that the assistant reads.
 
-Invariants: no tool writes; an answer is one JSON object of at most ANSWER_BYTES_MAX bytes, so that
-stored text is always a quoted value.
+Invariants: no tool writes, or returns a deleted event; an answer is one JSON object of at most
+ANSWER_BYTES_MAX bytes, so that stored text is always a quoted value.
 """
 
 from collections.abc import Callable, Sequence
@@ -111,14 +111,16 @@ class Tools:
     def list_event_types(self, store: str = "", after: str = "") -> str:
         """List a store's event types, each with its newest event as an example.
 
-        Deleted events are included until a scavenge. If `exact` is false, counts are too low.
+        The counts include deleted events until a scavenge. If `exact` is false, they are too low.
         """
         page = self._ask(store, b.EventTypes(after, _PAGE // 4))
         types: list[dict[str, Any]] = []
         for row in page.types:
-            newest = b.Previews(pyesdb.select.event_type(row.type), limit=1, data_bytes=1024)
-            example = next(map(_event, self._ask(store, newest).events), None)
-            types.append({"type": row.type, "events": row.events, "example": example})
+            chosen = pyesdb.select.event_type(row.type)
+            newest = self._ask(store, b.Previews(chosen, limit=1, data_bytes=1024, hidden=False))
+            if newest.events or newest.timed_out:
+                example = next(map(_event, newest.events), None)
+                types.append({"type": row.type, "events": row.events, "example": example})
         return _page("types", types, "type", page.next, exact=page.exact)
 
     def read_events(
@@ -138,8 +140,7 @@ class Tools:
         An event must match all filters: `stream`, the `prefix` of its stream's name, any of
         `types`, and all `tags`. `after` is the position after which to continue, in the direction
         of reading. Data and metadata longer than `data_bytes` are cut, and given as `data_cut` or
-        `metadata_cut`. An answer may have no events although `next` is not null. Without `stream`,
-        deleted events are included until a scavenge removes them.
+        `metadata_cut`. An answer may have no events although `next` is not null.
         """
         given = {"prefix": [prefix] if prefix else (), "type": types, "tag": tags}
         chosen = filter_selector(given, pyesdb.RequestError)
@@ -151,6 +152,7 @@ class Tools:
             limit=limit,
             data_bytes=data_bytes,
             stream=stream or None,
+            hidden=False,
         )
         page = self._ask(store, query)
         return _page("events", [*map(_event, page.events)], "position", page.next, head=page.head)

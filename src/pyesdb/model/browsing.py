@@ -83,6 +83,8 @@ class Previews(Query[PreviewPage], frozen=True):
     stream: str | None = None
     first: int | None = None
     last: int | None = None
+    hidden: bool = True
+    """Whether deleted, truncated and expired events are included, as they are in `read_all`."""
 
 
 class PositionsAt(Query[list[int]], frozen=True):

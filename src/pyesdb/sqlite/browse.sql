@@ -7,6 +7,9 @@ SELECT EXISTS (SELECT 1 FROM stream WHERE name >= '$' AND name < '%' AND name <>
 SELECT s.name, t.name, e.tags, iif(?2, e.data, x'')
 FROM event e JOIN stream s ON s.id = e.stream JOIN type t ON t.id = e.type WHERE e.position = ?1;
 
+-- name: visible_event
+SELECT 1 FROM event e JOIN stream s ON s.id = e.stream WHERE e.position = ? AND e.version >= s.first;
+
 -- name: preview
 SELECT s.name, e.version, t.name, e.type, e.id, e.created, e.time, e.content_type,
     iif(length(e.data) <= ?2, e.data, NULL), length(e.data),

@@ -178,11 +178,11 @@ def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
     connection = files.reader_with(path, key, read_only=True)
     try:
         connection.held()
-        connection.execute("PRAGMA query_only=0")  # for temporary views; the file stays read-only
+        connection.execute("PRAGMA query_only=0")  # for temporary tables; the file stays read-only
+        connection.execute("BEGIN")
         definition = str(connection.execute(statement("sandbox_events")).get)
         connection.execute(statement("sandbox_views"))
         connection.execute(definition.replace("CREATE VIEW", "CREATE TEMP VIEW", 1))
-        connection.execute("BEGIN")
         if not request.identity.items() <= files.identity_of(connection).items():
             raise _changed(path)
         head = connection.execute(statement("head")).get

@@ -28,7 +28,7 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
         store = db.store()
         store.append("order-1", NewEvent("Paid", EXACT.encode(), content_type="application/json"))
         store.append('["a"]', NewEvent("Scanned", b"\xff", tags=["t"]))
-        store.append("gone", NewEvent("Paid", {"a": "DELETED"}))
+        store.append("gone", [NewEvent("Paid", {"a": "DELETED"}), NewEvent("Gone")])
         store.delete_stream("gone")
         store.save_subscription("billing", pyesdb.select.event_type("Scanned"))
         with store.consume("billing") as consumer:
@@ -81,7 +81,7 @@ def test_lists(call: Call) -> None:
     assert [row["stream"] for row in call("list_streams")["streams"]] == ['["a"]', "order-1"]
     types = call("list_event_types")["types"]
     assert [(row["type"], row["example"]["position"]) for row in types] == [
-        ("Paid", 3),
+        ("Paid", 1),
         ("Scanned", 2),
     ]
     (billing,) = call("list_subscriptions")["subscriptions"]

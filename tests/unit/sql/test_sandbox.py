@@ -86,6 +86,24 @@ def test_an_error_quotes_no_hidden_event(run: Run, column: str, also: str) -> No
 
 
 @pytest.mark.parametrize(
+    ("column", "hidden"), [("type", "type LIKE 'secret%'"), ("stream", "unicode(stream) < 32")]
+)
+def test_an_error_quotes_no_hidden_name(tmp_path: Path, column: str, hidden: str) -> None:
+    with pyesdb.open(tmp_path, durability="os") as db:
+        store = db.store()
+        store.append("kept", NewEvent("Kept"))
+        store.append("erased", NewEvent("SecretErased"))
+        store.tombstone_stream("erased")
+        store.scavenge()
+        store.append("deleted", NewEvent("SecretDeleted"))
+        store.delete_stream("deleted")
+    file = os.fsencode(tmp_path / "stores/default/store.db")
+    sql = f"SELECT 1 FROM events WHERE iif({hidden}, json_extract('1', {column}), 0)"
+    for also in "", f" AND {column} BETWEEN '' AND 'z'":
+        assert sandbox.run(sandbox.Request(file, None, {}, sql + also, [], 2.0)).rows == []
+
+
+@pytest.mark.parametrize(
     "sql",
     [
         "SELECT * FROM event",

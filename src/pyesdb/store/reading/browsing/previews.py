@@ -75,7 +75,7 @@ def previews(reader: Reader, query: b.Previews) -> b.PreviewPage:
         end = low + 1 if query.backwards else high - 1
         steps = search(reader, selector, low, high, backwards=query.backwards, system=system)
         for position, is_selected in steps:
-            if is_selected:
+            if is_selected and (query.hidden or reader.all("visible_event", position)):
                 if len(page.events) == limit or page.is_full:
                     return b.PreviewPage(page.events, last, page.events[-1].position, False)  # noqa: FBT003
                 page.add(reader, position)
