@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import os
 import signal
 import socket
@@ -63,6 +64,7 @@ class Server:
         config = configured(self._application, self._listener)
         sys.setswitchinterval(SWITCH_S)
         _receive_on_the_heap()
+        gc.freeze()  # else each full collection stops all clients while it examines the modules
         # uvicorn raises the signal again after it has finished, which must not end the process
         before = signal.signal(signal.SIGTERM, signal.default_int_handler)
         try:

@@ -232,9 +232,9 @@ class Share:
         work()
         self._step_s = max(STEP_S, time.monotonic() - began)
 
-    def give_way(self) -> None:
-        """On a thread: yield to other tokens before a step."""
-        end = time.monotonic() + PATIENCE * self._step_s
+    def give_way(self, step_s: float | None = None) -> None:
+        """On a thread: yield to other tokens before a step. `step_s` replaces the last step's."""
+        end = time.monotonic() + PATIENCE * (self._step_s if step_s is None else step_s)
         while self.gives_way() and time.monotonic() < end:
             time.sleep(PAUSE_S)
 

@@ -7,11 +7,11 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
-from starlette.routing import Match, Route
+from starlette.routing import Route, Router
 
 from pyesdb.model import errors as e
 from pyesdb.model.versions import Token
@@ -49,6 +49,16 @@ _AT_LEAST_S = 2.0
 Handler = Callable[[Visit], Awaitable[Response]]
 
 
+class _Endpoint(NamedTuple):
+    """An ASGI application. Starlette would pass a `Request` to a function, and only for GET."""
+
+    answer: Callable[[Handler, Scope, Receive, Send], Awaitable[None]]
+    handler: Handler
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await self.answer(self.handler, scope, receive, send)
+
+
 class Console:
     """Answers the requests of browsers."""
 
@@ -68,16 +78,15 @@ class Console:
             (path, ["GET", "POST"], partial(self._action, *action))
             for path, action in ACTIONS.items()
         ]
-        self._routes = [(Route(path, run, methods=methods), run) for path, methods, run in table]
+        routes = [Route(path, _Endpoint(self._answer, run), methods=of) for path, of, run in table]
+        others = Route("/{rest:path}", _Endpoint(self._answer, self._no_route))
+        self._router = Router([*routes, others], redirect_slashes=False)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
-        handler: Handler = self._no_route
-        for route, run in self._routes:
-            match, parameters = route.matches(scope)
-            if match is Match.FULL:
-                handler, scope = run, {**scope, **parameters}
-                break
+        await self._router(scope, receive, send)
+
+    async def _answer(self, handler: Handler, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(_with_prefix(scope))
         visit = Visit(request, Cookies(request, self._key), self._handles.options)
         try:

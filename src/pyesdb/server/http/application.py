@@ -21,7 +21,9 @@ from pyesdb.server.http.routing import PATH_PARAMETERS, PREFIX, Route
 from pyesdb.server.http.table import ROUTES
 
 if TYPE_CHECKING:
-    from pyesdb.server.asgi import Receive, Scope, Send
+    from collections.abc import Awaitable
+
+    from pyesdb.server.asgi import Message, Receive, Scope, Send
     from pyesdb.server.web.handles import Handles
 
 _GRACE_S = 0.25
@@ -47,8 +49,7 @@ class Api:
             response = await self._answer(request)
         except Exception as error:  # noqa: BLE001  (`problem_of` logs a defect)
             response = _refusal(request, error)
-        response.raw_headers += _ALWAYS
-        await response(scope, receive, send)
+        await response(scope, receive, partial(_send_with_headers, send))
 
     def _find(self, request: Request) -> tuple[Route, dict[str, str]]:
         scope = request.scope
@@ -80,6 +81,12 @@ class Api:
             arguments["body"] = await request.read(partial(_body, route, request))
         result = await request.handle.run(lambda: _call(route, request, query, arguments))
         return _response(route, request, result)
+
+
+def _send_with_headers(send: Send, message: Message) -> Awaitable[None]:
+    if message["type"] == "http.response.start":
+        message = {**message, "headers": [*message["headers"], *_ALWAYS]}
+    return send(message)
 
 
 def _pattern(path: str) -> re.Pattern[str]:
@@ -115,6 +122,8 @@ async def _call(
 ) -> Any:
     """Run the handler within the deadline. A streamed response continues after it."""
     seconds = query.timeout
+    if seconds is None and not isinstance(query, Reading):
+        return await route.handler(**arguments)
     deadline = asyncio.timeout(seconds and seconds + (_GRACE_S if route.writes else 0))
     try:
         async with deadline:

@@ -13,6 +13,7 @@ from msgspec.structs import astuple
 
 from pyesdb.model import limits
 from pyesdb.model.errors import LimitExceeded, RequestError
+from pyesdb.server.web.steps import in_steps
 
 T = TypeVar("T")
 _PARAMETERS_MAX = 1000
@@ -242,7 +243,7 @@ class _Check:
             if len(text) > 2 * ITEMS_MAX and astuple(_long_array().decode(text))[-1] is not None:
                 raise _too_many(f"items in `{path}`", ITEMS_MAX)
             if shape.item is not None:
-                for index, item in enumerate(_decode_array(text)):
+                for index, item in enumerate(in_steps(_decode_array(text))):
                     self.check(shape.item, item, f"{path}[{index}]")
         elif first == b"{" and shape.fields is not None:
             self._objects += 1

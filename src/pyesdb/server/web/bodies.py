@@ -6,18 +6,15 @@ Get the request's handle first, so that the token is checked and the body counts
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from typing import TYPE_CHECKING
 
-from pyesdb.model import limits
-from pyesdb.model.errors import LimitExceeded, RateLimited, RequestError
+from pyesdb.model.errors import LimitExceeded, RequestError
 from pyesdb.server.web.exchange import exchange_of
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
 
     from pyesdb.server.asgi import Scope
-    from pyesdb.server.calls.shares import Share
 
 BODY_BYTES_MAX = 8 << 20
 BODY_MAX_S = 60.0
@@ -37,26 +34,11 @@ async def read_body(scope: Scope, limit: int = BODY_BYTES_MAX) -> bytes:
     _check_size(int(dict(scope["headers"]).get(b"content-length", 0)), limit)
     body, more = bytearray(), True
     end = asyncio.get_running_loop().time() + BODY_MAX_S
-    share, counted = exchange.traffic and exchange.traffic.share, 0
-
-    def release(share: Share) -> None:
-        share.taken -= counted
-
-    if share is not None:
-        exchange.at_end.append(partial(release, share))
     while more:
         part, more = await _next_part(scope, end)
         _check_size(len(body) + len(part), limit)
         body += part
-        if share is not None:
-            counted += len(part)
-            share.taken += len(part)
-            if share.taken > limits.TOKEN_BYTES_MAX:
-                raise RateLimited(
-                    "The requests of this token have too many bytes in flight, so nothing was "
-                    "stored. Send fewer large requests at once.",
-                    retry_after=1.0,
-                )
+        exchange.hold(len(part))
     exchange.body = bytes(body)
     return exchange.body
 

@@ -8,6 +8,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from pyesdb.model import limits
+from pyesdb.model.errors import RateLimited
+from pyesdb.model.events import ANSWER_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -57,6 +59,7 @@ class Exchange:
         """The traffic of the client's token, once the token is accepted."""
         self.body: bytes | None = None
         """The whole body, once `bodies.read_body` has read it."""
+        self._held = 0
         self._loop = asyncio.get_running_loop()
         self._limit = asyncio.timeout(None)
         self._has_unread_body = any(
@@ -82,6 +85,7 @@ class Exchange:
                 await self._connection.abort()
         finally:
             self._is_over = True
+            self._release(0)
             while self.at_end:
                 self.at_end.pop()()
 
@@ -94,6 +98,28 @@ class Exchange:
             self.at_end.append(traffic.leave)
             self._listen()
         self.traffic = traffic
+
+    def hold(self, size: int) -> None:
+        """Count a body, or a page until it is sent, in the token's share. Raises RateLimited.
+
+        The request must not wait for room: it would keep its memory, and so would all others.
+        """
+        if self.traffic is None:
+            return
+        share = self.traffic.share
+        self._held += size
+        share.taken += size
+        if share.taken > limits.TOKEN_BYTES_MAX:
+            raise RateLimited(
+                "The requests of this token have too many bytes in flight. Nothing was changed. "
+                "Send fewer large requests at once, or read smaller pages.",
+                retry_after=1.0,
+            )
+
+    def _release(self, kept: int) -> None:
+        if self.traffic is not None and self._held > kept:
+            self.traffic.share.taken -= self._held - kept
+            self._held = kept
 
     def cancel(self, delay_s: float = 0) -> None:
         """Cancel the request's task, unless the response ends within the delay."""
@@ -131,15 +157,18 @@ class Exchange:
         body, traffic = message.get("body", b""), self.traffic
         is_last = not message.get("more_body")
         ends = is_last and not self._lingers
+        # A streamed response also keeps its page of events while it waits for the client.
+        size = len(body) + (0 if is_last else ANSWER_BYTES)
+        self._release(len(self.body or b""))
         if traffic is not None:
-            traffic.unsent += len(body)
+            traffic.unsent += size
         try:
             for at in range(0, len(body) or 1, PART_BYTES):
                 part, more = body[at : at + PART_BYTES], not ends or at + PART_BYTES < len(body)
                 await self._send_part({**message, "body": part, "more_body": more})
         finally:
             if traffic is not None:
-                traffic.unsent -= len(body)
+                traffic.unsent -= size
         if is_last and self._lingers and self._connection is not None:
             await self._connection.linger()
             await self._send_part({**message, "body": b""})

@@ -14,6 +14,7 @@ from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.native.session import Session
 from pyesdb.server.web import pipe
 from pyesdb.server.web.exchange import Exchange, exchange_of
+from pyesdb.server.web.steps import run_in_steps
 from pyesdb.server.web.traffic import Traffic
 
 if TYPE_CHECKING:
@@ -35,6 +36,8 @@ IDLE_MAX = 256
 """How many handles without a request are kept. Each counts as a connection."""
 STORES_MAX = 256
 """How many stores a handle caches."""
+OBJECTS_ON_LOOP = 100
+"""A small body with more JSON objects is decoded on a thread, too. It may have 1,000 events."""
 LAST_WORDS_S = 5.0
 """How long a request may take to send its error after its handle has ended."""
 
@@ -120,19 +123,19 @@ class Handle:
 
     async def decode(self, body: bytes, decode: Callable[[bytes], T]) -> T:
         """Return `decode(body)`. A large body is decoded on a thread of the token's share."""
-        if len(body) <= SMALL_BYTES:
+        if len(body) <= SMALL_BYTES and body.count(b"{") <= OBJECTS_ON_LOOP:
             return decode(body)
         future: Future[T] = Future()
+        share = self._traffic.share
 
         def work() -> None:
             if future.set_running_or_notify_cancel():
                 try:
-                    future.set_result(decode(body))
+                    future.set_result(run_in_steps(share, partial(decode, body)))
                 except Exception as error:  # noqa: BLE001  (the request raises it)
                     future.set_exception(error)
 
-        share = self._traffic.share
-        share.queries.put(partial(share.step, work))
+        share.queries.put(work)
         decoded = await asyncio.wrap_future(future)
         await self.give_way()  # the request's next step encodes a large call on the event loop
         return decoded

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import aclosing
 from typing import TYPE_CHECKING
 
-from starlette.responses import Response
+from starlette.responses import StreamingResponse
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Mapping
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from pyesdb.server.asgi import Receive, Scope, Send
 
 
-class Streamed(Response):
+class Streamed(StreamingResponse):
     """Sends each part of a generator before it requests the next, and always closes the generator.
 
     The generator is cancelled if the client disconnects or stalls. If the token is removed or the
@@ -27,14 +27,14 @@ class Streamed(Response):
         headers: Mapping[str, str] | None = None,
         status_code: int = 200,
     ) -> None:
+        headers = {"x-accel-buffering": "no", **(headers or {})}
+        super().__init__(parts, status_code, headers, media_type)
         self._parts = parts
-        self.status_code, self.media_type, self.background = status_code, media_type, None
-        self.init_headers({"x-accel-buffering": "no", **(headers or {})})
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
         async with aclosing(self._parts):
-            start = {"status": self.status_code, "headers": self.raw_headers}
+            start = {"status": self.status_code, "headers": self.headers.raw}
             await send({"type": "http.response.start", **start})
             if scope["method"] != "HEAD":
                 async for part in self._parts:

@@ -42,6 +42,7 @@ from pyesdb.server.http.versions import (
     expected_of,
     set_etag,
 )
+from pyesdb.server.web.steps import in_steps
 
 routes = Routes("Appending")
 STRUCTURED = "application/cloudevents+json"
@@ -157,7 +158,7 @@ class _Converter:
         self._ids = (derived_uuid(seed[:6], seed, str(index), version=8) for index in count())
 
     def __call__(self, events: list[EventToAppend]) -> list[NewEvent]:
-        return [event.new_event(next(self._ids)) for event in events]
+        return [event.new_event(next(self._ids)) for event in in_steps(events)]
 
 
 @routes.add(
@@ -239,7 +240,7 @@ def _appends(command_id: UUID, body: bytes) -> tuple[list[Append], dict[str, Any
     found, convert = decode_body(StoreAppend, body), _Converter(command_id, body)
     appends = [
         Append(part.stream, convert(part.events), expected=expected_of(part.expected))
-        for part in found.appends
+        for part in in_steps(found.appends)
     ]
     return appends, found.guards()
 
@@ -266,7 +267,7 @@ def _cloudevents(request: Request, stream: str | None, body: bytes) -> tuple[lis
         texts = [body if request.media_type == STRUCTURED else _structured(request, body)]
     streams: dict[str | None, list[NewEvent]] = {}
     names: list[tuple[str, str]] = []
-    for text in map(bytes, texts):
+    for text in map(bytes, in_steps(texts)):
         _check_size(text)
         found = decode_body(_Attributes, text)
         target = stream or (None if found.subject == EVENTS else found.subject)

@@ -1,0 +1,42 @@
+"""Splits the decoding of a large body into steps, between which its thread yields to others."""
+
+from __future__ import annotations
+
+import time
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from pyesdb.server.calls.shares import Share
+
+T = TypeVar("T")
+STEP_ITEMS = 20
+"""Decoding this many events takes about as long as one step of a native client's call."""
+_SHARE: ContextVar[Share | None] = ContextVar("pyesdb.share", default=None)
+
+
+def run_in_steps(share: Share, work: Callable[[], T]) -> T:
+    """On a thread: run work whose loops use `in_steps`."""
+    share.give_way()
+    before = _SHARE.set(share)
+    try:
+        return work()
+    finally:
+        _SHARE.reset(before)
+
+
+def in_steps(items: Iterable[T]) -> Iterable[T]:
+    """Return the items. Within `run_in_steps`, iterating over them yields to other tokens."""
+    share = _SHARE.get()
+    return items if share is None else _yielding(share, items)
+
+
+def _yielding(share: Share, items: Iterable[T]) -> Iterator[T]:
+    began = time.monotonic()
+    for count, item in enumerate(items, 1):
+        yield item
+        if count % STEP_ITEMS == 0:
+            share.give_way(time.monotonic() - began)
+            began = time.monotonic()

@@ -1,0 +1,134 @@
+"""One tenant floods `pyesdb serve`. Its memory stays under a cap, and others are still answered."""
+
+from __future__ import annotations
+
+import selectors
+import socket
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from pyesdb.server.web.bodies import BODY_BYTES_MAX
+from tests.support.server.http import PATIENCE_S, HttpServer, http_server, raw_request
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+
+MIB = 1 << 20
+GROWTH_MAX = 384 * MIB
+"""What one token may add to the server's memory. It has budgets for bodies and for responses."""
+CPU_MAX_S = 15.0
+"""The server's CPU time for one flood. Wall time would depend on the load of the machine."""
+STORE = "/api/v1/stores/noisy"
+APPEND, JSON = f"POST {STORE}/stream/events?stream=new", "Content-Type: application/json"
+CHUNKED = "Transfer-Encoding: chunked"
+
+
+class Flood:
+    """The connections of the noisy tenant, and a quiet tenant that works meanwhile."""
+
+    def __init__(self, server: HttpServer, token: str, quiet: pyesdb.Store) -> None:
+        self._server, self._token, self._quiet = server, token, quiet
+        self.stack = ExitStack()
+
+    def connect(self, count: int, line: str, *headers: str) -> list[socket.socket]:
+        port, token = self._server.port, self._token
+        found = [raw_request(port, line, token, *headers) for _ in range(count)]
+        return [self.stack.enter_context(connection) for connection in found]
+
+    def statuses(self, connections: list[socket.socket], data: bytes = b"") -> set[int]:
+        """Send `data` again and again until each connection has a status. Read nothing else."""
+        found, left = set[int](), dict.fromkeys(connections, memoryview(data))
+        end = time.monotonic() + 3 * PATIENCE_S
+        with selectors.DefaultSelector() as waiting:
+            for connection in connections:
+                connection.setblocking(False)
+                waiting.register(
+                    connection, selectors.EVENT_READ | selectors.EVENT_WRITE * bool(data)
+                )
+            while left:
+                assert time.monotonic() < end, f"{len(left)} requests have no answer"
+                self._quiet.append("s", NewEvent("E"))
+                for key, ready in waiting.select(0.1):
+                    connection = key.fileobj
+                    assert isinstance(connection, socket.socket)
+                    if ready & selectors.EVENT_READ:
+                        found.add(int(connection.recv(12)[9:]))
+                        waiting.unregister(connection)
+                        del left[connection]
+                    else:
+                        with suppress(BlockingIOError, ConnectionError):
+                            sent = connection.send(left[connection])
+                            left[connection] = left[connection][sent:] or memoryview(data)
+        return found
+
+
+@pytest.fixture(scope="module")
+def noisy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[HttpServer, str, int]]:
+    """A server, the noisy tenant's token, and the server's memory before any flood."""
+    data = tmp_path_factory.mktemp("floods") / "data"
+    with http_server(data) as server, pyesdb.open(server.url) as db:
+        store = db.create_store("noisy")
+        for _ in range(4):
+            store.append("s", [NewEvent("E", "x" * 64_000) for _ in range(50)])
+        token = operations.add_token(db, "noisy", stores=["noisy"], may=["read", "write"])
+        with server.client(token) as client:
+            client.get("/").raise_for_status()
+        yield server, token, _memory(server.process.pid, "VmRSS")
+
+
+def _memory(pid: int, field: str) -> int:
+    rows = Path(f"/proc/{pid}/status").read_text().splitlines()
+    return next(int(row.split()[1]) << 10 for row in rows if row.startswith(field))
+
+
+def _cpu_s(pid: int) -> float:
+    return time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) names
+
+
+@pytest.fixture
+def flood(noisy: tuple[HttpServer, str, int]) -> Iterator[Flood]:
+    server, token, at_first = noisy
+    pid = server.process.pid
+    Path(f"/proc/{pid}/clear_refs").write_text("5")  # resets the peak
+    began = _cpu_s(pid)
+    with pyesdb.open(server.url) as db:
+        found = Flood(server, token, db.store())
+        with found.stack:
+            yield found
+        assert db.store_stats("noisy").events == 200
+    assert _memory(pid, "VmHWM") - at_first < GROWTH_MAX
+    assert _cpu_s(pid) - began < CPU_MAX_S
+
+
+def test_oversized_bodies(flood: Flood) -> None:
+    connections = flood.connect(100, APPEND, JSON, f"Content-Length: {1 << 40}")
+    assert flood.statuses(connections, bytes(MIB)) == {413}
+
+
+def test_endless_bodies(flood: Flood) -> None:
+    chunk = b"%x\r\n%s\r\n" % (MIB, b" " * MIB)
+    assert flood.statuses(flood.connect(60, APPEND, JSON, CHUNKED), chunk) <= {413, 429}
+
+
+@pytest.mark.parametrize(
+    ("start", "item"),
+    [(b"", b"["), (b'{"events":[', b"{},"), (b'{"events":[{"type":"E","tags":[', b'"a",')],
+)
+def test_malformed_bodies(flood: Flood, start: bytes, item: bytes) -> None:
+    body = (start + item * (BODY_BYTES_MAX // len(item)))[:BODY_BYTES_MAX]
+    connections = flood.connect(8, APPEND, JSON, f"Content-Length: {len(body)}")
+    assert flood.statuses(connections, body) == {400}
+
+
+@pytest.mark.parametrize("path", ["events", "follow"])
+def test_readers_that_stall(flood: Flood, path: str) -> None:
+    connections = flood.connect(120, f"GET {STORE}/{path}")
+    assert {200} <= flood.statuses(connections) <= {200, 429}
+    # The status of an event stream precedes its first page. A token's pages are read in order.
+    assert flood.statuses(flood.connect(1, f"GET {STORE}/events")) == {200}

@@ -1,0 +1,18 @@
+"""The decoding of a large body yields to other tokens."""
+
+import json
+from typing import Any
+from unittest.mock import Mock
+
+from pyesdb.server.http.decoding import decode_body
+from pyesdb.server.http.routes.appending import StreamAppend
+from pyesdb.server.web.steps import STEP_ITEMS, run_in_steps
+
+
+def test_a_large_body_yields_after_each_step() -> None:
+    body = json.dumps({"events": [{"type": "E"}] * (10 * STEP_ITEMS)}).encode()
+    share: Any = Mock()
+    found = run_in_steps(share, lambda: decode_body(StreamAppend, body))
+    assert (len(found.events), share.give_way.call_count) == (10 * STEP_ITEMS, 11)
+    decode_body(StreamAppend, body)  # as on the event loop, which must not sleep
+    assert share.give_way.call_count == 11
