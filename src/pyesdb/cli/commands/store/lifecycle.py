@@ -9,6 +9,7 @@ import click
 
 from pyesdb import StoreStatus
 from pyesdb.cli import exits
+from pyesdb.cli.commands.store.choosing import ChosenStores, store_or_filter
 from pyesdb.cli.options.completing import removed_ids, template_names
 from pyesdb.cli.options.settings import (
     current,
@@ -17,7 +18,6 @@ from pyesdb.cli.options.settings import (
     given_settings,
     setting_options,
 )
-from pyesdb.cli.options.stores import ChosenStores, store_or_filter
 from pyesdb.cli.options.values import DURATION, DURATION_WITH_UNIT
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import (

@@ -8,6 +8,7 @@ from msgspec import UNSET
 
 import pyesdb
 from pyesdb.cli import exits
+from pyesdb.cli.commands.store.choosing import ChosenStores, store_or_filter
 from pyesdb.cli.failures import Failures
 from pyesdb.cli.options.completing import template_names
 from pyesdb.cli.options.settings import (
@@ -18,7 +19,6 @@ from pyesdb.cli.options.settings import (
     setting_options,
     store_argument,
 )
-from pyesdb.cli.options.stores import ChosenStores, store_or_filter
 from pyesdb.cli.options.values import DURATION
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import (

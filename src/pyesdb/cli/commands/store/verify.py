@@ -7,9 +7,9 @@ import click
 
 import pyesdb
 from pyesdb.cli import exits
+from pyesdb.cli.commands.store.choosing import ChosenStores, filter_options
 from pyesdb.cli.options.completing import store_ids
 from pyesdb.cli.options.settings import current, database, database_options, is_remote
-from pyesdb.cli.options.stores import ChosenStores, filter_options
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Verified
 from pyesdb.cli.output.progress import progress
