@@ -162,6 +162,7 @@ def document_of(routes: Sequence[Route]) -> Json:
                 "The maximum length of a name or a key counts bytes of UTF-8. "
                 "An integer is written without a fraction or an exponent. "
                 "Streams whose names begin with `$` cannot be written. "
+                "If the URL and the headers exceed 16 KiB, a 400 in plain text may follow. "
                 "An error's description lists its usual codes; a kind such as "
                 "`unavailable` stands for all errors of that kind."
             ),
