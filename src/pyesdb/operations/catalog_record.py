@@ -52,7 +52,7 @@ def summarize(db: pyesdb.Database) -> CatalogSummary | None:
     """The summary of a database's catalog; None if its server is too old to give one."""
     try:
         return db._backend.administer(SummarizeCatalog())  # pyright: ignore[reportPrivateUsage]
-    except pyesdb.RequestError:
+    except pyesdb.NewerFormat:
         return None
 
 

@@ -274,8 +274,9 @@ def test_a_server_of_an_earlier_release_backs_up_and_restores_the_stores(
 ) -> None:
     def decode_as_before(data: bytes) -> Any:
         request = decode(data)
-        if isinstance(request, (a.SummarizeCatalog, a.RestoreCatalog)):
-            raise pyesdb.RequestError("this is no request")
+        if isinstance(request, (a.SummarizeCatalog, a.RestoreCatalog, a.CompareBackup)):
+            name = type(request).__name__
+            raise pyesdb.RequestError(f"this is no request: Invalid value '{name}' - at `$.type`")
         return request
 
     add(database, "shop")
@@ -285,7 +286,8 @@ def test_a_server_of_an_earlier_release_backs_up_and_restores_the_stores(
     with serving(new, local="own") as server:
         assert "too old" in restore(folder, "--url", server.url("own")).err
         with pyesdb.open(server.url("own")) as db:
-            assert [row.error for row in back_up(db, folder)] == [""]
+            for _ in range(2):
+                assert [(row.error, row.unchanged) for row in back_up(db, folder)] == [("", False)]
 
 
 def test_a_directory_drops_replicas_from_the_template_of_a_cluster(new: Any) -> None:
