@@ -111,6 +111,19 @@ def test_a_copy_and_a_backup_keep_it(clock: Any, db: Any, bookings: Any, tmp_pat
             assert seen(consumer) == wanted
 
 
+@pytest.mark.slow
+def test_it_comes_in_a_copy_without_the_event_that_it_waited_for(db: Any, bookings: Any) -> None:
+    with bookings.consume("sub") as consumer:
+        first, second = taken(consumer, 2)
+        consumer.defer(first, until=-HOUR)
+        consumer.nack(second, "park")
+        assert seen(consumer) == []
+    cut = db.copy_store(bookings.id, "cut", as_of=1)
+    cut.append("booking", one(data=2))
+    with cut.consume("sub") as consumer:
+        assert seen(consumer) == [(1, 1), (2, 1)]
+
+
 def test_bad_arguments_leave_the_event_in_flight(bookings: Any) -> None:
     with bookings.consume("sub") as consumer:
         event = consumer.get(SOON_S)

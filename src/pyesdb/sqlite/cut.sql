@@ -70,6 +70,11 @@ UPDATE subscription SET cursor = ?1 WHERE cursor > ?1;
 -- name: cut_deliveries
 DELETE FROM delivery WHERE position > ?;
 
+-- name: cut_overdue
+-- The events that an overdue one waited for may be gone. Defer it, so that a claim queues it again.
+UPDATE delivery SET state = 5, due = (SELECT created FROM event WHERE position = delivery.position)
+WHERE state = 4;
+
 -- name: cut_state
 SELECT entry FROM event WHERE entry IS NOT NULL ORDER BY position DESC LIMIT 1;
 

@@ -70,6 +70,7 @@ def _cut(tx: Tx, position: int) -> None:
         tx.run(name)
     tx.run("cut_cursors", position)
     tx.run("cut_deliveries", position)
+    tx.run("cut_overdue")
     _set_state(tx, position, size, removed)
 
 
