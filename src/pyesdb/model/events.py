@@ -356,6 +356,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
 
         The id is the same in every process and at every delivery, so a command that is repeated
         with it within the `dedup_window` stores nothing. Give each command its own name.
+        A repeated `append` must also have the same events, so derive each `NewEvent.id` likewise.
         """
         effect = check_label(name, "the name of an effect")
         # event ids are unique only within a stream, and a copy of a store has the same events
