@@ -30,13 +30,15 @@ class Mixed(Cluster):
         self.running: dict[str, Node] = {}
         self.written: dict[str, list[str]] = {}
 
+    def wrapper(self, version: str) -> list[str]:
+        return ["env", f"PYTHONPATH={self._sources(version)}"]
+
     def run(self, version: str, names: str) -> None:
         """Stop these nodes if they run, and start them with that version."""
         for name in names:
             if name in self.running:
                 self.running[name].stop()
-        wrapper = ["env", f"PYTHONPATH={self._sources(version)}"]
-        self.running |= {name: self.begin(name, wrapper=wrapper) for name in names}
+        self.running |= {name: self.begin(name, wrapper=self.wrapper(version)) for name in names}
         for name in names:
             self.running[name].wait_until_ready()
         self.wait_for("status")
@@ -115,4 +117,42 @@ def test_one_node_after_the_other_is_upgraded_and_one_goes_back(cluster: Mixed) 
     shutil.rmtree(cluster.folder / "b")
     cluster.run("latest", "b")  # it copies all stores from nodes of today
     cluster.write("copied")
+    cluster.check()
+
+
+@pytest.mark.slow
+def test_a_subscription_continues_while_the_nodes_are_upgraded(cluster: Mixed) -> None:
+    """Nodes of both versions must apply its claims and nacks alike."""
+
+    def consume_through_every_node() -> None:
+        for name in cluster.members:
+            with pyesdb.open(cluster.url(name), timeout=60) as db:
+                store = db.store("released-a")
+                store.append("t", [NewEvent("Wanted")] * 2)
+                with store.consume("sub") as consumer:
+                    consumer.nack(consumer.get(60), "retry", delay=0)
+                    consumer.nack(consumer.get(60), "park")
+                assert store.replay_parked("sub") == 1
+                with store.consume("sub") as consumer:
+                    consumer.ack([consumer.get(60), consumer.get(60)])
+                assert store.subscription_info("sub").lag == 0
+        cluster.check()
+
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        db.store("released-a").save_subscription("sub", pyesdb.select.event_type("Wanted"))
+    cluster.run("today", "ab")
+    consume_through_every_node()
+    assert run_here("cluster", "upgrade", "--url", cluster.url("a")).code == 4
+    cluster.run("today", "c")
+    cluster.wait_for("upgrade")
+    consume_through_every_node()
+    with pyesdb.open(cluster.url("c"), timeout=60) as db:
+        db.store("released-a").append("t", NewEvent("Wanted"))
+        defer_one(db.store("released-a"))
+
+    cluster.running.pop("c").stop()
+    released = cluster.begin("c", wrapper=cluster.wrapper("latest"))
+    assert released.process.wait() != 0
+    assert "follows machine version 3" in released.said
+    cluster.run("today", "c")
     cluster.check()
