@@ -232,6 +232,8 @@ class SubscriptionState(msgspec.Struct, frozen=True):
     """
     last_reason: str
     """Why the newest parked event was parked."""
+    number: int
+    """Differs from the number of every other subscription that has had this name in the store."""
 
 
 class SubscriptionPage(msgspec.Struct, frozen=True):

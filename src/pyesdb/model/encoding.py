@@ -4,6 +4,7 @@ Invariants: no value changes silently (NaN, two keys with one text), and every e
 decoded again.
 """
 
+import json
 import math
 from collections.abc import Mapping
 from typing import Any, get_origin
@@ -256,6 +257,14 @@ def payload_key(value: Any) -> str | None:
             return f"s:{value}"
         case _:
             return None
+
+
+def scalar_of_key(key: str) -> Any:
+    """The inverse of `payload_key`. JSON has no infinity, so that stays a text."""
+    kind, _, text = key.partition(":")
+    if kind == "s" or text.endswith("inf"):
+        return text
+    return json.loads(text.lower() or "null")
 
 
 _NO_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[]{}")

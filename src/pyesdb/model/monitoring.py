@@ -185,6 +185,8 @@ class SubscriptionList(msgspec.Struct, frozen=True):
     subscriptions: list[SubscriptionListRow]
     total: int
     next: str | None
+    left_out: int = 0
+    """How many subscriptions the samples of these stores lack. No search finds them."""
 
 
 SubscriptionOrder = Literal["attention", "store", "name", "lag", "lag_s", "in_flight", "parked"]

@@ -297,7 +297,7 @@ PARAMETERS: dict[str, dict[str, Any]] = {
     "/stores/{store}/subscription": SUBSCRIPTION,
 }
 """What the routes need whose path begins like this."""
-DOWNLOADS = ("/data", "/download", "/backup")
+DOWNLOADS = ("/data", "/download", "/backup", "/progress")
 ONLY_IN_A_CLUSTER = ("/server/drain", "/server/upgrade")
 MORE_VIEWS = (
     f"/stores/{MARKED}?event=1",

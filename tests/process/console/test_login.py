@@ -123,6 +123,28 @@ def test_another_site_may_only_link_to_a_page(
     assert (status("/backup", "document"), status("/verify", "document")) == (403, 403)
 
 
+@pytest.mark.parametrize(
+    "headers",
+    [{"sec-fetch-site": "same-site"}, {"referer": "http://127.0.0.1:1/"}, {"referer": ""}],
+    ids=["reported", "plain HTTP", "hidden referer"],
+)
+def test_a_link_from_another_site_starts_no_work_and_no_download(
+    admin: Browser, store: pyesdb.Store, headers: dict[str, str]
+) -> None:
+    store.append("s", NewEvent("T"))
+    store.record_snapshot("Order", "s", 0, {})
+    base = f"/stores/{store.id}"
+    admin.client.headers.update(headers | {"sec-fetch-dest": "document"})
+    for path in (
+        *("backup", "verify", "sql/download?sql=select 1", "event/data?position=1"),
+        "snapshot/data?source=Order&stream=s",
+    ):
+        assert admin.client.get(f"{base}/{path}").status_code == 403, path
+    page = admin.get(f"{base}/sql", sql="select 7")
+    assert (page.one("textarea").text, page.all(".result")) == ("select 7", [])
+    assert "nothing was done" in page.errors[0]
+
+
 def test_a_path_never_becomes_a_link_to_another_host(admin: Browser) -> None:
     page = admin.get(f"{admin.origin}//127.0.0.1:1/")
     assert (page.status, page.response.url.path) == (404, "//127.0.0.1:1/")

@@ -18,6 +18,7 @@ import pyesdb
 from pyesdb import NewEvent, operations, server
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import App
+from pyesdb.server.console.routes import ACTIONS, load_pages
 from tests.support.programs import node_package, program
 from tests.support.server.console import Browser, browser
 from tests.support.server.serve_command import COMMAND
@@ -58,7 +59,18 @@ def test_the_console_of_a_directory_only_reads(data: Path) -> None:
         assert ("Placed" in page.text, "Append" in page.text, page.errors) == (True, False, [])
         refused = user.post("/stores/default/append", {"type": "T", "idempotency_key": "k"})
         assert (refused.status, "--write" in refused.errors[0]) == (403, True)
+        base = "/stores/default"
+        assert user.get(f"{base}/sql", sql="select type from events").one("td").text == "Placed"
+        assert "is intact" in user.get(f"{base}/verify").one("h1").text
+        backup = data.with_name("downloaded")
+        backup.write_bytes(user.client.get(f"{base}/backup").raise_for_status().content)
+        load_pages()
+        for path in ACTIONS:
+            address = path.format(store="default")
+            for answer in (user.get(address), user.post(address, {"idempotency_key": "k"})):
+                assert (answer.status, "--write" in answer.errors[0]) == (403, True), path
         with pyesdb.open(data) as db:
+            assert db.restore_backup(backup, as_="restored").stats().events == 1
             assert db.store().stats().events == 1
             db.store().append("s", NewEvent("Paid"))
         assert "Paid" in user.get("/stores/default").text

@@ -165,12 +165,24 @@ def test_erase_spares_a_new_store_with_the_same_id(
     del base
     db.remove_store(store.id)
     question = admin.get(f"/trash/erase?id={store.id}")
+    db.create_store(store.id, durability="os").append("s", NewEvent("Live"))
+    assert admin.submit(question, typed_name=store.id).errors == []
+    assert store.id not in [each.store_id for each in db.trash()]
+    assert db.store_stats(store.id).events == 1
+
+
+def test_one_of_two_removed_stores_is_erased_and_the_other_recovered(
+    admin: Browser, db: pyesdb.Database, store: pyesdb.Store
+) -> None:
+    db.remove_store(store.id)
+    db.create_store(store.id, durability="os").append("s", NewEvent("Second"))
+    db.remove_store(store.id)
     db.create_store(store.id, durability="os")
-    assert admin.submit(question, typed_name=store.id).status == 409
-    row = admin.get("/trash", q=store.id).one("tbody")
-    assert admin.get(row.link("Erase")).status == 409
-    admin.act(row.link("Recover"), **{"as": f"{store.id}-old"})
-    assert [db.store_stats(each).events for each in (store.id, f"{store.id}-old")] == [0, 3]
+    newer, older = admin.get("/trash", q=store.id).one("tbody").all("tr")
+    admin.act(older.link("Erase"), typed_name=store.id)
+    admin.act(newer.link("Recover"), **{"as": f"{store.id}-old"})
+    assert [db.store_stats(each).events for each in (store.id, f"{store.id}-old")] == [0, 1]
+    assert store.id not in [each.store_id for each in db.trash()]
 
 
 # -- snapshots

@@ -8,6 +8,7 @@ import pyesdb
 from pyesdb import NewEvent, operations, select
 from tests.support.server.console import Browser, browser
 from tests.support.server.http import HttpServer
+from tests.support.waiting import until
 
 MARKUP = "\"'><blink>a/b #1?&x"
 
@@ -104,6 +105,18 @@ def test_a_discard_spares_events_that_its_question_did_not_count(
     for _ in range(2):  # a double click
         assert admin.submit(question).one("#message").text == "Discarded 2 events."
     assert parked(store) == [3]
+
+
+def test_the_list_of_all_says_how_many_it_leaves_out(
+    admin: Browser, db: pyesdb.Database, store: pyesdb.Store
+) -> None:
+    for number in range(102):
+        store.save_subscription(f"many-{number:03}", select.event_type("Never"))
+    store.append("s", NewEvent("Other"))
+    until(lambda: "leaves out 2 subscriptions" in admin.get("/subscriptions").text)
+    assert "No new matches" in admin.get(f"/stores/{store.id}/subscriptions").one("tbody").text
+    assert "No new matches" in admin.get(f"/stores/{store.id}").one(".card").text
+    db.remove_store(store.id, purge=True)
 
 
 def test_events_that_are_not_parked(admin: Browser, store: pyesdb.Store) -> None:

@@ -108,11 +108,12 @@ def fields_of(form: Element) -> dict[str, str]:
 
 
 class Browser:
-    """Keeps cookies, follows redirects, and sends its origin with forms."""
+    """Keeps cookies, follows redirects, and sends its origin with forms and links."""
 
     def __init__(self, client: httpx.Client) -> None:
         self.client = client
         self.origin = f"{client.base_url.scheme}://{client.base_url.netloc.decode()}"
+        client.headers["referer"] = f"{self.origin}/"
 
     def get(self, address: str, **parameters: Any) -> Page:
         return Page(self.client.get(address, params=parameters or None, follow_redirects=True))

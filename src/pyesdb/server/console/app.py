@@ -20,6 +20,7 @@ from pyesdb.server.console.cookies import YEAR_S, Cookies, signing_key
 from pyesdb.server.console.rendering import render, static_files
 from pyesdb.server.console.routes import ACTIONS, PAGES, Action, Done, Form, Page, View, load_pages
 from pyesdb.server.console.visit import THEMES, Visit, zone_named
+from pyesdb.server.http.problems import usual_status
 from pyesdb.server.web.bodies import read_body
 
 if TYPE_CHECKING:
@@ -39,11 +40,6 @@ _HEADERS = {
     "cache-control": "no-store",
 }
 _MEDIA_TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
-_STATUSES = (
-    (e.RequestError, 400), (e.AccessDenied, 403), (e.NotFound, 404), (e.ConflictError, 409),
-    (e.StoreFrozen, 409), (e.Ended, 410), (e.RateLimited, 429), (e.Unavailable, 503),
-    (e.OutcomeUnknown, 504),
-)  # fmt: skip
 _PREFIX = re.compile(rb"(/[\w~-][\w.~-]*)+")
 _AT_LEAST_S = 2.0
 Handler = Callable[[Visit], Awaitable[Response]]
@@ -136,12 +132,16 @@ class Console:
                 raise e.AccessDenied(f"This action needs a token with the right {needs!r}.")
             return await _ask(visit, action)
         form = await forms.read_form(visit)
+        local = visit.handle
+        if visit.options.nodes:  # a late replica could still have the object that was replaced
+            visit.handle = self._handles.use(visit.request.scope, local.identity)
         submit = partial(visit.handle.run, partial(_submit, visit, action, form))
         try:
             result = await self._submissions.once(form.key, submit)
         except e.Unauthenticated:
             raise
         except e.PyesdbError as error:
+            visit.handle = local
             return await _ask(visit, action, form, error)
         if isinstance(result, View):
             return await _show(visit, result)
@@ -165,14 +165,16 @@ async def _ask(
 ) -> Response:
     """Show the question of an action. After an error, it has the values that the user entered."""
     question = await visit.handle.run(partial(action, visit))
-    view = View("question.html", question=question, form=form, error=error)
-    return await _show(visit, view, 200 if error is None else _status(error))
+    subject = await visit.handle.run(partial(forms.subject_of, visit, question))
+    if form and form.text("subject") not in ("", subject):
+        form = None  # its values are outdated, and would undo the other change
+    view = View("question.html", question=question, subject=subject, form=form, error=error)
+    return await _show(visit, view, 200 if error is None else usual_status(type(error)))
 
 
 async def _submit(visit: Visit, action: Action, form: Form) -> Done | View:
     question = await action(visit)
-    if question.name_to_type and form.text("typed_name") != question.name_to_type:
-        raise e.RequestError(f"Nothing was changed. To confirm, type {question.name_to_type!r}.")
+    await forms.check_answer(visit, question, form)
     result = await question.submit(form)
     in_this_store = visit.store_id and visit.url("/stores/{store}")
     if isinstance(result, Done) and in_this_store and visit.options.nodes is not None:
@@ -193,18 +195,16 @@ async def _catch_up(visit: Visit) -> None:
             await visit.store.read_all(limit=0, at_least=token, timeout=_AT_LEAST_S).to_list()
 
 
-def _status(error: e.PyesdbError) -> int:
-    return next((status for kind, status in _STATUSES if isinstance(error, kind)), 500)
-
-
 async def _error_page(visit: Visit, error: e.PyesdbError) -> Response:
     if isinstance(error, e.StoreNotFound):
         frame.remember_store(visit, exists=False)
-    view = View("error.html", error=error)
+    view, status = View("error.html", error=error), usual_status(type(error))
+    if isinstance(error, e.Unauthenticated):  # 401 would need a challenge header
+        status = 403
     if hasattr(visit, "handle"):
         with suppress(e.PyesdbError):
-            return await _show(visit, view, _status(error))
-    return await render(visit, view, _status(error), frame=None)
+            return await _show(visit, view, status)
+    return await render(visit, view, status, frame=None)
 
 
 async def _static_file(visit: Visit) -> Response:

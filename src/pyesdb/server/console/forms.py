@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl
 from uuid import UUID
 
-from pyesdb.model.errors import AccessDenied, RequestError
+from pyesdb.model.administration import DescribeStore
+from pyesdb.model.errors import AccessDenied, ConflictError, RequestError
 from pyesdb.server.access.tokens import check_browser
-from pyesdb.server.console.routes import Done, Form, View
+from pyesdb.server.console.routes import Done, Form, Question, View
 from pyesdb.server.web.bodies import read_body
 
 if TYPE_CHECKING:
@@ -42,9 +43,50 @@ def check_own_page(visit: Visit) -> None:
     """Raise AccessDenied if the browser reports that another site's page caused the request."""
     if visit.is_from_elsewhere:
         raise AccessDenied(
-            "A page of another site has sent this request, so nothing was done. Use the link in "
-            "the console."
+            "A page of another site has sent this request, so nothing was done. Use the link or "
+            "button in the console."
         )
+
+
+def check_started_here(visit: Visit) -> None:
+    """Raise AccessDenied unless the user has asked for this page in the console, or typed it.
+
+    Call this before costly work or a download. Over plain HTTP a browser does not report the site,
+    and another site can hide its Referer, so the request must then have this server's Referer.
+    """
+    headers = dict(visit.request.scope["headers"])
+    if b"sec-fetch-site" in headers:
+        check_own_page(visit)
+        return
+    try:
+        check_browser(headers | {b"origin": headers.get(b"referer", b"")}, None)
+    except AccessDenied:
+        raise AccessDenied(
+            "This request did not come from a page of the console, so nothing was done. Use the "
+            "link or button in the console."
+        ) from None
+
+
+async def subject_of(visit: Visit, question: Question) -> str:
+    """Return a digest of what a question is about. Its form sends the digest back."""
+    incarnation = None
+    if visit.store_id and visit.may("read"):  # this also works for a failed store
+        incarnation = (await visit.handle.administer(DescribeStore(visit.store_id))).incarnation
+    elif visit.store_id:
+        incarnation = (await visit.handle.backend(visit.store_id)).incarnation
+    return sha256(repr((incarnation, question.subject)).encode()).hexdigest()[:32]
+
+
+async def check_answer(visit: Visit, question: Question, form: Form) -> None:
+    """Raise an error unless a form confirms the question as it would be asked now."""
+    asked = form.text("subject")  # the form of `ui.post` skips the question, and has none
+    if asked and asked != await subject_of(visit, question):
+        raise ConflictError(
+            "This was changed or replaced after you opened the form, so your action was not run. "
+            "Read the form again before you confirm it."
+        )
+    if question.name_to_type and form.text("typed_name") != question.name_to_type:
+        raise RequestError(f"Nothing was changed. To confirm, type {question.name_to_type!r}.")
 
 
 def decode(body: bytes) -> dict[str, str]:

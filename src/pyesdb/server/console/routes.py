@@ -76,6 +76,12 @@ class Question:
     name_to_type: str = ""
     """If set, the user must type this name to confirm."""
     is_wide: bool = False
+    subject: object = None
+    """What identifies the object of the action, and the values that the question relies on.
+
+    The action is refused if its `repr` has changed since the question was shown. The incarnation
+    of the store in the path is always checked.
+    """
 
 
 Page = Callable[[Visit], Awaitable["View | Response"]]

@@ -1,6 +1,5 @@
 """The JSON of selectors, in both directions, and the filter in a URL."""
 
-import json
 from collections.abc import Sequence
 from functools import reduce
 from typing import Annotated, Any, TypeVar, cast
@@ -8,6 +7,7 @@ from typing import Annotated, Any, TypeVar, cast
 from msgspec import Meta, defstruct, field
 
 from pyesdb.model import limits
+from pyesdb.model.encoding import scalar_of_key
 from pyesdb.model.errors import InvalidSelector
 from pyesdb.model.filters import filter_selector
 from pyesdb.model.selectors import Query, QueryItem, Selector, any_stream, select
@@ -77,19 +77,11 @@ def alternatives_of(selector: Selector) -> list[Alternative]:
             tags=clause.tags,
             stream_patterns=clause.stream_patterns,
             type_patterns=clause.type_patterns,
-            payload={path: _scalar(key) for path, key in clause.payload},
+            payload={path: scalar_of_key(key) for path, key in clause.payload},
         )
         for clause in selector.clauses
         if len(dict(clause.payload)) == len(clause.payload)  # else a path has two values: no match
     ] or [Alternative(streams=())]
-
-
-def _scalar(key: str) -> Any:
-    """The inverse of `encoding.payload_key`. JSON has no infinity, so that stays a text."""
-    kind, _, text = key.partition(":")
-    if kind == "s" or text.endswith("inf"):
-        return text
-    return json.loads(text.lower() or "null")
 
 
 _FILTER: dict[str, Any] = {

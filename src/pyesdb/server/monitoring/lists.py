@@ -259,7 +259,9 @@ class Lists:
                 for store, name in page
                 if name in store.subscriptions
             ]
-        return m.SubscriptionList(rows, len(keyed), following)
+        samples = [store.sample for store in stores]
+        left_out = sum(one.subscription_count - len(one.subscriptions) for one in samples)
+        return m.SubscriptionList(rows, len(keyed), following, left_out)
 
     def _subscription_row(
         self, store: SampledStore, name: str, period: m.Period | None

@@ -83,10 +83,11 @@ async def add_token(visit: Visit) -> Question:
     return Question("New token", about, "Add token", submit, visit.url("/access"), fields)
 
 
-async def _other_token(visit: Visit) -> tuple[str, str]:
-    """Return the token's name in the parameter `name`, and a sentence about its clients."""
+async def _other_token(visit: Visit) -> tuple[model.AccessToken, str]:
+    """Return the token in the parameter `name`, and a sentence about its clients."""
     name = visit.required("name")
-    if name not in {token.name for token in await visit.handle.administer(a.ListTokens())}:
+    tokens = {token.name: token for token in await visit.handle.administer(a.ListTokens())}
+    if name not in tokens:
         raise NotFound(f"There is no token {name!r:.80}. It may have been removed.")
     if name == visit.handle.identity.name:  # the session would end before it shows the result
         raise ConflictError(
@@ -95,13 +96,15 @@ async def _other_token(visit: Visit) -> tuple[str, str]:
         )
     count = sum(client.name == name for client in await visit.handle.administer(a.ListClients()))
     place = "node" if visit.options.nodes else "server"
-    return name, f"Its clients are disconnected: this {place} has {counted(count, 'connection')}."
+    connections = counted(count, "connection")
+    return tokens[name], f"Its clients are disconnected: this {place} has {connections}."
 
 
 @action("/access/rotate", needs="admin")
 async def rotate_token(visit: Visit) -> Question:
     """Replace a token by a new one with the same rights."""
-    name, clients = await _other_token(visit)
+    token, clients = await _other_token(visit)
+    name, back = token.name, visit.url("/access")
 
     async def submit(_: Form) -> View:
         secret = model.new_secret()
@@ -109,21 +112,23 @@ async def rotate_token(visit: Visit) -> Question:
         return View("secret.html", name=name, secret=secret)
 
     about = f"The present token stops working at once. {clients} The new token is shown once."
-    back = visit.url("/access")
-    return Question(f"Rotate {name}?", about, "Rotate token", submit, back, is_dangerous=True)
+    title = f"Rotate {name}?"
+    return Question(title, about, "Rotate token", submit, back, is_dangerous=True, subject=token)
 
 
 @action("/access/remove", needs="admin")
 async def remove_token(visit: Visit) -> Question:
     """Remove a token."""
-    (name, clients), back = await _other_token(visit), visit.url("/access")
+    token, clients = await _other_token(visit)
+    name, back = token.name, visit.url("/access")
 
     async def submit(_: Form) -> Done:
         await visit.handle.administer(a.RemoveToken(name))
         return Done(f"Removed the token {name}.", back)
 
     about = f"The token stops working at once. {clients}"
-    return Question(f"Remove {name}?", about, "Remove token", submit, back, is_dangerous=True)
+    title = f"Remove {name}?"
+    return Question(title, about, "Remove token", submit, back, is_dangerous=True, subject=token)
 
 
 # -- templates
@@ -155,19 +160,22 @@ async def save_template(visit: Visit) -> Question:
         name = known or form.required("name").strip()
         if not known and name in await visit.db.templates():
             raise ConflictError(f"The template {name!r} exists. Edit it, or choose another name.")
-        given = {each: setting_fields.parse(form, each) for each in names}
+        given = settings | {each: setting_fields.parse(form, each) for each in names}
         wanted: Any = {each: value for each, value in given.items() if value is not None}
         await visit.db.save_template(name, **wanted)
         return Done(f"Saved the template {name}.", back)
 
     about += " An empty field leaves the setting to the server."
-    return Question(title, about, "Save template", submit, back, fields, is_wide=True)
+    return Question(
+        title, about, "Save template", submit, back, fields, is_wide=True, subject=settings
+    )
 
 
 @action("/access/template/remove", needs="admin")
 async def remove_template(visit: Visit) -> Question:
     """Remove a template."""
-    (name, _, stores), back = await _template(visit), visit.url("/access", show="templates")
+    name, settings, stores = await _template(visit)
+    back = visit.url("/access", show="templates")
 
     async def submit(_: Form) -> Done:
         await visit.db.remove_template(name)
@@ -175,4 +183,6 @@ async def remove_template(visit: Visit) -> Question:
 
     title = f"Remove the template {name}, which is used by {stores}?"
     about = "Existing stores keep its settings. New stores cannot use it."
-    return Question(title, about, "Remove template", submit, back, is_dangerous=True)
+    return Question(
+        title, about, "Remove template", submit, back, is_dangerous=True, subject=settings
+    )

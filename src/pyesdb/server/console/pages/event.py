@@ -8,6 +8,7 @@ from pyesdb.model import browsing as b
 from pyesdb.model.encoding import is_json
 from pyesdb.model.errors import RequestError
 from pyesdb.server.console import payloads
+from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.panel import event_at, panel_at
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import Visit, attempt, whole_number
@@ -40,6 +41,7 @@ async def data(visit: Visit) -> Response:
     headers = {"content-security-policy": "sandbox; default-src 'none'"}
     if is_text and visit.text("as") == "text":
         return Response(found.data, 200, headers, "text/plain")
+    check_started_here(visit)
     suffix = "json" if is_json(found.content_type) else "txt" if is_text else "bin"
     name = f"{found.store}-{found.position}.{suffix}"
     headers["content-disposition"] = f'attachment; filename="{name}"'

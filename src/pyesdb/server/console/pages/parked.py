@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from typing import NamedTuple
 
 from pyesdb.model import browsing as b
-from pyesdb.model.errors import NotFound
+from pyesdb.model.errors import ConflictError, NotFound
+from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.model.wording import counted
-from pyesdb.server.console.pages.subscriptions import page_of
+from pyesdb.server.console.pages.subscriptions import page_of, state_of
 from pyesdb.server.console.routes import Done, Field, Form, Question, action
 from pyesdb.server.console.visit import Visit
 
@@ -18,71 +19,81 @@ _REASON_CHARACTERS_MAX = 300
 class _Chosen(NamedTuple):
     """The parked events that the parameters `position` or `group` select."""
 
-    words: str
+    events: int
     last: int
     """The form sends this position back, so that it spares events that were parked later."""
     reason: str = ""
 
 
-async def _chosen(visit: Visit) -> _Chosen:
-    name, position, key = visit.required("name"), visit.number("position"), visit.text("group")
-    info = await visit.store.subscription_info(name)
+async def _chosen(visit: Visit, info: SubscriptionInfo) -> _Chosen:
+    name, position, key = info.name, visit.number("position"), visit.text("group")
     if position is not None:
         for each in await visit.ask(b.DeliveriesOf((position,))):
             if (each.subscription, each.state) == (name, "parked"):
-                return _Chosen(f"event {position:,}", position, each.reason)
+                return _Chosen(1, position, each.reason)
     else:
         summary = await visit.ask(b.ParkedGroups(name, b.ROWS_MAX))
         for group in summary.groups:
             if group.key == key:
-                return _Chosen(counted(group.count, "event"), group.last, group.reason)
+                return _Chosen(group.count, group.last, group.reason)
         if info.parked and not key:
             is_whole = summary.exact and not summary.others
             lasts = [group.last for group in summary.groups] if is_whole else []
-            return _Chosen(counted(info.parked, "event"), max(lasts, default=info.position))
+            return _Chosen(info.parked, max(lasts, default=info.position))
     raise NotFound(
         "These events are not parked, so nothing was changed. They may have been replayed or "
         "discarded already."
     )
 
 
-async def _unpark(
-    visit: Visit, last: int, unpark: Callable[[str, list[int]], Awaitable[int]]
-) -> int:
-    """Replay or discard the chosen events up to a position, page by page. Return their number."""
+async def _positions(visit: Visit, last: int) -> AsyncIterator[list[int]]:
+    """Yield the positions of the chosen events up to `last`, page by page."""
     name, position = visit.text("name"), visit.number("position")
     if position is not None:
-        return await unpark(name, [position])
-    count, after = 0, 0
+        yield [position]
+        return
+    after = 0
     while after is not None and after < last:
         found = await visit.ask(b.ParkedPositions(name, visit.text("group") or None, after))
-        count += await unpark(name, [each for each in found.positions if each <= last])
+        yield [each for each in found.positions if each <= last]
         after = found.next
-    return count
 
 
 async def _question(visit: Visit, *, is_replay: bool) -> Question:
-    chosen, name = await _chosen(visit), visit.text("name")
+    state, name, position = await state_of(visit), visit.text("name"), visit.number("position")
+    chosen = await _chosen(visit, state.info)
+    words = counted(chosen.events, "event") if position is None else f"event {position:,}"
     back = visit.local(visit.text("back")) if visit.text("back") else page_of(visit)
 
     async def submit(form: Form) -> Done:
         unpark = visit.store.replay_parked if is_replay else visit.store.discard_parked
-        count = await _unpark(visit, form.number("last") or chosen.last, unpark)
+        pages = [page async for page in _positions(visit, form.number("last") or chosen.last)]
+        if not is_replay and sum(map(len, pages)) > (form.number("events") or chosen.events):
+            raise ConflictError(  # events are not parked in the order of their positions
+                "More events were parked after you opened the form, so nothing was discarded. "
+                "Check the new count before you confirm it."
+            )
+        count = sum([await unpark(name, page) for page in pages])
         return Done(f"{'Replayed' if is_replay else 'Discarded'} {counted(count, 'event')}.", back)
 
     if is_replay:
-        title, button = f"Replay {chosen.words} to {name}?", "Replay"
+        title, button = f"Replay {words} to {name}?", "Replay"
         about = "The subscription delivers each event again, in order, from the first attempt."
     else:
-        title, button = f"Discard {chosen.words} of {name}?", "Discard"
+        title, button = f"Discard {words} of {name}?", "Discard"
         about = (
             "The subscription never delivers a discarded event again, and continues with the "
             "events that wait for it. The event stays in the store."
         )
     if chosen.reason:
         about += f" The reason for parking: {chosen.reason[:_REASON_CHARACTERS_MAX]}"
-    fields = [Field("last", "", chosen.last, kind="hidden")]
-    return Question(title, about, button, submit, back, fields, is_dangerous=not is_replay)
+    fields = [
+        Field("last", "", chosen.last, kind="hidden"),
+        Field("events", "", chosen.events, kind="hidden"),
+    ]
+    return Question(
+        title, about, button, submit, back, fields, is_dangerous=not is_replay, subject=state.number
+    )
 
 
 @action("/stores/{store}/subscription/replay", needs="write")

@@ -10,8 +10,9 @@ from pyesdb.model import monitoring as m
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.wording import counted
 from pyesdb.server.console import filter_line, formats, setting_fields
-from pyesdb.server.console.forms import check_own_page
+from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.frame import remember_store, store_view
+from pyesdb.server.console.pages.progress import reporting
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
 from pyesdb.server.console.visit import Visit, attempt
 from pyesdb.server.web import backups
@@ -137,15 +138,16 @@ async def copy(visit: Visit) -> Question:
 @page("/stores/{store}/backup")
 async def backup(visit: Visit) -> Response:
     """Send a backup. It changes nothing, so it also works in a read-only console."""
-    check_own_page(visit)
+    check_started_here(visit)
     return await backups.download(visit.request.scope, visit.handle, visit.store_id)
 
 
 @page("/stores/{store}/verify")
 async def verify(visit: Visit) -> View:
     """Check the file of a store. Leaving the page cancels the check."""
-    check_own_page(visit)
-    return View("verified.html", result=await visit.store.verify())
+    check_started_here(visit)
+    with reporting(visit) as report:
+        return View("verified.html", result=await visit.store.verify(on_progress=report))
 
 
 @action("/stores/{store}/scavenge", needs="manage")
@@ -153,7 +155,9 @@ async def scavenge(visit: Visit) -> Question:
     """Remove the hidden events of a store."""
 
     async def submit(form: Form) -> Done:
-        result = await visit.store.scavenge(rewrite=True if form.text("rewrite") else None)
+        rewrite = True if form.text("rewrite") else None
+        with reporting(visit) as report:
+            result = await visit.store.scavenge(on_progress=report, rewrite=rewrite)
         freed = formats.size(max(0, result.bytes))
         message = f"Removed {counted(result.events, 'event')}, and freed {freed}."
         if result.held_by:
@@ -201,4 +205,5 @@ async def remove(visit: Visit) -> Question:
         _page_of(visit),
         is_dangerous=True,
         name_to_type="" if keep_s else visit.store_id,
+        subject=keep_s,
     )

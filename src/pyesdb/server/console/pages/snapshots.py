@@ -6,6 +6,7 @@ from starlette.responses import Response
 
 from pyesdb.model import browsing as b
 from pyesdb.model.results import Snapshot, stored_metadata
+from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import Done, Form, Question, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
@@ -36,6 +37,7 @@ async def snapshot(visit: Visit) -> View:
 @page("/stores/{store}/snapshot/data")
 async def data(visit: Visit) -> Response:
     """Send the data of a snapshot, byte for byte."""
+    check_started_here(visit)
     found = await _snapshot(visit)
     name = f"{visit.store_id}-snapshot-{found.version}"
     headers = {"content-disposition": f'attachment; filename="{name}"'}
@@ -59,4 +61,5 @@ async def delete(visit: Visit) -> Question:
         submit,
         back,
         is_dangerous=True,
+        subject=(found.version, found.created),
     )

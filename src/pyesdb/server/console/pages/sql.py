@@ -9,8 +9,9 @@ from starlette.responses import Response
 
 from pyesdb.model import browsing as b
 from pyesdb.model.errors import PyesdbError
-from pyesdb.model.sql import VIEWS, csv_lines, json_rows
+from pyesdb.model.sql import VIEWS, SqlResult, csv_lines, json_rows
 from pyesdb.server.console import payloads
+from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import Visit, attempt
@@ -47,11 +48,17 @@ async def _examples(visit: Visit) -> dict[str, str]:
     return examples
 
 
+async def _run(visit: Visit, statement: str) -> SqlResult:
+    """Run a statement. After a link from another site, the user must first press "Run"."""
+    check_started_here(visit)
+    return await visit.store.sql(statement)
+
+
 @page("/stores/{store}/sql")
 async def sql(visit: Visit) -> View:
     """Show the form, and the result of the statement in the parameter `sql`."""
     statement = visit.text("sql").strip()
-    result = await attempt(visit.store.sql(statement)) if statement else None
+    result = await attempt(_run(visit, statement)) if statement else None
     columns = () if result is None or isinstance(result, PyesdbError) else result.columns
     return await store_view(
         visit,
@@ -68,7 +75,7 @@ async def sql(visit: Visit) -> View:
 async def download(visit: Visit) -> Response:
     """Run a statement again, and send its result as a file."""
     suffix = visit.choice("format", "csv", "json")
-    result = await visit.store.sql(visit.required("sql"))
+    result = await _run(visit, visit.required("sql"))
     if suffix == "csv":
         content = "".join(f"{line}\r\n" for line in csv_lines(result.columns, result.rows))
     else:

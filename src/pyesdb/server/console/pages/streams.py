@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from pyesdb.config import text
-from pyesdb.config.sample import spelled
 from pyesdb.model import browsing as b
 from pyesdb.model.errors import RequestError
 from pyesdb.model.wording import counted
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
+from pyesdb.server.console.setting_fields import duration_text
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 _UNTIL_SCAVENGE = "The store's list of events shows them until a scavenge removes them."
@@ -42,7 +42,7 @@ async def retention(visit: Visit) -> Question:
         )
         return Done("Saved the retention of this stream.", _page_of(visit))
 
-    age = spelled(info.max_age.total_seconds()) if info.max_age else ""
+    age = duration_text(info.max_age.total_seconds()) if info.max_age else ""
     fields = [
         Field("max_age", "Keep events for", age, "For example 30d or 12h.", is_half=True),
         Field("max_count", "Keep at most", info.max_count or "", "Events.", is_half=True),
@@ -51,7 +51,8 @@ async def retention(visit: Visit) -> Question:
         "Older events are hidden, and raising a limit later does not bring them back. An empty "
         "field leaves the limit to the store's settings."
     )
-    return Question(f"Retention of {info.stream}", about, "Save", submit, _page_of(visit), fields)
+    title, limits = f"Retention of {info.stream}", (info.max_age, info.max_count)
+    return Question(title, about, "Save", submit, _page_of(visit), fields, subject=limits)
 
 
 @action("/stores/{store}/stream/truncate", needs="manage")
@@ -83,7 +84,7 @@ async def delete(visit: Visit) -> Question:
     info = await visit.store.stream_info(visit.required("name"))
 
     async def submit(form: Form) -> Done:
-        await visit.store.delete_stream(info.stream, expected=form.number("version") or 0)
+        await visit.store.delete_stream(info.stream, expected=info.version)
         return Done("Deleted the stream.", _page_of(visit))
 
     return Question(
@@ -92,18 +93,18 @@ async def delete(visit: Visit) -> Question:
         "Delete stream",
         submit,
         _page_of(visit),
-        [Field("version", "", info.version, kind="hidden")],
         is_dangerous=True,
+        subject=info.version,
     )
 
 
 @action("/stores/{store}/stream/tombstone", needs="manage")
 async def tombstone(visit: Visit) -> Question:
-    """Delete a stream, and block its name."""
+    """Delete a stream, and block its name, unless it has grown since the question."""
     info = await visit.store.stream_info(visit.required("name"))
 
     async def submit(form: Form) -> Done:
-        await visit.store.tombstone_stream(info.stream)
+        await visit.store.tombstone_stream(info.stream, expected=info.version)
         return Done("Tombstoned the stream.", _page_of(visit))
 
     return Question(
@@ -114,4 +115,5 @@ async def tombstone(visit: Visit) -> Question:
         _page_of(visit),
         is_dangerous=True,
         name_to_type=info.stream,
+        subject=info.version,
     )

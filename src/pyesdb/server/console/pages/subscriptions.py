@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from typing import Any, Literal, get_args
 
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from pyesdb.config import text
 from pyesdb.model import browsing as b
 from pyesdb.model import monitoring as m
+from pyesdb.model.encoding import scalar_of_key
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.selectors import Clause, select
 from pyesdb.model.subscriptions import Rules
@@ -32,6 +34,12 @@ def page_of(visit: Visit) -> str:
     return visit.url("/stores/{store}/subscription", name=visit.text("name"))
 
 
+async def state_of(visit: Visit) -> b.SubscriptionState:
+    """Return the subscription in the parameter `name`."""
+    (state,) = (await visit.ask(b.SubscriptionStates(visit.required("name")))).subscriptions
+    return state
+
+
 @page("/subscriptions")
 async def all_subscriptions(visit: Visit) -> View:
     """Show the subscriptions of all stores, from the last sample."""
@@ -48,7 +56,7 @@ async def all_subscriptions(visit: Visit) -> View:
         period=visit.period,
     )
     listed = await attempt(visit.handle.administer(wanted))
-    return View("subscriptions.html", listed=listed, wanted=wanted)
+    return View("subscriptions.html", listed=listed, wanted=wanted, sampled_max=_SAMPLED_MAX)
 
 
 async def _rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.SubscriptionListRow]:
@@ -92,8 +100,7 @@ async def subscriptions(visit: Visit) -> View:
 @page("/stores/{store}/subscription")
 async def subscription(visit: Visit) -> View:
     """Show a subscription with its parked events: their reasons, and one page of the events."""
-    name = visit.required("name")
-    (state,) = (await visit.ask(b.SubscriptionStates(name))).subscriptions
+    name, state = visit.text("name"), await state_of(visit)
     listed = b.ParkedPreviews(name, visit.text("group") or None, visit.number("after") or 0)
     rows, summary, parked = await asyncio.gather(
         _rows(visit, [state]), attempt(visit.ask(b.ParkedGroups(name))), attempt(visit.ask(listed))
@@ -121,8 +128,7 @@ def _conditions(clause: Clause) -> list[list[str]]:
         return [filter_line.spelled(kind, name) for name in names[:_NAMES_SHOWN]] + rest
 
     def value(key: str) -> str:
-        kind, _, rest = key.partition(":")  # see `encoding.payload_key`
-        return f'"{rest}"' if kind == "s" else rest.lower() or kind
+        return json.dumps(scalar_of_key(key), ensure_ascii=False)
 
     found = [
         any_of("type", clause.types or ()),
@@ -214,7 +220,8 @@ async def create(visit: Visit) -> Question:
 @action("/stores/{store}/subscription/edit", needs="write")
 async def edit(visit: Visit) -> Question:
     """Change the settings of a subscription."""
-    info = await visit.store.subscription_info(visit.required("name"))
+    state = await state_of(visit)
+    info = state.info
 
     async def submit(form: Form) -> Done:
         await visit.store.update_subscription(info.name, **_settings(form))
@@ -222,13 +229,15 @@ async def edit(visit: Visit) -> Question:
 
     about = "The settings apply at once. The selector cannot be changed."
     fields = _setting_fields(info.settings)
-    return Question(f"Settings of {info.name}", about, "Save", submit, page_of(visit), fields)
+    title, subject = f"Settings of {info.name}", (state.number, info.settings)
+    return Question(title, about, "Save", submit, page_of(visit), fields, subject=subject)
 
 
 @action("/stores/{store}/subscription/reset", needs="write")
 async def reset(visit: Visit) -> Question:
     """Move a subscription to another position."""
-    info = await visit.store.subscription_info(visit.required("name"))
+    state = await state_of(visit)
+    info = state.info
 
     async def submit(form: Form) -> Done:
         after = await visit.store.reset_subscription(info.name, after=_start(form))
@@ -246,13 +255,15 @@ async def reset(visit: Visit) -> Question:
         [_start_field("Continue after")._replace(value="")],
         is_dangerous=True,
         name_to_type=info.name,
+        subject=state.number,
     )
 
 
 @action("/stores/{store}/subscription/remove", needs="write")
 async def remove(visit: Visit) -> Question:
     """Remove a subscription."""
-    info = await visit.store.subscription_info(visit.required("name"))
+    state = await state_of(visit)
+    info = state.info
 
     async def submit(_: Form) -> Done:
         await visit.store.remove_subscription(info.name)
@@ -268,4 +279,5 @@ async def remove(visit: Visit) -> Question:
         submit,
         page_of(visit),
         is_dangerous=True,
+        subject=state.number,
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyesdb.model import administration as a
-from pyesdb.model.errors import ConflictError, StoreNotFound, StoreRemoved
+from pyesdb.model.errors import StoreNotFound, StoreRemoved
 from pyesdb.model.results import TrashedStore
 from pyesdb.server.console import formats
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
@@ -36,21 +36,25 @@ async def trash(visit: Visit) -> View:
     )
 
 
-async def _trashed(visit: Visit) -> list[TrashedStore]:
-    """Return the removed stores that had the id in the parameter `id`, the oldest first."""
+async def _trashed(visit: Visit, incarnation: int | None = None) -> TrashedStore:
+    """Return a removed store with the id in the parameter `id`, by default the last one."""
     store_id = visit.required("id")
-    found = [store for store in await visit.db.trash() if store.store_id == store_id]
+    found = [
+        store
+        for store in await visit.db.trash()
+        if store.store_id == store_id and incarnation in (None, store.incarnation)
+    ]
     if not found:
         raise StoreNotFound(
             f"The trash has no store {store_id!r:.80}. It may have been recovered or erased."
         )
-    return found
+    return found[-1]
 
 
 @action("/trash/recover", needs="manage")
 async def recover(visit: Visit) -> Question:
     """Recover the store that was removed last under an id."""
-    store = (await _trashed(visit))[-1]
+    store = await _trashed(visit)
 
     async def submit(form: Form) -> Done:
         target = form.required("as").strip()
@@ -65,31 +69,27 @@ async def recover(visit: Visit) -> Question:
         f"subscriptions and settings ({formats.size(store.bytes)})."
     )
     back = visit.url("/trash")
-    return Question(f"Recover {store.store_id}?", about, "Recover", submit, back, [field])
+    title = f"Recover {store.store_id}?"
+    return Question(title, about, "Recover", submit, back, [field], subject=store.incarnation)
 
 
 @action("/trash/erase", needs="manage")
 async def erase(visit: Visit) -> Question:
-    """Erase all removed stores that had an id."""
-    found, store_id = await _trashed(visit), visit.text("id")
-    if await _exists(visit, store_id):  # a purge would erase that store, too
-        raise ConflictError(
-            f"Another store has the id {store_id!r} now, so nothing was erased. Recover the "
-            "removed store under a new id, then remove and erase it."
-        )
+    """Erase one removed store. Other stores that have or had its id stay."""
+    store, back = await _trashed(visit, visit.number("incarnation")), visit.url("/trash")
 
     async def submit(_: Form) -> Done:
-        await visit.db.remove_store(store_id, purge=True)
-        return Done(f"Erased the store {store_id}.", visit.url("/trash"))
+        await visit.db.erase_from_trash(store.store_id, incarnation=store.incarnation)
+        return Done(f"Erased the store {store.store_id}.", back)
 
-    what = store_id if len(found) == 1 else f"the {len(found):,} stores called {store_id}"
     return Question(
-        f"Erase {what}?",
-        f"This deletes {formats.size(sum(store.bytes for store in found))} of data permanently. "
-        "It cannot be recovered.",
+        f"Erase {store.store_id}, which was removed {formats.ago(store.removed)}?",
+        f"This deletes {formats.size(store.bytes)} of data permanently. It cannot be recovered. "
+        "Other stores that have or had this id are not affected.",
         "Erase",
         submit,
-        visit.url("/trash"),
+        back,
         is_dangerous=True,
-        name_to_type=store_id,
+        name_to_type=store.store_id,
+        subject=store.incarnation,
     )

@@ -1,6 +1,7 @@
 // Shows the form of another page in a dialog, and sends it. Without scripts, the link opens that page.
 
-import { actionOf, addressOf, all, around, fetchPage, fieldsOf, isPlain, one } from "./dom.js";
+import { actionOf, addressOf, all, around, fieldsOf, isPlain, one } from "./dom.js";
+import { fetchWithProgress } from "./progress.js";
 import { scrollToTop, show } from "./swap.js";
 
 const dialog = document.body.appendChild(document.createElement("dialog"));
@@ -24,7 +25,10 @@ document.addEventListener("click", async (event) => {
   const link = around(event, "a[data-dialog]");
   if (!link || !isPlain(event) || one("main .sheet")) return;
   event.preventDefault();
-  const fetched = await fetchPage(addressOf(link)).catch(() => null);
+  if (link.ariaBusy) return;
+  link.ariaBusy = "true";
+  const fetched = await fetchWithProgress(link, addressOf(link)).catch(() => null);
+  link.ariaBusy = null;
   const sheet = fetched && one(".app .sheet", fetched.page);
   if (sheet) open(sheet);
   else location.assign(addressOf(link));
@@ -43,7 +47,7 @@ dialog.addEventListener("submit", async (event) => {
   form.ariaBusy = "true";
   try {
     const body = fieldsOf(form, event.submitter);
-    const { page, response } = await fetchPage(actionOf(form), { method: "POST", body });
+    const { page, response } = await fetchWithProgress(one(".buttons", form), actionOf(form), { method: "POST", body });
     const sheet = !response.redirected && one(".sheet", page);
     if (sheet) {
       open(sheet);

@@ -30,7 +30,7 @@ def subscription_state(reader: Reader, name: str) -> b.SubscriptionState:
     info = describe(reader, name, row)
     reasons = reader.all("last_parked_reason", row.number) if info.parked else []
     since = _waiting_since(reader, row.number, info)
-    return b.SubscriptionState(info, since, reasons[0][0] if reasons else "")
+    return b.SubscriptionState(info, since, reasons[0][0] if reasons else "", row.number)
 
 
 def _waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datetime | None:
