@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -29,9 +30,8 @@ class Server:
         self._data, self._sources = data, sources
         self._process: subprocess.Popen[str] | None = None
         (self.port,) = free_ports(1)
-        latest(
-            f"from pyesdb.operations import add_token; db = open({str(data)!r})"
-        )  # in its format
+        # the release creates the directory, because it cannot open a newer format
+        latest(f"from pyesdb.operations import add_token; db = open({str(data)!r})")
         self.token = latest("add_token(db, 'root', stores=['*'], may=['admin'])")
         latest("db.close()")
 
@@ -148,18 +148,30 @@ def test_every_kind_of_call(
 
 
 @pytest.mark.parametrize("client_version", ["latest", "today"])
-def test_a_follower_continues_over_an_upgrade_of_its_server(
-    server: Server, connect: Callable[[str], Process], client_version: str
+def test_a_follower_continues_over_an_upgrade_of_its_server_and_the_way_back(
+    server: Server, connect: Callable[[str], Process], client_version: str, data_dir: Path
 ) -> None:
+    """The way back is a copy of the directory from before the upgrade."""
     server.start("latest")
     client = connect(client_version)
     client("shop = db.create_store('shop'); follower = shop.follow()")
-    for number, version in enumerate(["", "today"]):
-        if version:
-            server.kill()
-            server.start(version)
+
+    def append_and_follow(number: int) -> None:
         assert client(f"shop.append('s', NewEvent('E', {number})).version") == number
         assert client("next(follower).json()") == number
+
+    append_and_follow(0)
+    server.kill()
+    copy = shutil.copytree(data_dir, data_dir.with_name("copy"))
+    server.start("today")
+    assert client("shop.version('s'), follower.get(0.01)") == (0, None)
+    server.kill()
+    shutil.rmtree(data_dir)
+    copy.rename(data_dir)
+    for number, version in enumerate(["latest", "today"], 1):
+        server.start(version)
+        append_and_follow(number)
+        server.kill()
 
 
 def test_no_metric_is_gone(server: Server, connect: Callable[[str], Process]) -> None:
