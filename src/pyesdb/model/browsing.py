@@ -228,7 +228,8 @@ class SubscriptionState(msgspec.Struct, frozen=True):
     waiting_since: datetime | None
     """When the oldest unacknowledged event was recorded; None if there is none.
 
-    Parked events, and the events that they block, do not count.
+    Parked events, and the events that they block, do not count. A deferred event counts from its
+    time, so this may be in the future.
     """
     last_reason: str
     """Why the newest parked event was parked."""
