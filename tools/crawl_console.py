@@ -13,8 +13,9 @@ from pathlib import Path
 from urllib.parse import urldefrag, urljoin, urlsplit
 from urllib.request import HTTPCookieProcessor, ProxyHandler, build_opener
 
+from pyesdb.server.console.app import load_pages
 from pyesdb.server.console.rendering import environment
-from pyesdb.server.console.routes import PAGES, load_pages
+from pyesdb.server.console.routes import PAGES
 
 SOURCE = Path(__file__).parents[1] / "src" / "pyesdb" / "server" / "console"
 REFERENCES = {

@@ -17,7 +17,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
-from pyesdb.server.console.routes import ACTIONS, PAGES, load_pages
+from pyesdb.server.console.app import load_pages
+from pyesdb.server.console.routes import ACTIONS, PAGES
 from tests.support.server.chromium import DESKTOP, PHONE, Tab, chromium, tab
 from tests.support.server.http import HttpServer
 from tests.support.waiting import until

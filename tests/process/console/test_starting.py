@@ -18,7 +18,8 @@ import pyesdb
 from pyesdb import NewEvent, operations, server
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import App
-from pyesdb.server.console.routes import ACTIONS, load_pages
+from pyesdb.server.console.app import load_pages
+from pyesdb.server.console.routes import ACTIONS
 from tests.support.programs import node_package, program
 from tests.support.server.console import Browser, browser
 from tests.support.server.serve_command import COMMAND

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import pkgutil
 import re
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, NamedTuple
 
 from starlette.requests import Request
@@ -15,10 +17,10 @@ from starlette.routing import Route, Router
 
 from pyesdb.model import errors as e
 from pyesdb.model.versions import Token
-from pyesdb.server.console import forms, frame, live, login
+from pyesdb.server.console import forms, frame, live, login, pages
 from pyesdb.server.console.cookies import YEAR_S, Cookies, signing_key
 from pyesdb.server.console.rendering import render, static_files
-from pyesdb.server.console.routes import ACTIONS, PAGES, Action, Done, Form, Page, View, load_pages
+from pyesdb.server.console.routes import ACTIONS, PAGES, Action, Done, Form, Page, View
 from pyesdb.server.console.visit import THEMES, Visit, zone_named
 from pyesdb.server.http.problems import usual_status
 from pyesdb.server.web.bodies import read_body
@@ -147,6 +149,12 @@ class Console:
             return await _show(visit, result)
         frame.leave_message(visit, result)
         return RedirectResponse(result.url, 303)
+
+
+def load_pages() -> None:
+    """Import every module in `pages`, which fills the tables in `routes`."""
+    for module in pkgutil.iter_modules(pages.__path__):
+        import_module(f"{pages.__name__}.{module.name}")
 
 
 def _with_prefix(scope: Scope) -> Scope:

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import pkgutil
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import tzinfo
-from importlib import import_module
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar
 from uuid import UUID
 
-from pyesdb.server.console import pages
 from pyesdb.server.console.visit import Values, Visit
 
 if TYPE_CHECKING:
@@ -91,12 +88,6 @@ A = TypeVar("A", bound=Action)
 
 PAGES: dict[str, Page] = {}
 ACTIONS: dict[str, tuple[Action, Right]] = {}
-
-
-def load_pages() -> None:
-    """Import every module in `pages`, which fills the tables."""
-    for module in pkgutil.iter_modules(pages.__path__):
-        import_module(f"{pages.__name__}.{module.name}")
 
 
 def page(path: str) -> Callable[[P], P]:
