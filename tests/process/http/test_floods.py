@@ -32,9 +32,16 @@ CHUNKED = "Transfer-Encoding: chunked"
 class Flood:
     """The connections of the noisy tenant, and a quiet tenant that works meanwhile."""
 
-    def __init__(self, server: HttpServer, token: str, quiet: pyesdb.Store) -> None:
+    def __init__(self, server: HttpServer, token: str, memory: int, quiet: pyesdb.Store) -> None:
         self._server, self._token, self._quiet = server, token, quiet
+        self._pid = server.process.pid
+        self._memory_max, self._cpu_max_s = memory + GROWTH_MAX, _cpu_s(self._pid) + CPU_MAX_S
+        Path(f"/proc/{self._pid}/clear_refs").write_text("5")  # resets the peak
         self.stack = ExitStack()
+
+    def _check_caps(self) -> None:
+        assert _memory(self._pid, "VmHWM") < self._memory_max
+        assert _cpu_s(self._pid) < self._cpu_max_s
 
     def connect(self, count: int, line: str, *headers: str) -> list[socket.socket]:
         port, token = self._server.port, self._token
@@ -53,6 +60,7 @@ class Flood:
                 )
             while left:
                 assert time.monotonic() < end, f"{len(left)} requests have no answer"
+                self._check_caps()
                 self._quiet.append("s", NewEvent("E"))
                 for key, ready in waiting.select(0.1):
                     connection = key.fileobj
@@ -65,6 +73,7 @@ class Flood:
                         with suppress(BlockingIOError, ConnectionError):
                             sent = connection.send(left[connection])
                             left[connection] = left[connection][sent:] or memoryview(data)
+        self._check_caps()
         return found
 
 
@@ -93,17 +102,11 @@ def _cpu_s(pid: int) -> float:
 
 @pytest.fixture
 def flood(noisy: tuple[HttpServer, str, int]) -> Iterator[Flood]:
-    server, token, at_first = noisy
-    pid = server.process.pid
-    Path(f"/proc/{pid}/clear_refs").write_text("5")  # resets the peak
-    began = _cpu_s(pid)
-    with pyesdb.open(server.url) as db:
-        found = Flood(server, token, db.store())
+    with pyesdb.open(noisy[0].url) as db:
+        found = Flood(*noisy, db.store())
         with found.stack:
             yield found
         assert db.store_stats("noisy").events == 200
-    assert _memory(pid, "VmHWM") - at_first < GROWTH_MAX
-    assert _cpu_s(pid) - began < CPU_MAX_S
 
 
 def test_oversized_bodies(flood: Flood) -> None:

@@ -118,8 +118,8 @@ def test_parked_events_are_grouped_by_reason(store: Any, ask: Any, request: Any)
         (one.event.data, one.reason, one.attempts, one.parked) for one in store.parked("billing")
     ]
     assert ask(b.SubscriptionStates("billing")).subscriptions[0].last_reason == "often"
-    with pytest.raises(pyesdb.SubscriptionNotFound):
-        ask(b.ParkedGroups("other"))
+    with pytest.raises(pyesdb.SubscriptionNotFound, match=r"^.{,400}$"):
+        ask(b.ParkedGroups("other" * 10_000))
     request.getfixturevalue("no_time")
     assert not ask(b.ParkedGroups("billing")).exact
 

@@ -17,7 +17,7 @@ def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
     rows = reader.all("subscription", name)
     if not rows:
         raise SubscriptionNotFound(
-            f"there is no subscription {name!r}: check the name, or create it with "
+            f"there is no subscription {name!r:.300}: check the name, or create it with "
             "save_subscription()"
         )
     number, clauses, settings, cursor = rows[0]
