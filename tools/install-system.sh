@@ -4,7 +4,7 @@ set -eu
 cd "$(dirname "$0")/.."
 
 missing=""
-for program in make git openssl curl npm chromium; do
+for program in make git openssl curl jq npm chromium; do
     command -v $program >/dev/null || missing="$missing $program"
 done
 python=$(tools/find-python.sh)
