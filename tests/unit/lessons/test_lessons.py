@@ -202,23 +202,23 @@ def test_lesson_6_versions_survive_scavenging(plain: Any) -> None:
 def test_lesson_7_every_answer_lost_once(plain: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     store = plain.create_store("x")
     lose = [False]
-    real = group_commit.answer
+    real = group_commit.WaitingCalls._answer_of
 
-    def answer(call: Any) -> Any:
-        found = real(call)
+    def answer(queue: Any, call: Any) -> Any:
+        found = real(queue, call)
         lose[0] = not lose[0]
         if lose[0]:
             raise pyesdb.OutcomeUnknown("lost", command_id=uuid4())
         return found
 
     store.append("warm", NewEvent("Warm"))
-    monkeypatch.setattr(group_commit, "answer", answer)
+    monkeypatch.setattr(group_commit.WaitingCalls, "_answer_of", answer)
     for n in range(30):
         command, event = uuid4(), NewEvent("E", n)
         with pytest.raises(pyesdb.OutcomeUnknown):
             store.append(f"s{n % 3}", event, command_id=command)
         with pytest.MonkeyPatch.context() as between:  # somebody comes in between
-            between.setattr(group_commit, "answer", real)
+            between.setattr(group_commit.WaitingCalls, "_answer_of", real)
             store.append(f"s{n % 3}", NewEvent("Other"))
         found = store.append(f"s{n % 3}", event, command_id=command)
         assert (found.duplicate, found.position) == (True, 2 * n + 2)

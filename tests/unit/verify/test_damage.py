@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from pyesdb.sqlite import pages
-from pyesdb.store.checking.verify import verify_file
+from pyesdb.store.checking.verify import verify, verify_file
+from pyesdb.store.reader import Reader
 from tests.support.machine.lab import Lab
 from tests.support.verify.tools import change, change_unindexed, checkpoint, fill, flip, told
 
@@ -41,7 +43,8 @@ def test_a_whole_file_verifies(path: Path) -> None:
 
 def test_verifying_changes_nothing(path: Path) -> None:
     before = path.read_bytes()
-    verify_file(path, IDENTITY, read_only=True)
+    with closing(Reader(path, read_only=True, keys=None)) as reader:
+        assert verify(reader, path, IDENTITY, None).ok
     assert path.read_bytes() == before
     assert [p.name for p in path.parent.iterdir()] == ["store.db"]
 
