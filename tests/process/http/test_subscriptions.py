@@ -160,7 +160,7 @@ def test_delays_deferrals_returns_and_skips(shop: Shop) -> None:
     ]
     first = mailer.claim()
     assert mailer.settle(first, nack=nacks) == 5
-    assert attempts(mailer.claim()) == [(4, 1, ""), (6, 1, "")]
+    assert attempts(mailer.claim()) == [(4, 1, ""), (6, 1, "deferred")]
     assert mailer.figures("deferred") == [1]
     mailer.nack(first, 7, delay=0.05)
     assert attempts(mailer.claim(wait=50)) == [(7, 2, "")]
