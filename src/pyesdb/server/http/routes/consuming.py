@@ -156,7 +156,7 @@ class ClaimedEvent(Event, kw_only=True):
     """An event that a consumer holds."""
 
     attempt: Annotated[int, doc("1 at the first delivery. An expired lease counts as an attempt.")]
-    last_reason: Annotated[str, doc("Why the previous attempt failed, or empty.")]
+    last_reason: Annotated[str, doc('Why the previous attempt failed, "deferred", or empty.')]
 
 
 class Claimed(msgspec.Struct):
