@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import operator
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -111,20 +113,31 @@ def test_competing_calls_take_turns(data_dir: Path, monkeypatch: pytest.MonkeyPa
     assert not queueing._last
 
 
-def test_a_blocked_call_does_not_fail_the_calls_in_its_queue(own_store: Any) -> None:
-    states: list[Seats] = []
+def call_handle_in_decide(data_dir: Path, run: Any) -> None:
+    """The inner call causes a conflict, so its repetition finds the outer call in the queue."""
+    counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
+    with pyesdb.open(data_dir, durability="os") as db:
+        store, sales = db.store(), [one("Sold"), None]
 
-    def decide(seats: Seats) -> None:
-        states.append(seats)
-        if len(states) == 1:
-            own_store.append("s", one("Sold", {"seat": 0}))
-        else:  # this call is now first in the queue, and waits for the call after it
-            assert own_store.handle(SEATS, "s", lambda _: None, timeout=100).retries == 0
+        def decide(_: int) -> None:
+            run(store.handle, counter, "s", lambda _: sales.pop(0), timeout=100)
 
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("pyesdb.api.decisions._QUEUE_SHARE", 0.0001)
-        assert own_store.handle(SEATS, "s", decide, timeout=100).retries == 1
+        assert store.handle(counter, "s", decide, timeout=100).retries == 1
     assert not queueing._last
+
+
+def test_a_blocked_call_does_not_fail_the_calls_in_its_queue(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyesdb.api.decisions._QUEUE_SHARE", 0.0001)
+    call_handle_in_decide(data_dir, Context().run)  # like a call of another thread
+
+
+def test_a_nested_call_does_not_wait_for_its_caller(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyesdb.api.decisions.Deadline.queueing", None)  # a wait raises TypeError
+    call_handle_in_decide(data_dir, operator.call)
 
 
 def test_processes_sell_each_seat_once(data_dir: Path) -> None:

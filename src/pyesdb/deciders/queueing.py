@@ -6,11 +6,14 @@ So it needs no lock, and a call may stop waiting at any time.
 
 import os
 from collections.abc import Callable, Hashable
+from contextvars import ContextVar
 from typing import Any
 
 _last: dict[Hashable, "Ticket"] = {}
 """The last ticket of each queue. A target without conflicts has no queue."""
 os.register_at_fork(after_in_child=_last.clear)
+_joined: ContextVar["Ticket | None"] = ContextVar("joined", default=None)
+"""The last ticket with which this thread or task has joined a queue."""
 
 
 class Ticket:
@@ -25,11 +28,15 @@ class Ticket:
     def join(self, *, conflicted: bool) -> Any:
         """Join the queue if it exists or the call has conflicted, unless the call is in it.
 
+        A call from the `decide` of a queued call joins no queue, or it could wait for its caller.
         Returns the event that the preceding call sets when it leaves, or None.
         """
         before = _last.get(self._key) if _last else None
         if self._left is not None or not (before or conflicted):
             return None
+        if (outer := _joined.get()) and not outer._left.is_set():
+            return None
+        _joined.set(self)
         self._left, self._number = self._new_event(), before._number + 1 if before else 0
         _last[self._key] = self
         return before._left if before else None
