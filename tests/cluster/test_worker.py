@@ -12,6 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.cluster.logs.replication import Replication
+from pyesdb.store.runtime import StoreRuntime
 from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
 from tests.support.cluster.served import Served
@@ -57,6 +58,30 @@ def test_a_store_without_a_replica_on_the_node_is_served(
                 rig.until(lambda: not worker.status().busy and store.subscriptions())
                 store.append("s", NewEvent("E"))
                 rig.until(lambda: len(rig.handled) == rig.count(store.id) == position)  # noqa: B023
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_turn_makes_no_linearizable_read(
+    served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_async: bool
+) -> None:
+    """Such a read commits an entry, and that entry would cause the next turn, without end."""
+    reads, catch_up = list[str](), StoreRuntime.catch_up_async
+
+    def recording(runtime: StoreRuntime, *arguments: Any) -> Any:
+        reads.append(runtime.store_id)
+        return catch_up(runtime, *arguments)
+
+    monkeypatch.setattr(StoreRuntime, "catch_up_async", recording)
+    with pyesdb.open(served.url(0), timeout=60) as db:
+        rig = Harness(db, f"{served.url(0)}?consistency=linearizable", tmp_path, is_async=is_async)
+        store, worker, counts = db.create_store("t-1"), rig.worker(), list[int]()
+        worker.consumer("notes", select.everything, max_retries=0)(lambda *_: 1 / 0)
+        with rig.running(worker):
+            for parked in (1, 2):
+                store.append(f"s-{parked}", NewEvent("E"))
+                rig.until(lambda: [one.parked for one in store.subscriptions()] == [parked])  # noqa: B023
+                counts.append(reads.count("t-1"))
+    assert 0 < counts[0] == reads.count("t-1")
 
 
 def test_a_worker_continues_when_its_node_is_killed(cluster: Cluster, tmp_path: Path) -> None:

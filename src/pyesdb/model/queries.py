@@ -8,6 +8,9 @@ A read of many events is several queries: the answer to `ReadStream` or `ReadAll
 and says how `ContinueRead` gets the next one.
 """
 
+from collections.abc import Generator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -21,6 +24,19 @@ from pyesdb.model.states import StreamVersion
 from pyesdb.model.subscriptions import Kept, ParkedEvent, SubscriptionInfo
 
 T = TypeVar("T")
+
+accepts_lag = ContextVar("accepts_lag", default=False)
+"""Whether this thread or task is inside `from_any_copy`."""
+
+
+@contextmanager
+def from_any_copy() -> Generator[None]:
+    """Let a lagging node answer the block's queries, despite `consistency=linearizable`."""
+    token = accepts_lag.set(True)
+    try:
+        yield
+    finally:
+        accepts_lag.reset(token)
 
 
 class Query(msgspec.Struct, Generic[T], frozen=True, tag=True):

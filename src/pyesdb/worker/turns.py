@@ -119,7 +119,8 @@ class Turns:
             if not job.prepared:
                 await _prepare(plan, store)
                 job.prepared = True
-            consumer = await entered(store.consume(plan.name))
+            with q.from_any_copy():  # a linearizable read commits, which would cause another turn
+                consumer = await entered(store.consume(plan.name))
         self._consumers[job] = consumer
         end, claimed = time.monotonic() + TURN_S, False
         while not self._stopped:
@@ -139,7 +140,8 @@ class Turns:
     async def _rest(self, job: Job, store: Any, wait_s: float) -> float:
         """End the turn of a consumer that has no event, and return the time until its next turn."""
         if self._strict or (job in self._handlers_failed and wait_s > KEEP_S):
-            info: SubscriptionInfo = await settled(store.subscription_info(job.plan.name))
+            with q.from_any_copy():
+                info: SubscriptionInfo = await settled(store.subscription_info(job.plan.name))
             pending = info.lag or info.in_flight
             if self._strict:
                 wait_s = min(wait_s, BUSY_S) if pending else inf
