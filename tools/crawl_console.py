@@ -25,14 +25,15 @@ REFERENCES = {
     "text/css": r"""(?:url\(|@import )["']?([^"')]*)""",
 }
 STORE = "airline-ua"
-UNLINKED = ("/snapshot", "/snapshot/data", "/sql/download")
-"""The demo has no snapshots, and only the result of a statement links to its download."""
+UNLINKED = ("/snapshot", "/snapshot/data", "/sql/download", "/progress")
+"""The demo has no snapshots. The other two need the result of a statement, or a running job."""
 
 
 def crawl(link: str) -> set[str]:
     """Follow the links from the login link, once for each path. Return the paths."""
     opener = build_opener(ProxyHandler({}), HTTPCookieProcessor())
     root, waiting, paths = urljoin(link, "/"), [link], set[str]()
+    opener.addheaders = [("Referer", root)]
     while waiting:
         with opener.open(waiting.pop(), timeout=60) as response:
             address, pattern = response.url, REFERENCES.get(response.headers.get_content_type())

@@ -24,7 +24,7 @@ from tests.support.server.http import HttpServer
 from tests.support.waiting import until
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Browser
+    from playwright.sync_api import Browser, Route
 
 pytestmark = [pytest.mark.xdist_group("chromium"), pytest.mark.timeout(300)]
 
@@ -259,6 +259,19 @@ def test_a_live_update_spares_an_open_form(
     assert user.page.evaluate("window.isSameDocument")
     user.press("Cancel")
     user.see(".error", "store_not_found")
+
+
+def test_slow_work_shows_its_progress(user: Tab, store: pyesdb.Store) -> None:
+    user.open(f"/stores/{store.id}/settings")
+    held: list[Route] = []
+    user.page.route("**/verify", lambda route: held.append(route))  # noqa: PLW0108
+    user.page.route("**/progress?*", lambda route: route.fulfill(json={"done": 1, "total": 4}))
+    user.press("Verify")
+    user.see("progress[value='0.25']")
+    held[0].continue_()
+    user.see("dialog .sheet")
+    user.page.unroute_all(behavior="wait")
+    assert user.page.locator("progress").count() == 0
 
 
 def test_a_phone_can_sort_and_choose_a_period(user: Tab, db: pyesdb.Database) -> None:

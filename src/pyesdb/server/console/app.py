@@ -165,7 +165,7 @@ def _with_prefix(scope: Scope) -> Scope:
 
 
 async def _show(visit: Visit, view: View, status: int = 200) -> Response:
-    return await render(visit, view, status, frame=await frame.frame_of(visit))
+    return await render(visit, view, status, frame=await frame.frame_of(visit, view))
 
 
 async def _ask(

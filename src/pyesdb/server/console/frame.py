@@ -36,7 +36,7 @@ def leave_message(visit: Visit, done: Done) -> None:
     visit.cookies.set("message", message, _MESSAGE_S)
 
 
-async def frame_of(visit: Visit) -> Frame:
+async def frame_of(visit: Visit, view: View) -> Frame:
     """Return the frame of a page. A live update does not replace the frame, so it gets none."""
     if visit.is_poll:
         return Frame([], [])
@@ -44,7 +44,9 @@ async def frame_of(visit: Visit) -> Frame:
     if message:
         visit.cookies.delete("message")
     recent = [store_id for store_id in visit.cookies.get("recent") if visit.may("read", store_id)]
-    totals = await attempt(visit.handle.administer(m.SumUpStores()))
+    totals = view.values.get("totals")
+    if not isinstance(totals, m.Totals):  # adding up thousands of stores is slow, so do it once
+        totals = await attempt(visit.handle.administer(m.SumUpStores()))
     if isinstance(totals, PyesdbError):
         return Frame(recent, message)
     return Frame(recent, message, totals.stores, totals.subscriptions_in_trouble, totals.trashed)

@@ -118,10 +118,8 @@ class Lists:
         with sampler.mutex:
             found = _shown(found, request)
             figure = _STORE_FIGURE[request.sort]
-            keyed: list[tuple[Key, SampledStore]] = [
-                ((figure(store), store.record.store_id, ""), store) for store in found
-            ]
-        page, following = page_of(keyed, request)
+            keyed = (((figure(store), store.record.store_id, ""), store) for store in found)
+            page, following = page_of(keyed, request)
         if not is_fresh:
             sampler.refresh(page)
         with sampler.mutex:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Iterable
 from operator import itemgetter
 from typing import TYPE_CHECKING, TypeVar
 
@@ -25,22 +26,24 @@ _position = msgspec.json.Decoder(tuple[str, bool, Key])
 
 
 def page_of(
-    keyed: list[tuple[Key, T]], request: ListStoreRows | ListSubscriptionRows
+    keyed: Iterable[tuple[Key, T]], request: ListStoreRows | ListSubscriptionRows
 ) -> tuple[list[T], str | None]:
     """Return the items of a page, and the `after` of the next page.
 
-    Items with equal figures are in the order of their names, in both directions.
+    Items with equal figures are in the order of their names, in both directions. Only one page of
+    keys is kept, because thousands of new tuples would start a full garbage collection.
     """
     limit = check_int(request.limit, "limit", least=1, most=ROWS_MAX)
     reverse = request.descending and request.sort in _BY_NAME
     if request.descending and not reverse:
-        keyed = [((-key[0], key[1], key[2]), item) for key, item in keyed]
+        keyed = (((-key[0], key[1], key[2]), item) for key, item in keyed)
     if request.after:
         after = _decode(request)
-        keyed = [pair for pair in keyed if (pair[0] < after if reverse else pair[0] > after)]
-    page = (heapq.nlargest if reverse else heapq.nsmallest)(limit, keyed, key=itemgetter(0))
+        keyed = (pair for pair in keyed if (pair[0] < after if reverse else pair[0] > after))
+    page = (heapq.nlargest if reverse else heapq.nsmallest)(limit + 1, keyed, key=itemgetter(0))
     following = None
-    if len(keyed) > limit:
+    if len(page) > limit:
+        page.pop()
         encoded = msgspec.json.encode((request.sort, request.descending, page[-1][0]))
         following = urlsafe_b64encode(encoded).decode().rstrip("=")
     return [item for _, item in page], following
