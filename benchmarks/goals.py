@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from benchmarks import (
     busy_callers,
     conditions,
+    console,
     disk_usage,
     failover,
     following,
@@ -183,6 +184,7 @@ GOALS = [
     # the ratio of the times, so at most 2.5 times the CPU time
     Goal("http-append", "http_api", http_api.APPEND, http_api.NATIVE, http_api.HTTP, 0.4),
     Goal("http-memory", "http_api", http_api.ADDED, http_api.HTTP, None, 10, at_most=True),
+    Goal("console-pages", "console", console.SLOWEST, console.WHO, None, 300, at_most=True),
     *_replicated(),
     Goal("many-create", "many_stores", many_stores.CREATE, "pyesdb", None, 500, beside="fdatasync"),
     Goal("many-start", "many_stores", many_stores.START, "pyesdb", None, 5_000, at_most=True),

@@ -20,18 +20,24 @@ class HttpClient:
 
     def append(self, stream: str, events: list[dict[str, object]]) -> None:
         """Append events to a stream."""
-        self._call("POST", f"/stream/events?stream={stream}", encode({"events": events}))
+        path = f"{self._path}/stream/events?stream={stream}"
+        self._call("POST", path, encode({"events": events}))
 
     def read(self, limit: int) -> None:
         """Read the first events of the store."""
-        self._call("GET", f"/events?limit={limit}", None)
+        self._call("GET", f"{self._path}/events?limit={limit}", None)
 
-    def _call(self, method: str, path: str, body: bytes | None) -> None:
-        self._connection.request(method, self._path + path, body, self._headers)
+    def page(self, address: str) -> bytes:
+        """Return a page of the console."""
+        return self._call("GET", address, None)
+
+    def _call(self, method: str, path: str, body: bytes | None) -> bytes:
+        self._connection.request(method, path, body, self._headers)
         response = self._connection.getresponse()
         answer = response.read()
         if response.status >= 300:
             raise HTTPException(f"{method} {path}: {response.status} {answer[:200]!r}")
+        return answer
 
     def close(self) -> None:
         """Close the connection."""

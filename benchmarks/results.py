@@ -21,6 +21,7 @@ ROWS = (
     "following",
     "server",
     "http_api",
+    "console",
     "cluster",
     "many_stores",
     "growth",

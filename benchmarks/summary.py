@@ -23,7 +23,13 @@ PEERS = {
     "eventsourcing pg": "eventsourcing, PostgreSQL",
     "message-db": "message-db",
 }
-SETUPS = {"server": "server", "http_api": "server", "cluster": "cluster", "failover": "cluster"}
+SETUPS = {
+    "server": "server",
+    "http_api": "server",
+    "console": "server",
+    "cluster": "cluster",
+    "failover": "cluster",
+}
 """The setup of a row. All other rows measure the embedded library."""
 
 _PAGE = """---
