@@ -89,8 +89,8 @@ _CHANCES = 16
 _PAUSE_MAX_S = 1.0
 _QUEUE_SHARE = 0.75
 _LAST_ATTEMPT_S = 0.1
-"""No attempt begins so near the deadline, unless attempts are much quicker. An append that the
-deadline interrupts would have an unknown outcome."""
+"""No attempt begins with less time left, unless attempts take much less than this. If the deadline
+interrupted an append, its outcome would be unknown."""
 
 
 class Deadline:
@@ -103,10 +103,10 @@ class Deadline:
     def pause_s(self, retries: int, followers: int = 0) -> float | None:
         """Return the pause after a conflict, or None if no time remains for a retry.
 
-        The pause is random, and is measured in attempts: the slower an attempt is, the fewer
-        callers can try without colliding. It grows with each conflict, and shrinks as the deadline
-        nears, so that the caller that has waited longest tries most often. A call that holds up
-        `followers` in its queue pauses less.
+        The pause is a random multiple of the last attempt's duration, because slow attempts
+        collide more often. It grows with each conflict, and shrinks as the deadline nears, so that
+        the caller that has waited longest tries most often. The pause is also shorter if other
+        calls (`followers`) are queued after this one.
         """
         now = time.monotonic()
         attempt_s, left_s = now - self._attempt_began, self._end - now

@@ -199,7 +199,7 @@ def _event(event: b.Preview) -> dict[str, Any]:
 
 
 def _content(name: str, start: bytes, size: int, content_type: str) -> dict[str, Any]:
-    """Return the fields for data or metadata of `size` bytes, of which `start` is known."""
+    """Return the fields for data or metadata of `size` bytes that begins with `start`."""
     is_text = is_json(content_type) or content_type.startswith("text/")
     shown = start.decode(errors="replace") if is_text else base64_of(start)
     suffix = "" if is_text else "_base64"

@@ -261,7 +261,7 @@ class RemoteConnection:
             self.call(OutgoingCall("watch", m.ALL_STORES, None, body, _WATCH_S), done)
 
     def _renew_watch_of_all(self) -> None:
-        """Wake the waiters. They watch again and ask for a report, which raises a lasting error."""
+        """Wake the waiters. Their next request for a report raises any permanent error."""
         self._watches_all = False
         self.stores_changed.notify()
 

@@ -26,7 +26,7 @@ class Ticket:
         self._number = 0
 
     def join(self, *, conflicted: bool) -> Any:
-        """Join the queue if it exists or the call has conflicted, unless the call is in it.
+        """Join the queue if it exists or the call has had a conflict, unless already queued.
 
         A call from the `decide` of a queued call joins no queue, or it could wait for its caller.
         Returns the event that the preceding call sets when it leaves, or None.

@@ -113,7 +113,8 @@ class EmbeddedStore:
             return cast(T, self.sql(cast(Sql, query), timeout_s))
         runtime = self.runtime
         found = runtime.ask(partial(answer, self._source, runtime.clock, query))
-        if query.__class__ is Poll and found is not None:  # the file is raised only by the claim
+        if query.__class__ is Poll and found is not None:
+            # The file may still have an older machine version. The claim will raise it.
             found = replace(found, defers=runtime.applier.defers)
         return cast(T, found)
 

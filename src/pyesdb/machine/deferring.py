@@ -12,7 +12,7 @@ from pyesdb.machine.subscriptions import WAKE_ROWS, Subscription
 from pyesdb.model.durations import LAST_US
 
 REASON = "deferred"
-"""The reason of a delivery from its deferral until an attempt fails."""
+"""The `last_reason` of a deferred event, until one of its attempts fails."""
 
 
 def defer(found: Subscription, position: int, stream: int, until: int) -> None:

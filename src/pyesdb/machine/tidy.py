@@ -1,4 +1,4 @@
-"""Work that an entry owes: it is done in small steps, so that no entry takes long.
+"""Splits large work that an entry causes into small steps, so that no entry takes long.
 
 An entry that would index all events, or change all deliveries of a subscription, notes that as a
 row of the table `meta`, and does the first step itself. So small work is done at once. `Tidy`

@@ -18,7 +18,7 @@ from pyesdb.model.subscriptions import SubscriptionInfo
 ROWS_MAX = 1000
 """The largest `limit` of a page."""
 TIMES_MAX = 100
-"""Times of one `PositionsAt`. Each is a binary search."""
+"""The most times in one `PositionsAt`. Each needs a binary search."""
 PREVIEW_BYTES, PREVIEW_BYTES_MAX = 512, 64 << 10
 """The default and the largest `data_bytes`."""
 BLOCKED_MAX = 10_000
@@ -229,7 +229,7 @@ class SubscriptionState(msgspec.Struct, frozen=True):
     """When the oldest unacknowledged event was recorded; None if there is none.
 
     Parked events, and the events that they block, do not count. A deferred event counts from its
-    time, so this may be in the future.
+    due time, so this may be in the future.
     """
     last_reason: str
     """Why the newest parked event was parked."""
@@ -256,7 +256,7 @@ class SubscriptionStates(Query[SubscriptionPage], frozen=True):
 
 
 class Delivery(msgspec.Struct, frozen=True):
-    """An event that a subscription has taken up, and that is not acknowledged yet."""
+    """An event that a subscription has queued or delivered, and that is not acknowledged yet."""
 
     position: int
     subscription: str

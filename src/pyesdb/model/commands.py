@@ -214,7 +214,7 @@ class RemoveSubscription(Base, frozen=True, tag="remove_subscription"):
 
 
 class ResetSubscription(Base, frozen=True, tag="reset_subscription"):
-    """Start again after a position. Events in flight, parked and deferred are dropped."""
+    """Start again after a position. In-flight, parked and deferred events are dropped."""
 
     name: str
     after: int

@@ -33,7 +33,7 @@ class Attention(msgspec.Struct, frozen=True):
     - "disk": only `value` of the disk's `limit` bytes are free.
     - "parked": a subscription has `value` parked events; `detail` is the last reason.
     - "limit": a store uses `value` of `limit`; `detail` names the setting.
-    - "behind": a subscription lags by `value` seconds; its position has not moved `since`.
+    - "behind": a subscription lags by `value` seconds; its position last moved at `since`.
     """
 
     kind: Literal["failed", "nodes", "disk", "parked", "limit", "behind"]
@@ -186,7 +186,7 @@ class SubscriptionList(msgspec.Struct, frozen=True):
     total: int
     next: str | None
     left_out: int = 0
-    """How many subscriptions the samples of these stores lack. No search finds them."""
+    """How many subscriptions are missing from the samples, and so from searches."""
 
 
 SubscriptionOrder = Literal["attention", "store", "name", "lag", "lag_s", "in_flight", "parked"]

@@ -392,7 +392,7 @@ class WatchedStore(msgspec.Struct, frozen=True, array_like=True):
     incarnation: int
     state: Literal["running", "frozen", "gone"]
     entry: int = 0
-    """In a cluster: the last entry of the store's log that the answering node has heard of."""
+    """In a cluster: the last entry of the store's log that the answering node knows of."""
 
 
 class StoreReport(msgspec.Struct, frozen=True):

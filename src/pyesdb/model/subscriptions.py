@@ -76,9 +76,9 @@ class SubscriptionInfo(msgspec.Struct, frozen=True):
     the positions after it, selected or not, plus the events before it that wait for a retry or for
     other events of their stream; events blocked by a parked event do not count. `in_flight`: events
     that are delivered but not settled. `consumers`: the number of consumers that hold events.
-    `oldest_unacked`: since when the oldest event in flight has been held. `deferred`: events
-    that were deferred, and that no consumer has found due yet. `next_deferred`: when the first of
-    them is due. If that time stays in the past, the consumers have stopped or cannot keep up.
+    `oldest_unacked`: since when the oldest event in flight has been held. `deferred`: deferred
+    events that are not queued again yet. `next_deferred`: when the first of them is due. If that
+    time stays in the past, the consumers have stopped or cannot keep up.
     """
 
     name: str

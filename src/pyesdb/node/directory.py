@@ -34,10 +34,10 @@ from pyesdb.sqlite.flushing import write_synced
 from pyesdb.sqlite.locks import LockFile, command_of
 
 FORMAT = 3
-"""The format of a directory. Its stores follow the machine version of the same number, at most."""
+"""The format of a directory. The machine version of its stores is at most this number."""
 CLUSTERED = 102
 """The format of the directory of a cluster's node. Programs that open directories, also older ones,
-refuse it: they would write past the shared logs.
+refuse it: their writes would bypass the replicated logs.
 
 It does not change with `FORMAT`, so that a node can return to the previous release. After `pyesdb
 cluster upgrade`, the catalog's machine version keeps that release out."""

@@ -78,7 +78,7 @@ class Replication(Protocol):
         ...
 
     def last_entry(self, incarnation: int) -> int:
-        """The newest entry of a store's log that this node has heard of, even without a copy.
+        """The newest entry of a store's log that this node knows of, even without a copy.
 
         It does not block.
         """

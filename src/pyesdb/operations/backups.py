@@ -221,10 +221,10 @@ def back_up_one(
 def _link_if_unchanged(
     db: pyesdb.Database, store_id: str, target: Path, on_progress: Callable[[int, int], None] | None
 ) -> pyesdb.BackupInfo | None:
-    """Give the store's newest backup a second name, if it is intact and the store is unchanged.
+    """Hard-link the store's newest backup, if it is intact and the store is unchanged.
 
-    Returns None if a full backup is needed: also if the server is too old to compare, or the file
-    system has no hard links.
+    Returns None if a full backup is needed. That includes a server that is too old to compare, and
+    a file system without hard links.
     """
     backend = db._backend  # pyright: ignore[reportPrivateUsage]
     if is_cluster(db) and not isinstance(backend, EmbeddedDatabase):

@@ -35,9 +35,9 @@ def doctor(
 ) -> Diagnosis:
     """Check a database and the system below it. Progress is (done, total) stores.
 
-    `directory` None: PYESDB_URL, else PYESDB_DATA_DIR; without both, only the system is checked.
-    For the address of a server, too, only the system is checked, and a hint says so.
-    `config` is that of `open` (the keys of encrypted stores), `environ` os.environ by default.
+    `directory` defaults to PYESDB_URL, then to PYESDB_DATA_DIR. If there is none, or if it is the
+    address of a server, only the system is checked. `config` is passed to `open`, for the keys of
+    encrypted stores. `environ` defaults to os.environ.
     Every problem is a finding, never an exception.
     """
     environ = os.environ if environ is None else environ

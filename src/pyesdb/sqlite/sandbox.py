@@ -44,7 +44,7 @@ class Request(msgspec.Struct, frozen=True):
     path: bytes
     key: bytes | None
     identity: dict[str, int]
-    """What the file must say about itself. Another store may have taken its place."""
+    """The identity that the file must have, because another store may have replaced it."""
     sql: str
     parameters: Parameters
     cpu_s: float

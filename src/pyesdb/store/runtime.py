@@ -458,7 +458,8 @@ class StoreRuntime:
     def expire_if_used(self) -> None:
         """Call `expire` if an event is older than its max_age.
 
-        A needless commit would wake the workers. Their turn is a use, which causes the next call.
+        A needless commit would wake the workers. Their turn would count as a use of the store,
+        which would cause the next call.
         """
         if self.ended is not None:
             return

@@ -42,7 +42,7 @@ class AsyncWorker(BaseWorker):
         self._add_projection(projection, into)
 
     async def run(self, database: Source = None) -> None:
-        """See `Worker.run`. Cancelling it also cancels the handlers; their events come again."""
+        """See `Worker.run`. Cancelling it also cancels the handlers; their events are retried."""
         await self._work(database, None)
 
     async def run_until_idle(
@@ -73,6 +73,6 @@ class AsyncWorker(BaseWorker):
 
 
 def run_in_loop(call: Coroutine[Any, Any, None] | None) -> None:
-    """For the command line: run the call of an AsyncWorker. A Worker's call has returned None."""
+    """For the command line: run an AsyncWorker's coroutine. A Worker's method returns None."""
     if call is not None:
         asyncio.run(call)

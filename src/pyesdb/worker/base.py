@@ -18,7 +18,7 @@ OnProgress = Callable[[int, int], None]
 
 
 class BaseWorker(Declaration):
-    """A declaration that can run on a database of its half."""
+    """The base of both workers: a declaration that can run on a sync or an async database."""
 
     _run: Run | None = None
     _stop_wanted = False

@@ -26,7 +26,7 @@ class Defer:
     """Return this from a consumer's handler to get the event again later; see `Consumer.defer`."""
 
     until: datetime | timedelta
-    """A time with a time zone, or a duration from now."""
+    """A datetime with a time zone, or a timedelta from now."""
 
 
 @dataclass(frozen=True)
@@ -43,7 +43,7 @@ class ConsumerPlan:
 
 @dataclass(frozen=True)
 class ProjectionPlan:
-    """A projection of either half, and a function that returns the read model of a store."""
+    """A sync or async projection, and a function that returns the read model of a store."""
 
     name: str
     projection: Any
@@ -54,7 +54,7 @@ Plan = ConsumerPlan | ProjectionPlan
 
 
 class Declaration:
-    """The declaration of a worker, the same for both halves: see `Worker`."""
+    """The declaration of a sync or async worker; see `Worker`."""
 
     is_async = False
 

@@ -24,7 +24,7 @@ from pyesdb.worker.status import Failure, WorkerStatus
 OPEN_MAX, OPEN_S = 32, 2.0
 """How many stores stay open after their turns, and for how long."""
 BACKLOG_EVERY = 4
-"""At least one of this many turns goes to the backlog."""
+"""The backlog gets at least one in this many turns."""
 
 
 @dataclass(eq=False, slots=True)

@@ -55,7 +55,7 @@ def note_failure(job: Job, error: BaseException) -> Failure:
 
 
 class Turns:
-    """Runs the turns of one worker on a database of either half.
+    """Runs the turns of one worker on a sync or async database.
 
     With `strict`, a handler's error is raised, and only events that are due count as work.
     """

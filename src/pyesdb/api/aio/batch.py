@@ -23,15 +23,15 @@ from pyesdb.model.subscriptions import DeliveredEvent, Lease
 from pyesdb.telemetry.clock import now_us
 
 BATCH_BYTES = 3 << 20
-"""A batch ends with the event that brings its data and metadata to this size."""
+"""A batch ends once the data and metadata of its events reach this size."""
 _READ_EVENTS = 16
 """How many redeliveries are read between two checks of the size."""
 _SHORT_S = 1.0
-"""A shorter wait may end before a consumer would store the cursor after unselected events."""
+"""A shorter wait may end before the consumer has stored its cursor past unselected events."""
 
 
 class Batch(NamedTuple):
-    """The events of a claim, and what identifies their holder to the store."""
+    """The events of a claim, and the ids that are needed to settle them."""
 
     events: list[DeliveredEvent]
     number: int
@@ -87,7 +87,7 @@ class _BatchSteps(ConsumerSteps):
     def _read_again(
         self, again: list[Any], lease: Lease
     ) -> Generator[Step, Any, list[DeliveredEvent]]:
-        """Read only the redeliveries that can be in the batch, and return the others."""
+        """Read only the redeliveries that can fit in the batch, and release the others."""
         events: list[DeliveredEvent] = []
         size = 0
         while again and size < BATCH_BYTES:

@@ -169,7 +169,7 @@ class ConsumerSteps(Claims):
                 signal.discard(waiter)
 
     def poll(self, owner: Owner, *, eager: bool) -> Generator[Step, Any, DeliveredEvent | float]:
-        """Return the next event, or the seconds until the next poll, unless the store changes.
+        """Return the next event, or the seconds after which to poll if the store is unchanged.
 
         This never waits and registers no waiter. It is for a worker, which watches all stores.
         With `eager`, the cursor is stored without the usual delay after unselected events.

@@ -66,8 +66,8 @@ class Database:
 
         `purge` erases the store immediately and permanently, along with everything in the trash
         under this id. In a cluster, the nodes erase the store later, and traces can remain: see
-        "Personal data". Raises StoreNotFound (unless `missing_ok`), and RequestError for the
-        default store.
+        "Delete, expire and erase data" in the manual. Raises StoreNotFound (unless `missing_ok`),
+        and RequestError for the default store.
         """
         check_bool(missing_ok, "missing_ok")
         check_bool(purge, "purge")
@@ -86,7 +86,7 @@ class Database:
         """Permanently erase the stores in the trash that had this id, or only one `incarnation`.
 
         A live store with the same id is not affected. In a cluster, traces can remain: see
-        "Personal data". Raises StoreNotFound if the trash has no such store.
+        `remove_store`. Raises StoreNotFound if the trash has no such store.
         """
         self._backend.administer(a.EraseFromTrash(store_id, incarnation))
 

@@ -27,11 +27,11 @@ _HOST = "127.0.0.1"
     type=click.IntRange(0, 65535),
     default=2114,
     show_default=True,
-    help="The port; 0 takes a free one.",
+    help="The port; 0 picks a free port.",
 )
 @directory_options
 def console(directory: str | None, port: int, *, write: bool) -> int:
-    """Look at the stores of a directory in a browser.
+    """Show the stores of a directory in a browser.
 
     The command prints a login link, which works once and for five minutes. Only this machine can
     reach the console, and other programs may use the directory at the same time. DIR defaults to
@@ -54,7 +54,7 @@ def console(directory: str | None, port: int, *, write: bool) -> int:
 
 
 def title_of(directory: str | None) -> str:
-    """Return the name that the console shows for a directory; None: the environment names it."""
+    """Return the console's title for a directory. None means the directory in the environment."""
     return Path(target_of(directory)).resolve().name
 
 

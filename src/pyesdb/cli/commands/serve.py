@@ -80,13 +80,13 @@ def serve(
     insecure: bool,
     form: "Form",
 ) -> int:
-    """Offer the stores of a directory to other processes and machines.
+    """Serve a directory to other processes and machines.
 
-    Clients open pyesdb://HOST:PORT. On 127.0.0.1 programs of the same user need no token; others
-    need one (`pyesdb access add`), and other addresses need TLS, too. Browsers open the console at
-    http://HOST:PORT/. Other programs may use the directory at the same time. SIGHUP reads the
-    certificate again. The command runs until SIGTERM or Ctrl-C, and then finishes the calls in
-    flight.
+    Clients open pyesdb://HOST:PORT. On 127.0.0.1, programs of the same user need no token. Other
+    clients need a token (`pyesdb access add`), and other addresses also need TLS. The console is at
+    http://HOST:PORT/, and the HTTP API under /api/v1. Other programs may use the directory at the
+    same time. SIGHUP reloads the certificate. The command runs until SIGTERM or Ctrl-C, and then
+    finishes the calls in flight.
     """
     if find_spec("uvicorn") is None:
         raise click.UsageError('pyesdb serve needs more packages: pip install "pyesdb[server]"')
@@ -159,7 +159,7 @@ def serve(
 
 
 def _may_print_link(form: "Form") -> bool:
-    """True if there is a console, and a person reads the output. A pipe may lead to a log."""
+    """True if the console is installed and the output is a terminal. A pipe may lead to a log."""
     is_watched = sys.stdout.isatty() and form == "text" and not current().json
     return is_watched and all(map(find_spec, ("starlette", "jinja2")))
 

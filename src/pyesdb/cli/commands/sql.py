@@ -31,7 +31,7 @@ _COLUMNS = "\n\n".join(f"{view}: {', '.join(columns)}" for view, columns in VIEW
 def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
     """Run one SELECT on the views `events` and `streams`.
 
-    With - as STATEMENT, it is read from stdin. Deleted events are not visible. The result has at
+    If STATEMENT is -, it is read from stdin. Deleted events are not visible. The result has at
     most 1,000 rows. On a server, the token needs the right `manage`.
     """
     settings = current()

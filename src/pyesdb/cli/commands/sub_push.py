@@ -40,7 +40,7 @@ _SECRET_FILE_BYTES = 64 << 10
     type=click.IntRange(1, 100),
     default=1,
     metavar="N",
-    help="Requests at a time, for different streams. [default: 1]",
+    help="Concurrent requests, for different streams. [default: 1]",
 )
 @common_options
 def push(
@@ -49,7 +49,7 @@ def push(
     """Post each event of a subscription to URL, until Ctrl-C.
 
     A request has one CloudEvent, and is signed by the Standard Webhooks scheme. A 2xx status
-    acknowledges the event. Otherwise the subscription retries the event, and parks it in the end.
+    acknowledges the event. Otherwise the subscription retries the event, and finally parks it.
     """
     from pyesdb.operations.webhooks import Endpoint, parse_secrets
 
@@ -73,7 +73,7 @@ def _secret(path: str | None) -> tuple[str, str]:
     try:
         with click.open_file(path, "rb") as file:
             return file.read(_SECRET_FILE_BYTES).decode("utf-8-sig", "replace"), "--secret-file"
-    except OSError as error:  # not with the path, which may be the secret itself by mistake
+    except OSError as error:  # omit the path, in case the user has passed the secret itself
         raise click.UsageError(f"--secret-file cannot be read: {error.strerror}") from None
 
 

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 def work(name: str, rebuild: str | None) -> None:
     """Run consumers and projections for all stores.
 
-    MODULE:NAME is a Worker or an AsyncWorker, such as booking.worker:worker. The module is searched
-    in the current directory first. --data or --url replaces the worker's own database. SIGTERM and
-    Ctrl-C finish the events in flight.
+    MODULE:NAME is a Worker or an AsyncWorker, such as booking.worker:worker. The module is looked
+    up in the current directory first. --data or --url replaces the worker's own database. On
+    SIGTERM or Ctrl-C, the worker finishes the events in flight and exits.
     """
     from pyesdb.worker.aio import run_in_loop
     from pyesdb.worker.running import stopped_by

@@ -83,7 +83,7 @@ class OpenStores:
                     return
 
     def close(self, runtime: StoreRuntime, *, was_used: bool = True) -> bool:
-        """Close the files of a store if it is idle; returns whether none is open any more.
+        """Close the files of a store if it is idle; returns whether all are closed now.
 
         Only a store that `was_used` is opened once more to expire its events.
         """

@@ -12,6 +12,6 @@ def content_stamp(path: Path | str) -> tuple[int, ...]:
             status = os.stat(name)
         except OSError:
             found += [0, 0]
-        else:  # an open store has an empty log, and a closed one none: that is no change
+        else:  # closing a store deletes its empty log, which does not count as a change
             found += [status.st_size, status.st_mtime_ns if status.st_size else 0]
     return tuple(found)

@@ -26,7 +26,7 @@ from pyesdb.node.watching.written_files import WrittenFiles
 from pyesdb.telemetry.log import logger
 
 CHECK_S = 0.05
-"""How often the thread takes the system's notices and checks for a change of the catalog."""
+"""How often the thread reads inotify's events and checks for a change of the catalog."""
 RETRY_S = 1.0
 
 Listener = Callable[[str], None]
@@ -90,7 +90,7 @@ class StoreWatch:
         return WatchedStore(record.store_id, record.incarnation, state, entry)
 
     def _next_number(self) -> int:
-        """Numbers are times, because a count would show a tenant how busy the others are."""
+        """Change numbers are times, because a counter would reveal how busy other tenants are."""
         self._last = max(self._last + 1, time.monotonic_ns())
         return self._last
 

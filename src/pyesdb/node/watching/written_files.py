@@ -17,7 +17,7 @@ from pyesdb.telemetry.clock import now_us
 POLLED_MAX, POLL_EVERY = 100, 5
 """One call polls a fifth of the stores without notices, but at most this many."""
 _FINE_NS, _COARSE_NS = 20_000_000, 2_000_000_000
-"""Two writes within this time may get the same time stamp: usually, and with whole seconds."""
+"""The resolution of time stamps: on most file systems, and on those that store whole seconds."""
 
 
 class WrittenFiles:

@@ -233,7 +233,7 @@ class Share:
         self._step_s = max(STEP_S, time.monotonic() - began)
 
     def give_way(self, step_s: float | None = None) -> None:
-        """On a thread: yield to other tokens before a step. `step_s` replaces the last step's."""
+        """On a thread: yield to other tokens before a step. `step_s` is the duration of a step."""
         end = time.monotonic() + PATIENCE * (self._step_s if step_s is None else step_s)
         while self.gives_way() and time.monotonic() < end:
             time.sleep(PAUSE_S)

@@ -135,7 +135,7 @@ class Console:
             return await _ask(visit, action)
         form = await forms.read_form(visit)
         local = visit.handle
-        if visit.options.nodes:  # a late replica could still have the object that was replaced
+        if visit.options.nodes:  # a lagging replica could still have the replaced object
             visit.handle = self._handles.use(visit.request.scope, local.identity)
         submit = partial(visit.handle.run, partial(_submit, visit, action, form))
         try:

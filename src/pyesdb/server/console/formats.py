@@ -32,7 +32,7 @@ def bdi(text: object) -> Markup:
 
 
 def short_type(name: str) -> str:
-    """Shorten a long qualified type from the left, because its last part tells it from others."""
+    """Shorten a long qualified type from the left, because its last part distinguishes it."""
     starts = [found.end() for found in re.finditer(r"[.:/](?=.)", name)]
     if len(name) <= _TYPE_CHARACTERS_MAX or not starts:
         return name

@@ -135,7 +135,7 @@ def _selector(term: Term) -> str:
 
 
 def _options(terms: list[Term]) -> Options | None:
-    """Return a filter as options of the command line and the API. None if they cannot say it."""
+    """Return a filter as options of the command line and the API. None if that is impossible."""
     options: Options = []
     for term in terms:
         if term.kind == "data" and "=" not in term.path:

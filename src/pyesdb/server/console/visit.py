@@ -79,7 +79,7 @@ class Values:
 
 
 def whole_number(text: str) -> int | None:
-    """Parse a position or a count, also with the separators that pages show. None: it is none."""
+    """Parse a position or a count, also with the separators that pages show. None if invalid."""
     found = int(text.replace(",", "")) if _NUMBER.fullmatch(text) else None
     return found if found is not None and found < limits.POSITION_MAX - 1 else None
 
@@ -118,7 +118,7 @@ class Visit(Values):
         self.is_poll = "console-seen" in request.headers
         """True if a live page asks for its update."""
         self.is_from_elsewhere = request.headers.get("sec-fetch-site", "").endswith("-site")
-        """True if a page of another origin caused the request. Only TLS and loopback show it."""
+        """True if another origin caused the request. Browsers report it only on TLS or loopback."""
 
     @cached_property
     def theme(self) -> str:
@@ -152,7 +152,7 @@ class Visit(Values):
         return self.url(self.path, **{**self.values, "at_least": None, **changes})
 
     def local(self, address: str) -> str:
-        """Return an address that a browser sent if it is inside the console, and else the start."""
+        """Return a browser's address if it is inside the console, and otherwise the start page."""
         inside = re.fullmatch(rf"{re.escape(self.root)}/(?![/\\])[!-~]*", address)
         return address if inside else self.url("/")
 

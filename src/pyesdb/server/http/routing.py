@@ -1,4 +1,4 @@
-"""`Route`, a row of the route table, and the decorator that makes one of a handler.
+"""`Route`, a row of the route table, and the decorator that turns a handler into a route.
 
 The annotations of a handler declare its input and its answer, and its docstring is published:
 

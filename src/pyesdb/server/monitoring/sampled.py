@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 BEHIND_S = 60.0
 """A subscription needs attention when an event has waited this long."""
 NEARLY_FULL = 0.9
-"""A limit, or the disk, needs attention when this part of it is used."""
+"""A limit, or the disk, needs attention when this fraction of it is used."""
 _LIMITS = {"max_events": "events", "max_bytes": "bytes", "max_streams": "streams"}
 
 
@@ -70,7 +70,7 @@ class SampledStore:
         self.describe(record, template)
 
     def describe(self, record: Record, template: Template | None) -> None:
-        """Take over the store's record in the catalog."""
+        """Copy the fields of the store's record in the catalog."""
         self.record, self.template = record, template
         self.settings: dict[str, Any] = (
             record.server | (template.settings if template else {}) | record.settings
@@ -91,7 +91,7 @@ class SampledStore:
         return not self.sample.is_read and self.status is not StoreStatus.FAILED
 
     def update(self, sample: StoreSample, now: float) -> None:
-        """Take over a sample. Lag grows with time, even if the sample has not changed."""
+        """Apply a sample. Lag grows with time, even if the sample has not changed."""
         if sample is self.sample and now < self.lags_from:
             return
         self.sample, self.lags_from = sample, inf

@@ -38,7 +38,7 @@ FIRST_READS_S, HURRIED_FIRST_READS_S = 0.15, 0.5
 """How long one sample may spend on stores that were never read. Each of them must be opened."""
 REFRESH_MAX = 100
 REFRESH_CPU_S, REFRESH_S = 0.04, 0.25
-"""A request samples at most this many stores again, for at most this much CPU time and time."""
+"""A request samples at most this many stores again, within this CPU time and wall time."""
 
 STORE_SERIES = ("position", "events", "file_bytes")
 """The fields of `StoreFigures` that have a history. The growth of `position` is the rate."""

@@ -55,7 +55,7 @@ class Handle:
         self.exchanges: set[Exchange] = set()
         """The requests that use this handle."""
         self.ended: asyncio.Future[PyesdbError] = asyncio.get_running_loop().create_future()
-        """Gets the reason when the token is removed or the server stops. All calls then raise it.
+        """Completes with an error when the token is removed or the server stops. Calls raise it.
 
         Requests share this future, so wait for it with `asyncio.wait`, which does not cancel it.
         """

@@ -54,12 +54,12 @@ def recover(store_id: str, as_: str | None) -> None:
     "--incarnation",
     type=click.IntRange(min=1),
     metavar="N",
-    help="Erase only this store, not all that had the id. `store trash --json` shows the number.",
+    help="Erase only the store with this incarnation, which `store trash --json` shows.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask before erasing.")
 @database_options
 def erase(store_id: str, incarnation: int | None, yes: bool) -> None:
-    """Erase a removed store from the trash. A live store with its id stays."""
+    """Erase a removed store from the trash. A live store with the same id is not affected."""
     from pyesdb.operations.cluster import is_cluster
 
     what = store_id if incarnation is None else f"incarnation {incarnation} of {store_id}"
@@ -69,7 +69,7 @@ def erase(store_id: str, incarnation: int | None, yes: bool) -> None:
         erased = not is_cluster(db)
     summary = f"{what} is erased from the trash"
     if not erased:
-        summary += '. The nodes of a cluster can keep traces: see "Personal data" in the manual'
+        summary += '. Nodes can keep traces: see "Delete, expire and erase data" in the manual'
     show.say(summary, Removed(store=store_id, removed=True, purged=True, erased=erased))
 
 

@@ -33,7 +33,7 @@ from pyesdb.cli.output.progress import progress
 from pyesdb.model.names import check_store_id
 
 STATUS = click.Choice([str(status) for status in pyesdb.StoreStatus])
-_SEE_MANUAL = 'see "Personal data" in the manual'
+_SEE_MANUAL = 'see "Delete, expire and erase data" in the manual'
 
 
 @click.group()

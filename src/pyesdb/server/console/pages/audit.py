@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _WINDOW, _WINDOWS_MAX = 500, 10
 """The audit can only be read forwards, so a page reads windows of positions, from the end."""
 _SHOWN = ("template", "as", "from", "stores", "may", "calls_per_second", "zone", "error", "reason")
-"""The fields of an entry's data that mean something to a user, besides its settings."""
+"""The fields of an entry's data that the page shows, besides its settings."""
 
 
 class Entry(NamedTuple):

@@ -21,7 +21,7 @@ class _Chosen(NamedTuple):
 
     events: int
     last: int
-    """The form sends this position back, so that it spares events that were parked later."""
+    """The form sends this position back, so that events that were parked later are not affected."""
     reason: str = ""
 
 

@@ -46,7 +46,7 @@ async def drain(visit: Visit) -> Question:
 
     async def submit(_: Form) -> Done:
         await visit.handle.administer(a.DrainNode(name, drained=not is_undo))
-        what = "gets stores again" if is_undo else "is giving its stores to the other nodes"
+        what = "gets stores again" if is_undo else "is moving its stores to the other nodes"
         return Done(f"Node {name} {what}.", back)
 
     if is_undo:

@@ -154,7 +154,7 @@ async def add_token(request: Request, query: OfToken, body: Grant) -> NewSecret:
 
 
 def _other_token(request: Request, name: str) -> str:
-    """Refuse the request's own token, because its end could cut off the answer."""
+    """Refuse the request's own token, because revoking it could cut off the response."""
     request.handle.require(SYSTEM, "admin")
     if model.check_token_name(name) == request.handle.identity.name:
         raise e.ConflictError(

@@ -74,7 +74,7 @@ class Condition(Strict):
 
 
 class Tracking(Strict):
-    """Records a position of a source with the events. It must be higher than the last one."""
+    """Records a position of a source with the events. It must exceed the previous position."""
 
     source: Label
     position: Number
@@ -309,7 +309,8 @@ class Outcome(msgspec.Struct):
         doc("`unknown`: it has not arrived, is still in flight, or is older than `dedup_window`."),
     ]
     result: Annotated[
-        AppendedMany | None, doc("If it was applied. An append to one stream has one of `results`.")
+        AppendedMany | None,
+        doc("Set if it was applied. An append to one stream has one item in `results`."),
     ]
 
 

@@ -56,5 +56,5 @@ async def drain_node(request: Request, query: DrainQuery) -> ClusterState:
 
 @routes.add("POST", "/cluster/upgrade", right="admin", errors=[NotFound, ConflictError])
 async def upgrade_cluster(request: Request) -> ClusterUpgrade:
-    """Let the cluster follow the newest machine version, if all of its nodes know it."""
+    """Raise the cluster to the newest machine version, if all of its nodes support it."""
     return await _administer(request, a.UpgradeCluster())

@@ -1,4 +1,4 @@
-"""The routes that make a store of another one: copies, the trash, and backups."""
+"""The routes for copies of stores, the trash, and backups."""
 
 from typing import Annotated
 
@@ -22,7 +22,7 @@ routes = Routes("Stores")
 
 
 class Copy(Strict):
-    """The new store, and the events that it gets. By default, it gets all."""
+    """The new store, and the events to copy. By default, all events are copied."""
 
     to: Annotated[StoreId, doc("The id of the new store.")]
     select: Select = ()
@@ -95,9 +95,7 @@ async def recover_store(request: Request, query: RecoveryQuery) -> Store:
 class ErasureQuery(Parameters):
     """The query of an erasure."""
 
-    incarnation: Annotated[
-        Number | None, doc("Erase only this store, not all that had the id.")
-    ] = None
+    incarnation: Annotated[Number | None, doc("Erase only the store with this incarnation.")] = None
 
 
 @routes.add("DELETE", "/trash/{store}", right="manage")
@@ -118,7 +116,7 @@ async def erase_from_trash(request: Request, query: ErasureQuery) -> None:
     errors=[e.LimitExceeded, e.DiskFull],
 )
 async def download_backup(request: Request) -> Response:
-    """Download a backup of a store, as `pyesdb backup` writes it."""
+    """Download a backup of a store, as `pyesdb store backup` writes it."""
     return await backups.download(request.scope, request.handle, request.store_id)
 
 
@@ -131,7 +129,7 @@ async def download_backup(request: Request) -> Response:
     errors=[e.InvalidConfig, e.StoreAlreadyExists, (e.Corrupt, 422), (e.NewerFormat, 422)],
 )
 async def restore_backup(request: Request) -> Store:
-    """Create a store from a backup, which may be that of a store with another id.
+    """Create a store from a backup. The backup may come from a store with another id.
 
     The setting `max_transfer_bytes` limits the size of the file.
     """

@@ -52,7 +52,7 @@ class _Job(Generic[T]):
             task.exception()  # asyncio would log it if the client has disconnected
 
     async def response(self) -> Response:
-        """Wait for the first news, so that an error at the start gets its status."""
+        """Wait for the first progress or the result, so that an early error gets its status."""
         await self._news()
         if self._task.done():
             self._task.result()

@@ -71,7 +71,7 @@ else:
     )
     StoreChanges = settings_struct(
         "StoreChanges",
-        "An omitted setting stays unchanged. Null leaves it to the template or the server.",
+        "An omitted setting stays unchanged. Null resets it to the inherited value.",
         nullable=True,
         template=Annotated[StoreId | None, doc("The template that supplies the other settings.")],
     )
@@ -86,7 +86,7 @@ class Store(msgspec.Struct):
     """A store."""
 
     store: str
-    incarnation: Annotated[int, doc("A store that is created again under its id gets a new one.")]
+    incarnation: Annotated[int, doc("It changes if the store is recreated or restored.")]
     status: StoreStatus
     reason: Annotated[str, doc("Why the store is not running, or empty.")]
     created: Time

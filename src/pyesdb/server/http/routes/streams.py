@@ -120,7 +120,7 @@ class DeleteQuery(OfStream):
 
     expected: Annotated[Expected | None, doc("The version that the stream must have.")] = None
     tombstone: Annotated[
-        bool, doc("Forbid the stream's name for good. This needs the right `manage`.")
+        bool, doc("Block the stream's name permanently. This needs the right `manage`.")
     ] = False
 
 

@@ -205,7 +205,7 @@ async def reset_subscription(
 ) -> Subscription:
     """Restart a subscription after a position.
 
-    It forgets its parked and deferred events, and all leases become ineffective.
+    Its parked and deferred events are dropped, and all leases end.
     """
     await request.submit(requests.reset_subscription(query.name, body.after))
     return _subscription_of(await request.store.subscription_info(query.name))
@@ -284,5 +284,5 @@ async def replay_parked(request: Request, query: OfSubscription, body: ParkedCho
 
 @routes.add("POST", f"{PATH}/discard", right="read and write", errors=_MISSING)
 async def discard_parked(request: Request, query: OfSubscription, body: ParkedChoice) -> Unparked:
-    """Give up parked events, so that their streams continue. They stay in the store."""
+    """Discard parked events, so that their streams continue. They stay in the store."""
     return await _unpark(request.store.discard_parked, query.name, body)

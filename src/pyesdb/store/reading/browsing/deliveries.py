@@ -1,4 +1,4 @@
-"""What subscriptions still owe: their lag in time, single deliveries, and parked events."""
+"""The pending work of subscriptions: their lag in time, single deliveries, and parked events."""
 
 from datetime import datetime
 from functools import cache
@@ -36,8 +36,8 @@ def subscription_state(reader: Reader, name: str) -> b.SubscriptionState:
 def _waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datetime | None:
     """Return when the oldest event was recorded that is in flight, due, or not yet claimed.
 
-    A deferred event is old on purpose. It waits since its time, which may be in the future. While
-    consumers work on such events, the oldest claim counts instead.
+    A deferred event counts from its due time, which may be in the future, and not from its
+    creation. While consumers handle such events, the oldest claim counts instead.
     """
     owed = [position for position in reader.all("first_owed", number)[0] if position is not None]
     first, times = min(owed, default=None), [info.next_deferred]
