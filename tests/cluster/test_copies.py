@@ -222,6 +222,21 @@ def test_erased_events_leave_the_files_of_all_nodes(nodes: Nodes, data_dir: Path
             assert secret.encode() not in file.read_bytes(), file
 
 
+def test_a_node_that_has_not_cleaned_its_copy_backs_up_no_erased_events(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    """Later rounds would link this backup for as long as the store is idle."""
+    store = nodes.databases[0].create_store("people")
+    for number in range(300):
+        name = "Lovelace" if number % 3 else "Babbage"
+        store.append(name, NewEvent("E", name * (1 + number * 7 % 40)))
+    store.delete_stream("Lovelace")
+    store.scavenge()
+    until(lambda: are_equal(nodes, "people"))
+    nodes.databases[1].backup_store("people", tmp_path / "backup")
+    assert (tmp_path / "backup").read_bytes().count(b"Lovelace") == 0
+
+
 @pytest.mark.parametrize("recovered", [False, True])
 def test_a_copy_that_was_damaged_while_its_node_was_away_is_replaced(
     nodes: Nodes, data_dir: Path, recovered: bool

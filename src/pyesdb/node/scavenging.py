@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
-from pathlib import Path
 from weakref import WeakKeyDictionary
 
 from pyesdb.model.commands import Cleaned, Command, with_digest
@@ -20,7 +19,7 @@ from pyesdb.model.errors import DiskFull, PyesdbError, Unavailable
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.results import ScavengeResult
-from pyesdb.node.copies.backup import check_identity
+from pyesdb.node.copies.backup import check_identity, cleaned_here, cleaned_mark
 from pyesdb.node.full_disk import retry_with_room, using_reserve
 from pyesdb.node.locking import while_quiet
 from pyesdb.node.node import Node
@@ -120,23 +119,12 @@ def clean_copies(node: Node) -> None:
             continue
         try:
             cleaned = runtime.peek(leftovers.cleaned)
-            if cleaned == _cleaned_here(runtime):
+            if cleaned == cleaned_here(runtime.path):
                 _clean_at[runtime] = entry
             elif runtime.ended is None:
                 _Emptying(node, runtime, lambda: None, rewrite=True).run(cleaned)
         except PyesdbError as error:  # the next run tries again
             logger.warning("store %s still has erased events: %s", runtime.store_id, error)
-
-
-def _mark(runtime: StoreRuntime) -> Path:
-    return runtime.path.with_name("cleaned")
-
-
-def _cleaned_here(runtime: StoreRuntime) -> int:
-    try:
-        return int(_mark(runtime).read_bytes() or 0)
-    except (FileNotFoundError, ValueError):
-        return 0
 
 
 class _Emptying:
@@ -174,7 +162,7 @@ class _Emptying:
                 command = with_digest(Cleaned, uuid7_bytes(), cleaned)
                 runtime.submit(command, runtime.config.timeout)
             if self._node.replication:  # not what is recorded now: more may have been removed since
-                _mark(runtime).write_bytes(b"%d" % cleaned)
+                cleaned_mark(runtime.path).write_bytes(b"%d" % cleaned)
         return emptied and (clean or rewritten)
 
     def _quietly(self, step: Callable[[], bool]) -> bool:

@@ -156,7 +156,7 @@ def snapshot_of(node: Node, store_id: str) -> FileSnapshot:
     return moment
 
 
-def copy_of(moment: FileSnapshot, target: Path, on_progress: Progress | None) -> None:
+def copy_of(node: Node, moment: FileSnapshot, target: Path, on_progress: Progress | None) -> None:
     """Copy a snapshot of a store's file, without the data that was removed from the store.
 
     Usually a scavenge has cleaned the file; otherwise the copy is written twice.
@@ -164,8 +164,23 @@ def copy_of(moment: FileSnapshot, target: Path, on_progress: Progress | None) ->
     backup.run_steps(moment.copy(target), on_progress)
     meta: dict[str, Any] = moment.identity
     reclaimed = moment.all("reclaimed")[0][0]
-    if reclaimed + meta.get(FORGOTTEN, 0) != meta.get(CLEAN, 0):
+    # in a cluster, CLEAN describes the file of the node that ran the scavenge
+    cleaned = cleaned_here(moment.path) if node.replication else meta.get(CLEAN, 0)
+    if reclaimed + meta.get(FORGOTTEN, 0) != cleaned:
         backup.clean(target, moment.key)
+
+
+def cleaned_mark(path: Path) -> Path:
+    """The file in which a node of a cluster records `cleaned_here` for the store's file `path`."""
+    return path.with_name("cleaned")
+
+
+def cleaned_here(path: Path) -> int:
+    """How much had been removed from a store when this node last rewrote its own replica."""
+    try:
+        return int(cleaned_mark(path).read_bytes() or 0)
+    except (FileNotFoundError, ValueError):
+        return 0
 
 
 def check_identity(identity: Mapping[str, object], runtime: StoreRuntime) -> None:
@@ -191,7 +206,7 @@ def _write(
     node: Node, store_id: str, moment: FileSnapshot, part: Path, on_progress: Progress | None
 ) -> tuple[archive.Manifest, archive.Digest]:
     """Write a complete, durable backup under a temporary name."""
-    copy_of(moment, part, on_progress)
+    copy_of(node, moment, part, on_progress)
     digest, encrypted = archive.Digest(part), archive.encrypted(part)
     manifest = _manifest(node, store_id, moment, digest.bytes, digest.sha256, encrypted=encrypted)
     archive.seal(part, manifest, digest)

@@ -81,7 +81,7 @@ def _clone(node: Node, source: str, draft: Draft, as_of: AsOf) -> Key | None:
     """Copy the file under the same key, and remove the events after `as_of`."""
     with closing(snapshot_of(node, source)) as moment:
         key = moment.key
-        copy_of(moment, draft.file, None)
+        copy_of(node, moment, draft.file, None)
     if key is not None:
         cipher.write_check(draft.file, cipher.new_check(key))
     keys: Keys = lambda: [key] if key else []  # noqa: E731
