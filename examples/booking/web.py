@@ -27,11 +27,14 @@ app = FastAPI(title="Climbing halls", lifespan=lifespan)
 
 def hall_store(request: Request, hall: str) -> pyesdb.Store:
     """Return the store of the hall in the request's path."""
-    return request.app.state.db.store(f"hall-{hall}", types=types)
+    store = request.app.state.db.store(f"hall-{hall}", types=types)
+    if request.method != "GET":  # a cluster's node may lag: let it catch up before a rule decides
+        store.read_all(limit=1, consistency="linearizable").to_list()
+    return store
 
 
 Hall = Annotated[pyesdb.Store, Depends(hall_store)]
-Count = Annotated[int, Body(ge=0)]
+Count = Annotated[int, Body(ge=0, le=10_000)]
 Text = Annotated[str, Body(min_length=1)]
 
 

@@ -119,7 +119,7 @@ def check_twenty_callers_and_200_places(booking: Booking) -> None:
         booking.open_hall("basel", places=200, waiting_places=10)
 
         def book(number: int) -> Any:
-            customer = booking.register("basel", f"climber-{number}", number)
+            customer = booking.register("basel", f"climber-{number}", number + 1)  # on another node
             web = booking.webs[number % len(booking.webs)]
             return web.put(f"/basel/courses/lead/bookings/{customer}").json()
 
