@@ -96,7 +96,8 @@ class RemoteStore:
     def _query(self, query: q.Query[Any], timeout_s: float | None) -> OutgoingCall:
         limit = self.timeout_s if timeout_s is None else timeout_s
         latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_COPY)
-        applied = m.LATEST if latest and not q.accepts_lag.get() else self.known.seen.entry
+        latest = latest and not q.accepts_lag.get()
+        applied = m.LATEST if latest else self.known.seen.entry
         body, follows = codec.encode_query(query), type(query) in _FOLLOWING
         return OutgoingCall(
             "query",
