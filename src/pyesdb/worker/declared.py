@@ -92,6 +92,7 @@ class Declaration:
         to an existing one. A new subscription starts at the store's first event, or with
         `after="end"` at the moment when the worker first serves the store. With `delay`, each
         event is deferred until that long after it was created, and only then given to the handler.
+        An event that is already deferred keeps its time if you change `delay`.
 
         If the handler returns, the event is acknowledged. If it returns `Defer(until)`, the event
         is delivered again then. If it raises, the event is retried and finally parked, as in

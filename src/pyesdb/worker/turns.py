@@ -228,9 +228,15 @@ class Turns:
 
 
 def _answer(plan: ConsumerPlan, store: Any, event: DeliveredEvent) -> Any:
-    """Call the handler, or defer an event whose delay has not passed."""
-    if plan.delay is not None and to_datetime(now_us()) < event.created + plan.delay:
-        return Defer(event.created + plan.delay)
+    """Call the handler, or defer an event whose delay has not passed.
+
+    The store's clock decides when a deferred event is due. If this process's clock is slower,
+    deferring the event again would return it at once, in a loop.
+    """
+    if plan.delay is not None and event.last_reason != "deferred":
+        due = event.created + plan.delay
+        if to_datetime(now_us()) < due:
+            return Defer(due)
     return plan.handler(store, event)
 
 

@@ -314,6 +314,21 @@ def test_a_delay_counts_from_the_creation_of_each_event(rig: Harness) -> None:
             worker.consumer("other", E, delay=wrong)
 
 
+def test_a_delay_ends_by_the_clock_of_the_store(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(turns, "now_us", lambda: 0)
+    worker = local.worker()
+    worker.consumer("reminders", E, delay=timedelta(days=1))(local.note)
+    with frozen_clock(datetime(2100, 1, 1, tzinfo=UTC)) as clock:
+        write(local.db.create_store("t-1"))
+        worker.run_until_idle()
+        assert local.handled == []
+        clock.move(days=1)
+        worker.run_until_idle(timeout=20)
+    assert local.handled == [("t-1", 1)]
+
+
 def test_run_until_idle_gives_up_on_endless_work(local: Harness) -> None:
     worker = local.worker()
     worker.consumer("echo", E)(lambda store, _: write(store))
