@@ -13,6 +13,11 @@ AS_BYTES ?= $(patsubst %,tests/contract/test_%.py,append audit conditions consum
 # A short run on real nodes: the log, the lifecycle of stores, and nodes killed under load.
 ON_NODES ?= tests/cluster/test_lives.py tests/cluster/test_local_cluster.py \
         tests/cluster/test_chaos.py
+# A short run of the console in Chromium, of clients in other languages, and of a worker.
+ON_WEB ?= tests/process/console/test_browser.py::test_a_visit_by_keyboard_alone \
+        tests/process/console/test_browser.py::test_a_page_of_another_origin_changes_nothing \
+        $(patsubst %,tests/process/http/test_%.py,typescript manual rights) \
+        tests/process/worker/test_booking_example.py::test_from_the_first_booking_to_the_erasure
 # The tests that depend most on the Python version: threads, event loops, forks and annotations.
 ON_PYTHONS ?= $(CONTRACT) tests/unit/model tests/unit/golden tests/unit/server/test_blocking_connection.py tests/process/server/test_serve.py
 PROJECTIONS = tests/unit/projections tests/process/projections
@@ -31,7 +36,7 @@ unexport PYTHONDONTWRITEBYTECODE
 export PATH := $(PATH):$(CURDIR)/$(BIN)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-cluster nats test nodes postgres versions slow contract-cluster stress chaos check lint format \
+.PHONY: help demo demo-cluster nats test nodes web postgres versions slow contract-cluster stress chaos check lint format \
         types imports surface generated mutants docs coverage bench wheel encryption pythons lowest lock clean
 
 help: ## list the targets
@@ -119,6 +124,9 @@ nodes: $(VENV)/.test nats ## run a few tests on real cluster nodes
 	$(BIN)/python $(TESTS) -q -m 'not stress' $(ON_NODES)
 	$(MAKE) contract-cluster CONTRACT=tests/contract/test_idempotence.py
 
+web: $(VENV)/.check $(VENV)/.node ## run a few tests of the console, the HTTP API and the booking example
+	$(BIN)/python $(TESTS) -q $(ON_WEB)
+
 postgres: $(VENV)/.test ## test read models in PostgreSQL
 	$(BIN)/python $(TESTS) -q -m 'not stress' -k 'postgres or psycopg' $(PROJECTIONS)
 
@@ -173,7 +181,7 @@ generated: $(VENV)/.check $(VENV)/.demo ## check that the generated files are up
 mutants: $(VENV)/.test nats ## check that each mutant in tests/mutants makes its test fail; PART=1 to 5 runs a fifth
 	$(BIN)/python tests/mutants/run.py $(if $(PART),--part $(PART))
 
-docs: $(VENV)/.check nats ## build the docs with warnings as errors and run every example
+docs: $(VENV)/.check $(VENV)/.node nats ## build the docs with warnings as errors and run every example
 	$(BIN)/python -m sphinx -W --keep-going -q -b html docs build/docs
 	$(BIN)/python $(TESTS) -q -m 'not stress' tests/process/docs
 	@echo "build/docs/index.html"
@@ -200,7 +208,8 @@ lowest: .venv-lowest/.made nats ## test with the oldest release of each library 
 	.venv-lowest/bin/python -m pip --disable-pip-version-check check
 	.venv-lowest/bin/python $(TESTS) -q tests/unit/cli tests/process/cli tests/unit/eventsourcing tests/process/eventsourcing \
 		tests/unit/projections/test_calls.py tests/unit/projections/test_contract.py tests/unit/projections/test_locked.py \
-		tests/unit/transfer \
+		tests/unit/transfer tests/process/console/test_events.py tests/process/console/test_login.py \
+		$(patsubst %,tests/process/http/test_%.py,appending following mcp requests site stores) \
 		tests/unit/server/test_frames.py tests/unit/server/test_blocking_connection.py tests/process/server/test_lost_connections.py \
 		tests/process/server/test_serve.py tests/cluster/test_log_server.py tests/cluster/test_replication.py \
 		tests/unit/cluster/test_stream_log.py
