@@ -7,7 +7,7 @@ import socket
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -24,6 +24,7 @@ GROWTH_MAX = 384 * MIB
 """What one token may add to the server's memory. It has budgets for bodies and for responses."""
 CPU_MAX_S = 15.0
 """The server's CPU time for one flood. Wall time would depend on the load of the machine."""
+READERS = 120
 STORE = "/api/v1/stores/noisy"
 APPEND, JSON = f"POST {STORE}/stream/events?stream=new", "Content-Type: application/json"
 CHUNKED = "Transfer-Encoding: chunked"
@@ -77,18 +78,24 @@ class Flood:
         return found
 
 
-@pytest.fixture(scope="module")
-def noisy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[HttpServer, str, int]]:
+@contextmanager
+def _noisy(data: Path) -> Iterator[tuple[HttpServer, str, int]]:
     """A server, the noisy tenant's token, and the server's memory before any flood."""
-    data = tmp_path_factory.mktemp("floods") / "data"
     with http_server(data) as server, pyesdb.open(server.url) as db:
         store = db.create_store("noisy")
         for _ in range(4):
             store.append("s", [NewEvent("E", "x" * 64_000) for _ in range(50)])
-        token = operations.add_token(db, "noisy", stores=["noisy"], may=["read", "write"])
+        db.create_store("noisy-large").append("s", NewEvent("E", "<" * 1_000_000))
+        token = operations.add_token(db, "noisy", stores=["noisy*"], may=["manage"])
         with server.client(token) as client:
             client.get("/").raise_for_status()
         yield server, token, _memory(server.process.pid, "VmRSS")
+
+
+@pytest.fixture(scope="module")
+def noisy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[HttpServer, str, int]]:
+    with _noisy(tmp_path_factory.mktemp("floods") / "data") as found:
+        yield found
 
 
 def _memory(pid: int, field: str) -> int:
@@ -131,7 +138,44 @@ def test_malformed_bodies(flood: Flood, start: bytes, item: bytes) -> None:
 
 @pytest.mark.parametrize("path", ["events", "follow"])
 def test_readers_that_stall(flood: Flood, path: str) -> None:
-    connections = flood.connect(120, f"GET {STORE}/{path}")
+    connections = flood.connect(READERS, f"GET {STORE}/{path}")
     assert {200} <= flood.statuses(connections) <= {200, 429}
     # The status of an event stream precedes its first page. A token's pages are read in order.
     assert flood.statuses(flood.connect(1, f"GET {STORE}/events")) == {200}
+
+
+@pytest.fixture
+def first_flood(tmp_path: Path) -> Iterator[Flood]:
+    """A flood of a new server, because the allocator keeps memory after earlier floods."""
+    with _noisy(tmp_path / "data") as noisy, pyesdb.open(noisy[0].url) as db:
+        for number in range(READERS):
+            db.store("noisy").save_subscription(f"n{number}", pyesdb.select.everything)
+        found = Flood(*noisy, db.store())
+        with found.stack:
+            yield found
+
+
+@pytest.mark.slow
+def test_claims_that_stall(first_flood: Flood) -> None:
+    body, connections = b'{"limit": 100}', list[socket.socket]()
+    for number in range(READERS):
+        line = f"POST {STORE}/subscription/claim?name=n{number}"
+        connections += first_flood.connect(1, line, JSON, f"Content-Length: {len(body)}")
+        connections[-1].sendall(body)
+    assert {200} <= first_flood.statuses(connections) <= {200, 429}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("count", "path"),
+    [
+        pytest.param(450, "/stores/noisy-large/event?position=1", id="event"),
+        pytest.param(450, "/stores/noisy-large/event/data?position=1", id="data"),
+        pytest.param(READERS, "/stores/noisy/sql?sql=SELECT+data+FROM+events", id="sql"),
+        pytest.param(READERS, "/stores/noisy/sql/download?sql=SELECT+data+FROM+events", id="csv"),
+        pytest.param(READERS, f"{STORE}/backup", id="backup"),
+    ],
+)
+def test_pages_and_downloads_that_stall(first_flood: Flood, count: int, path: str) -> None:
+    connections = first_flood.connect(count, f"GET {path}", "Sec-Fetch-Site: same-origin")
+    assert {200} <= first_flood.statuses(connections) <= {200, 429, 503}

@@ -6,10 +6,12 @@ import asyncio
 from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
+from weakref import ref
 
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited
 from pyesdb.model.events import ANSWER_BYTES
+from pyesdb.server.calls.shares import SMALL_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -19,6 +21,8 @@ if TYPE_CHECKING:
 
 CONNECTION: ContextVar[Callable[[], Connection | None]] = ContextVar("pyesdb.connection")
 """A weak reference to the connection of this request. Only `pyesdb serve` sets it."""
+EXCHANGE: ContextVar[Callable[[], Exchange | None]] = ContextVar("pyesdb.exchange")
+"""A weak reference to the request of this task. Timers keep a context after its request."""
 _KEY = "pyesdb.exchange"
 PART_BYTES = 64 << 10
 """A response is sent in parts of this size. A client must read one in `CLIENT_READ_MAX_S`."""
@@ -60,6 +64,9 @@ class Exchange:
         self.body: bytes | None = None
         """The whole body, once `bodies.read_body` has read it."""
         self._held = 0
+        self._polled = 0
+        """The part of `_held` that the last poll has added."""
+        self._is_sending = False
         self._loop = asyncio.get_running_loop()
         self._limit = asyncio.timeout(None)
         self._has_unread_body = any(
@@ -71,6 +78,7 @@ class Exchange:
 
     async def run(self, application: Application) -> None:
         """Let an application answer the request."""
+        EXCHANGE.set(ref(self))
         if self._connection is not None:
             self._connection.request_began(self)
             self._connection.backlog -= _head_size(self._scope)
@@ -100,21 +108,35 @@ class Exchange:
         self.traffic = traffic
 
     def hold(self, size: int) -> None:
-        """Count a body, or a page until it is sent, in the token's share. Raises RateLimited.
+        """Count memory of this request in the token's share. Raises RateLimited.
 
         The request must not wait for room: it would keep its memory, and so would all others.
         """
         if self.traffic is None:
             return
         share = self.traffic.share
-        self._held += size
-        share.taken += size
-        if share.taken > limits.TOKEN_BYTES_MAX:
+        if share.taken + size > limits.TOKEN_BYTES_MAX:
             raise RateLimited(
                 "The requests of this token have too many bytes in flight. Nothing was changed. "
                 "Send fewer large requests at once, or read smaller pages.",
                 retry_after=1.0,
             )
+        self._held += size
+        share.taken += size
+
+    def hold_answer(self, size: int, *, is_poll: bool) -> None:
+        """Count the answer of a query until the request sends something. Raises RateLimited.
+
+        A consumer or a follower may poll any number of times, and keeps only its last answer.
+        """
+        if self._is_over or (is_poll and self._is_sending):  # see `_send_message`
+            return
+        if is_poll:
+            self._release(self._held - self._polled)
+            self._polled = 0
+        if size > SMALL_BYTES:
+            self.hold(2 * size)  # the decoded answer, and its text in the response
+            self._polled += 2 * size if is_poll else 0
 
     def _release(self, kept: int) -> None:
         if self.traffic is not None and self._held > kept:
@@ -152,6 +174,7 @@ class Exchange:
 
     async def _send_message(self, message: Message) -> None:
         if message["type"] == "http.response.start":
+            self._is_sending = True
             await self._send_part(self._start(message))
             return
         body, traffic = message.get("body", b""), self.traffic

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextvars import Context
+from contextvars import Context, copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Self
 
@@ -13,14 +13,18 @@ from pyesdb.client.database import AsyncRemoteDatabase
 from pyesdb.client.reconnecting import Calls, Reconnector
 from pyesdb.concurrency.loops import Loop
 from pyesdb.model.access import Secret
-from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.model.errors import PyesdbError, RateLimited, Unavailable
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.native.sending import DIRECT
+from pyesdb.server.web.exchange import EXCHANGE
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pyesdb.api.backend import OnProgress
+    from pyesdb.client.connection import OnDone
+    from pyesdb.client.link import OutgoingCall
     from pyesdb.server.asgi import Message
     from pyesdb.server.native.session import Session
     from pyesdb.server.web.traffic import Traffic
@@ -33,9 +37,38 @@ def connect(session: Session, traffic: Traffic, *, linearizable: bool) -> AsyncR
     loop = Loop()
     address = _ADDRESS._replace(linearizable=linearizable)
     pipe = partial(_Pipe, session, traffic)
-    connection = RemoteConnection(address, loop, loop.check(), reconnector=pipe)
+    connection = _Connection(address, loop, loop.check(), reconnector=pipe)
     connection.link.attach(session.caller.welcome(m.PROTOCOL))
     return AsyncRemoteDatabase(connection, None, read_only=False)
+
+
+class _Connection(RemoteConnection):
+    """Counts the answer of each query in the memory of the request that has asked for it."""
+
+    def call(
+        self,
+        sent: OutgoingCall,
+        done: OnDone,
+        on_progress: OnProgress | None = None,
+        *,
+        again: bool = False,
+    ) -> Callable[[], None]:
+        """See `RemoteConnection`. A query fails with RateLimited if its answer does not fit."""
+        if sent.kind == "query":  # `done` may prefetch a page, which belongs to the same request
+            done = partial(copy_context().run, partial(_count_answer, sent, done))
+        return super().call(sent, done, on_progress, again=again)
+
+
+def _count_answer(
+    sent: OutgoingCall, done: OnDone, value: bytes, applied: int, error: PyesdbError | None
+) -> None:
+    offered = EXCHANGE.get(None)
+    try:
+        if exchange := offered and offered():
+            exchange.hold_answer(len(value), is_poll=sent.follows)
+    except RateLimited as refusal:
+        value, error = b"", refusal.with_traceback(None)
+    done(value, applied, error)
 
 
 class _Pipe(Reconnector):

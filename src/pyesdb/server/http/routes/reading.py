@@ -32,7 +32,6 @@ from pyesdb.server.http.request import STEP_EVENTS, Request
 from pyesdb.server.http.routing import STORE, Routes
 from pyesdb.server.http.selectors import Select, filter_of, selector_of, with_filter
 from pyesdb.server.http.versions import ETAG, set_etag
-from pyesdb.server.web.exchange import exchange_of
 from pyesdb.server.web.streamed import Streamed
 
 routes = Routes("Reading")
@@ -111,7 +110,6 @@ class _Page:
 
     def __init__(self, request: Request, form: Format, limit: int) -> None:
         self._request, self.limit = request, limit
-        self._exchange = exchange_of(request.scope)
         self._form: Format = form
         self._room = paging.PAGE_BYTES_MAX - _ENVELOPE_BYTES
         self.events: list[bytes] = []
@@ -128,8 +126,6 @@ class _Page:
             self._room -= len(encoded) + 1
             if self._room < 0 and self.events:
                 return False
-            # The page may still wait for a query. The stored event is in memory, too.
-            self._exchange.hold(2 * len(encoded))
             self.events.append(encoded)
             self.last = event
             if len(self.events) % STEP_EVENTS == 0:
