@@ -15,6 +15,13 @@ _SQLITE = {
 }  # fmt: skip
 
 
+class KnownOutage(ConnectionError):
+    """An outage that a handler of this package reports. It spares an event at any `max_retries`."""
+
+    failures = 1
+    """How often in a row the event has failed this way, including attempts that did not count."""
+
+
 def is_outage(error: BaseException | None) -> bool:
     """Return True if the error, or an error in its chain of causes, indicates an outage."""
     found = False

@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from pyesdb.api.handler_outage import KnownOutage
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.events import RecordedEvent, exact_cloudevent
 from pyesdb.telemetry.clock import now_us
@@ -32,7 +33,7 @@ _DOWN = {408, 429, 502, 503, 504}
 """Statuses that concern the endpoint as a whole, and not the event."""
 
 
-class EndpointDown(ConnectionError):
+class EndpointDown(KnownOutage):
     """The endpoint is unreachable or overloaded. A consumer takes this error for an outage."""
 
 
@@ -90,9 +91,19 @@ class Endpoint:
         self._target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         self._keys, self._timeout_s = keys, timeout_s
         self._idle: list[http.client.HTTPConnection] = []
+        self._failures: dict[str, int] = {}
+        """By message id: how many requests in a row have found the endpoint down."""
 
     def post(self, event: RecordedEvent, message_id: str) -> None:
         """Post an event. Raises EndpointDown or EventRefused unless the status is 2xx."""
+        failures = self._failures.pop(message_id, 0)
+        try:
+            self._post(event, message_id)
+        except EndpointDown as error:
+            self._failures[message_id] = error.failures = failures + 1
+            raise
+
+    def _post(self, event: RecordedEvent, message_id: str) -> None:
         body = msgspec.json.encode(exact_cloudevent(event))
         end = time.monotonic() + self._timeout_s
         headers = signed(self._keys, message_id, now_us() // 1_000_000, body)

@@ -153,14 +153,20 @@ def test_a_status_concerns_the_event_or_the_endpoint(
     assert (is_outage(raised.value), len(receiver.received)) == (down, 1)
 
 
-def test_an_endpoint_that_is_down_parks_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyesdb.api.sync.consumer.retry_after_s", lambda _: 0.0)
+@pytest.mark.parametrize("retries", [0, 3, 10])
+def test_an_endpoint_that_is_down_parks_nothing(
+    monkeypatch: pytest.MonkeyPatch, retries: int
+) -> None:
+    attempts: list[int] = []
+    monkeypatch.setattr(
+        "pyesdb.api.sync.consumer.retry_after_s", lambda attempt: attempts.append(attempt) or 0.001
+    )
     with socket.socket() as deaf, pyesdb.open(":memory:") as db:
         deaf.bind(("127.0.0.1", 0))
         endpoint = Endpoint(f"http://127.0.0.1:{deaf.getsockname()[1]}", KEYS, 60)
         store = db.store()
         store.append("s", NewEvent("E"))
-        store.save_subscription("hook", pyesdb.select.everything)
+        store.save_subscription("hook", pyesdb.select.everything, max_retries=retries)
         with store.consume("hook") as consumer:
             for _ in range(15):
                 assert store.subscription_info("hook").parked == 0
@@ -168,6 +174,27 @@ def test_an_endpoint_that_is_down_parks_nothing(monkeypatch: pytest.MonkeyPatch)
                     endpoint.post(delivered, "id")
                 consumer.flush()
     assert "did not answer" in delivered.last_reason
+    assert attempts == [*range(1, 16)], "the pause grows, although the attempts do not count"
+
+
+def test_an_event_that_alone_finds_the_endpoint_down_is_parked(
+    receiver: Receiver, endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyesdb.api.sync.consumer.retry_after_s", lambda _: 0.0)
+    monkeypatch.setattr("pyesdb.api.sync.consumer._ALONE_S", 3600)
+    receiver.answer = lambda request: request.reply(502 if b"Bad" in request.body else 200)
+    with pyesdb.open(":memory:") as db:
+        store = db.store()
+        store.append("a", NewEvent("Good"))
+        store.append("b", NewEvent("Bad"))
+        store.save_subscription("hook", pyesdb.select.everything, max_retries=0)
+        with store.consume("hook") as consumer:
+            for _ in range(11):
+                assert store.subscription_info("hook").parked == 0
+                with consumer.handling(next(consumer)) as delivered:
+                    endpoint.post(delivered, delivered.type)
+                consumer.flush()
+        assert [each.event.type for each in store.parked("hook")] == ["Bad"]
 
 
 def test_an_answer_that_trickles_ends_at_the_timeout(receiver: Receiver, event: Any) -> None:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from pyesdb.api.consuming.claims import Ask, Step, Submit
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
-from pyesdb.api.handler_outage import is_outage
+from pyesdb.api.handler_outage import KnownOutage, is_outage
 from pyesdb.concurrency.signals import SyncWaiter
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
@@ -186,16 +186,19 @@ def settled(steps: ConsumerSteps, event: DeliveredEvent, error: BaseException | 
         return False
     if not isinstance(error, Exception):  # an exit or a cancellation: the outcome is unknown
         return False
+    is_known = isinstance(error, KnownOutage)
+    attempt = max(event.attempt, error.failures) if is_known else event.attempt
     logger.warning(
         "handling %r of subscription %r failed in attempt %d",
         event,
         steps.name,
-        event.attempt,
+        attempt,
         exc_info=error,
     )
-    delay, reason = retry_after_s(event.attempt), f"{type(error).__name__}: {error}"
+    delay, reason = retry_after_s(attempt), f"{type(error).__name__}: {error}"
     alone = time.monotonic() - steps.handled_at > _ALONE_S
-    if event.attempt >= _PATIENT and alone and is_outage(error):
+    would_park_early = is_known and event.attempt > steps.kept.max_retries
+    if (alone and is_outage(error)) if attempt >= _PATIENT else would_park_early:
         steps.give_back(event, reason, delay)
     else:
         steps.nack(event, "retry", reason, delay)
