@@ -78,10 +78,36 @@ def test_a_late_node_answers_http_requests_like_the_others(urls: list[str]) -> N
             cursor = here.get(path, stream="s", limit=1)["next"]
             found = there.get(path, stream="s", consistency="local", page=cursor)
             assert positions(found) == [*range(2, last + 3)]
+        _other_routes_are_fresh(here, there)
         last = ok(here.append("s", "E"))["position"]
         with there.follow(after="end") as response:
             first = next(messages(response))
         assert (first["event"], first["data"]["position"]) == ("caught_up", last)
+
+
+def _other_routes_are_fresh(here: Shop, there: Shop) -> None:
+    ok(here.send("PUT", "/subscription", {"after": "end"}, name="n"))
+    reads: list[tuple[str, str, Any, dict[str, str]]] = [
+        ("GET", "/events/{last}", None, {}),
+        ("GET", "/events/{last}/data", None, {}),
+        ("GET", "/events", None, {"backwards": "true"}),
+        ("POST", "/read", {}, {}),
+        ("GET", "/stream", None, {"stream": "s"}),
+        ("GET", "/streams", None, {}),
+        ("GET", "/types", None, {}),
+        ("POST", "/sql", {"sql": "SELECT count(*) FROM events"}, {}),
+    ]
+    for method, path, body, query in reads:
+        target = path.format(last=ok(here.append("s", "E"))["position"])
+        late, fresh = (shop.send(method, target, body, **query) for shop in (there, here))
+        assert (late.status_code, late.content) == (200, fresh.content), path
+    last = ok(here.append("s", "E"))["position"]
+    assert there.get("/stats")["events"] == last
+    ok(here.append("s", "E"))
+    assert there.get("/subscription", name="n")["lag"] == len(reads) + 2
+    ok(here.send("POST", "/subscription/reset", {"after": "end"}, name="n"))
+    last = ok(here.append("s", "E"))["position"]
+    assert positions(ok(there.send("POST", "/subscription/claim", name="n"))) == [last]
 
 
 def test_a_read_that_gets_no_confirmation_has_no_unknown_outcome(

@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
+import socket
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import httpx
 import pytest
 
+import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.api.aio import batch
+from pyesdb.api.aio.consumer import AsyncConsumer
+from pyesdb.client.store import AsyncRemoteStore
+from pyesdb.model.commands import Claim
 from tests.support.server.api import Api, Shop, api, ok, positions, problem, shop
-from tests.support.server.http import http_client
+from tests.support.server.http import http_client, http_server, raw_request, read_to_end
 from tests.support.waiting import until
 
 __all__ = ["api", "shop"]
@@ -98,13 +108,15 @@ def test_claimed_events_stay_in_flight_until_they_are_settled(shop: Shop) -> Non
     assert mailer.figures("in_flight", "lag", "position") == [0, 0, 3]
 
 
+def calls_of(admin: httpx.Client, token_name: str) -> int:
+    clients = ok(admin.get("/clients"))["clients"]
+    return sum(client["calls"] for client in clients if client["name"] == token_name)
+
+
 def test_a_long_poll_ends_with_an_append_a_settlement_or_a_removal(api: Api, shop: Shop) -> None:
     mailer = Mailer(shop)
     token = operations.add_token(api.db, shop.id, stores=[shop.id], may=["read", "write"])
-
-    def calls() -> int:
-        clients = ok(api.client.get("/clients"))["clients"]
-        return sum(client["calls"] for client in clients if client["name"] == shop.id)
+    calls = partial(calls_of, api.client, shop.id)
 
     with ThreadPoolExecutor() as pool, http_client(api.port, token) as client:
 
@@ -125,6 +137,75 @@ def test_a_long_poll_ends_with_an_append_a_settlement_or_a_removal(api: Api, sho
         operations.remove_token(api.db, shop.id)
         problem(future.result(), 401, "unauthenticated")
     assert mailer.claim(wait=0.01)["events"] == []
+
+
+def long_poll(port: int, token: str, mailer: Mailer) -> socket.socket:
+    body = b'{"wait": 55}'
+    line = f"POST /api/v1{mailer.shop.path}/subscription/claim?name={quote(mailer.name)}"
+    headers = "Content-Type: application/json", f"Content-Length: {len(body)}"
+    connection = raw_request(port, line, token, *headers)
+    connection.sendall(body)
+    return connection
+
+
+@pytest.fixture
+def polls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Records when a claim begins and ends its wait for the first event."""
+    found, real = list[str](), AsyncConsumer.get
+
+    async def get(self: AsyncConsumer, timeout: float) -> Any:
+        found.append("began")
+        try:
+            return await real(self, timeout)
+        finally:
+            found.append("ended")
+
+    monkeypatch.setattr(AsyncConsumer, "get", get)
+    return found
+
+
+def test_a_long_poll_whose_client_has_left_takes_no_event(
+    api: Api, shop: Shop, polls: list[str]
+) -> None:
+    mailer = Mailer(shop)
+    with long_poll(api.port, api.token, mailer):
+        until(lambda: polls)
+    until(lambda: "ended" in polls)
+    shop.append("s", "E")
+    assert attempts(mailer.claim()) == [(1, 1, "")]
+
+
+def test_a_client_that_leaves_while_its_claim_is_stored_costs_no_attempt(
+    api: Api, shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mailer, stored, real = Mailer(shop, "a"), threading.Event(), AsyncRemoteStore.submit
+
+    async def submit(self: AsyncRemoteStore, command: Any, *rest: Any) -> Any:
+        outcome = await real(self, command, *rest)
+        if isinstance(command, Claim) and not stored.is_set():
+            stored.set()
+            await asyncio.Future()
+        return outcome
+
+    monkeypatch.setattr(AsyncRemoteStore, "submit", submit)
+    with long_poll(api.port, api.token, mailer):
+        until(stored.is_set)
+        assert mailer.figures("in_flight") == [1]
+    assert attempts(mailer.claim(wait=50)) == [(1, 1, "")]
+
+
+def test_a_server_that_stops_ends_its_long_polls(tmp_path: Path) -> None:
+    with http_server(tmp_path / "data") as server, server.client() as client:
+        mailer = Mailer(Shop(client, "default"))
+        with pyesdb.open(server.url) as db:
+            token = operations.add_token(db, "mailer", stores=["*"], may=["read", "write"])
+        with long_poll(server.port, token, mailer) as connection:
+            until(lambda: calls_of(client, "mailer") >= 4)  # find, describe, watch and poll
+            server.process.terminate()
+            answer = read_to_end(connection)
+        server.process.wait()
+    assert answer.startswith(b"HTTP/1.1 503 "), answer
+    assert b'"retryable":true' in answer
 
 
 def test_retries_end_in_parking_and_parked_events_are_replayed_or_discarded(shop: Shop) -> None:

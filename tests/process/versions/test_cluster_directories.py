@@ -14,8 +14,10 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from tests.support.cli.fixtures import run_here
-from tests.support.cluster.fixtures import program  # noqa: F401  (a fixture)
+from tests.support.cluster.fixtures import SECRET, program  # noqa: F401  (a fixture)
 from tests.support.cluster.serving import Cluster, Node
+from tests.support.server.api import Shop, ok, positions, problem
+from tests.support.server.http import http_client
 from tests.support.versions.fixtures import Sources
 
 pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.timeout(400)]
@@ -84,6 +86,22 @@ def defer_one(store: pyesdb.Store) -> None:
         consumer.defer(consumer.get(60), until=timedelta(days=1))
 
 
+def forward_to_a_released_node(cluster: Mixed) -> None:
+    """Only node a runs today's version. It forwards the calls for a store of another node."""
+    with http_client(cluster.members["a"].port, SECRET) as client:
+        shops = [Shop(client, f"single-{number}") for number in range(3)]
+        for shop in shops:
+            ok(shop.send("PUT", "", {"replicas": 1}))
+        states = [ok(client.get("/cluster", params={"stores": shop.id})) for shop in shops]
+        shop = shops[[state["stores"][0]["hosts"] == ["a"] for state in states].index(False)]
+        ok(shop.append("s", "E"))
+        assert positions(shop.get("/events")) == [1]
+        for answer in shop.send("GET", "/types"), shop.send("POST", "/sql", {"sql": "SELECT 1"}):
+            assert "Upgrade pyesdb there" in problem(answer, 500, "newer_format")["detail"]
+        for shop in shops:
+            assert shop.send("DELETE", "", purge="true").is_success
+
+
 def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed) -> None:
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
         cursor = db.store("released-a").read("s").to_list()[0].cursor
@@ -112,6 +130,8 @@ def test_one_node_after_the_other_is_upgraded_and_one_goes_back(cluster: Mixed) 
     for version, name in ("today", "a"), ("today", "b"), ("today", "c"), ("latest", "b"):
         cluster.run(version, name)
         cluster.write(f"{version}-{name}")
+        if name == "a":
+            forward_to_a_released_node(cluster)
     cluster.check()
     cluster.running.pop("b").stop()
     shutil.rmtree(cluster.folder / "b")

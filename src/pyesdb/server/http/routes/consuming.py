@@ -116,8 +116,9 @@ async def _settle(request: Request, name: str, settlement: Settlement) -> int:
             "of the claim unchanged."
         )
     settlement.check_positions(lease)
-    row = await request.ask(q.SubscriptionToConsume(name))
-    if lease.incarnation != await request.incarnation():
+    store = await request.handle.backend(request.store_id)  # the same one for all steps
+    row = await store.ask(q.SubscriptionToConsume(name), request.timeout)
+    if lease.incarnation != store.incarnation:
         raise e.HistoryChanged(
             "The lease belongs to an earlier store with this id, so nothing was settled. Claim "
             "again without it."
@@ -130,7 +131,7 @@ async def _settle(request: Request, name: str, settlement: Settlement) -> int:
     holder = row.number, lease.epoch, lease.consumer
     command = c.with_digest(c.Settle, uuid7_bytes(), *holder, settlement.ack, nacks)
     try:
-        outcome = await request.handle.submit(request.store_id, command, request.timeout)
+        outcome = await store.submit(command, request.timeout)
     except e.NewerFormat as error:  # a cluster cannot defer events before its upgrade
         raise with_status(error, 409 if c.defers(command) else 500) from None
     return outcome.value if isinstance(outcome, Done) else 0
