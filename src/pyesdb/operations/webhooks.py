@@ -34,7 +34,7 @@ _DOWN = {408, 429, 502, 503, 504}
 
 
 class EndpointDown(KnownOutage):
-    """The endpoint is unreachable or overloaded. A consumer takes this error for an outage."""
+    """The endpoint is unreachable or overloaded. A consumer treats this error as an outage."""
 
 
 class EventRefused(Exception):

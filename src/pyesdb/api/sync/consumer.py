@@ -315,11 +315,11 @@ class Consumer(Iterator[DeliveredEvent]):
         self._steps.nack(event, action, reason, delay)
 
     def defer(self, event: DeliveredEvent, *, until: datetime | timedelta) -> None:
-        """Settle an event for now, and deliver it again at `until`: a time, or a time from now.
+        """Deliver an event again at `until`, which is a datetime or a timedelta from now.
 
-        No attempt counts, and later events of the stream do not wait. When the time has come, the
+        This does not count as an attempt, and later events of the stream do not wait. Once due, the
         event waits for the events of its stream that are in flight or parked. Like `ack`, this does
-        not block. A later ack or nack of this delivery, also by `handling`, has no effect.
+        not block. A later ack or nack of this delivery has no effect, even that of `handling`.
 
         Raises NewerFormat if the server or the cluster has not been upgraded to support this.
         """

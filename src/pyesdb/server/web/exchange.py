@@ -198,7 +198,7 @@ class Exchange:
         self._is_over = is_last
 
     def _start(self, message: Message) -> Message:
-        """Keep the connection only for a client with a token that has nothing more to send."""
+        """Keep the connection open only if the client has a token and has nothing more to send."""
         connection = self._connection
         pipelines = connection is not None and connection.backlog > BACKLOG_BYTES_MAX
         still_sends = self._has_unread_body or pipelines

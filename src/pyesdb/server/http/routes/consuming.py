@@ -1,6 +1,6 @@
 """The routes that claim and settle the events of a persistent subscription.
 
-The server keeps no consumer. A lease holds all that a `Settle` command needs, so any node takes it.
+Consumers are stateless. A lease holds all that a `Settle` command needs, so it works on any node.
 """
 
 from collections import Counter
@@ -60,9 +60,9 @@ class Nack(Strict, kw_only=True):
     action: Annotated[
         Literal["retry", "park", "skip", "defer", "return"],
         doc(
-            "`retry` (the default) parks the event after `max_retries`. `skip` gives it up. "
+            "`retry` (the default) parks the event after `max_retries`. `skip` drops it. "
             "`defer` delivers it again at `until`, and does not block its stream. `return` is for "
-            "an event that was not tried. The last two count no attempt."
+            "an event that was not tried. The last two do not count as attempts."
         ),
     ] = "retry"
     reason: Annotated[str, doc("Shown with the next delivery, or with the parked event.")] = ""
@@ -82,7 +82,7 @@ class Nack(Strict, kw_only=True):
 
 
 class Settlement(Strict):
-    """What has become of claimed events. Events that it omits stay in flight."""
+    """Acks and nacks for claimed events. Events that are omitted stay in flight."""
 
     lease: Annotated[str, Meta(min_length=1, max_length=16_384), doc("The `lease` of the claim.")]
     ack: Annotated[tuple[Position, ...], _BATCH, doc("The events that were handled.")] = ()
@@ -94,7 +94,7 @@ class Settlement(Strict):
         return tuple(nack.converted(characters) for nack in self.nack)
 
     def check_positions(self, lease: _Lease) -> None:
-        """Refuse the events of other claims. The store would take their acks for late ones."""
+        """Refuse the events of other claims. The store would accept their acks as late acks."""
         named = Counter([*self.ack, *(nack.position for nack in self.nack)])
         if others := named.keys() - set(lease.positions):
             raise e.RequestError(
@@ -166,7 +166,9 @@ class Claimed(msgspec.Struct):
     events: list[ClaimedEvent]
     lease: Annotated[str | None, doc("Settle the events with it. Null if there are none.")]
     expires: Annotated[Time | None, doc("When unsettled events are delivered again.")]
-    settled: Annotated[int | UnsetType, doc("With `settle`: see the route that settles.")] = UNSET
+    settled: Annotated[
+        int | UnsetType, doc("The result of `settle`, as in `/subscription/settle`.")
+    ] = UNSET
 
 
 @routes.add("POST", f"{PATH}/claim", right="read and write", errors=_ERRORS)
@@ -205,12 +207,12 @@ class Settled(msgspec.Struct):
 
 @routes.add("POST", f"{PATH}/settle", right="read and write", errors=_ERRORS)
 async def settle_events(request: Request, query: OfSubscription, body: Settlement) -> Settled:
-    """Acknowledge claimed events, or give them back.
+    """Ack or nack claimed events.
 
     A repetition changes nothing. After the event was delivered again, a nack is ignored, and an ack
     only prevents further deliveries. After a reset, both are ignored. With the order `stream`,
-    a retry or a parked event takes back the unsettled later events of its stream: do not handle
-    them.
+    retrying or parking an event also releases the unsettled later events of its stream, so do not
+    handle them.
     """
     request.handle.require(request.store_id, "read", "write")
     return Settled(await _settle(request, requests.check_subscription(query.name), body))

@@ -36,7 +36,7 @@ from pyesdb.server.web.streamed import Streamed
 
 routes = Routes("Reading")
 CLOUDEVENTS_PAGE = "application/vnd.pyesdb.cloudevents-page+json"
-"""A media type of its own keeps CloudEvents out of the usual page's type in generated clients."""
+"""A separate media type lets generated clients use a separate type for pages of CloudEvents."""
 SCAN_S = 1.0
 """A page ends after this time, so that a rare filter does not run into the timeout of a proxy."""
 _ENVELOPE_BYTES = 1024
