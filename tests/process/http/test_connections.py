@@ -259,3 +259,23 @@ def test_stalled_clients_of_a_token_hold_a_bounded_amount_of_memory(
         until(lambda: unsent and shop.site.active <= 1)
         assert shop.serves_others()
     assert max(unsent) < 6 * MIB
+
+
+def test_a_large_response_stops_when_its_connection_is_lost() -> None:
+    parts = list[bytes]()
+
+    async def application(scope: Any, receive: Any, send: Any) -> None:
+        await send({"type": "http.response.start", "status": 200})
+        await send({"type": "http.response.body", "body": bytes(4 * MIB)})
+
+    async def main() -> None:
+        async def send(message: Any) -> None:
+            if "body" in message:  # like a failed write, which asyncio reports in its next turn
+                parts.append(message["body"])
+                asyncio.get_running_loop().call_soon(request.cancel)
+
+        request = exchange.Exchange({"headers": []}, asyncio.Queue().get, send)
+        await request.run(application)
+
+    asyncio.run(main())
+    assert 0 < len(parts) < 5  # asyncio logs a warning for each later write

@@ -187,6 +187,8 @@ class Exchange:
             traffic.unsent += size
         try:
             for at in range(0, len(body) or 1, PART_BYTES):
+                if at:  # a lost connection is noticed only in the loop's next turn
+                    await asyncio.sleep(0)
                 part, more = body[at : at + PART_BYTES], not ends or at + PART_BYTES < len(body)
                 await self._send_part({**message, "body": part, "more_body": more})
         finally:
