@@ -105,6 +105,7 @@ def test_a_copy_that_is_not_needed_stays_until_the_others_have_it(
         for number in range(20):
             store.append("s", NewEvent("E", number))
         local.backup_store("shop", tmp_path / "backup")
+    nodes.raise_machine()
     for number in range(5):  # one of them is made by a node that is not to have it
         with pyesdb.open(served.url(number)) as db:
             made = db.restore_backup(tmp_path / "backup", as_=f"again-{number}")
@@ -149,6 +150,7 @@ def test_the_only_copy_is_not_deleted(
     with pyesdb.open(tmp_path / "local") as local:
         local.create_store("shop").append("s", NewEvent("E", 0))
         local.backup_store("shop", tmp_path / "backup")
+    nodes.raise_machine()
     monkeypatch.setattr(copies, "_fetch", late)
     catalog = node_of(nodes.databases[0]).catalog
     threads: list[threading.Thread] = []

@@ -70,6 +70,7 @@ def test_a_store_that_comes_with_durability_os_is_synced_and_says_so(
         local.create_store("quick", durability="os").append("s", NewEvent("E"))
         local.backup_store("quick", tmp_path / "backup")
     db = nodes.databases[0]
+    nodes.raise_machine()
     db.restore_backup(tmp_path / "backup")
     db.copy_store("quick", "copy")
     for name in "quick", "copy":

@@ -49,6 +49,9 @@ def test_every_metric_exists(tmp_path: Path) -> None:
     named = set(re.findall(r"\bpyesdb_[a-z_]+", text))
     with pyesdb.open(tmp_path / "data") as db:
         db.store().save_subscription("s", pyesdb.select.everything)
+        db.store().append("s", pyesdb.NewEvent("E"))
+        with db.store().consume("s") as consumer:
+            consumer.defer(next(consumer), until=datetime(2100, 1, 1, tzinfo=UTC))
         application = app(db, lambda _: Identity("operator"))
         meter = application.service.shared.meter
         application.service.shared.find("default")
