@@ -13,10 +13,8 @@ NODE_MODULES = Path(sys.prefix, "node", "node_modules")
 
 def program(*names: str) -> str:
     """Return the path of the first of these programs that is installed."""
-    for name in names:
-        if found := shutil.which(name):
-            return found
-    absent("web", f"{names[0]} is not installed")
+    found = next(filter(None, map(shutil.which, names)), None)
+    return found or absent("web", f"{names[0]} is not installed")
 
 
 def node_package(name: str) -> Path:

@@ -138,10 +138,10 @@ def test_malformed_bodies(flood: Flood, start: bytes, item: bytes) -> None:
 
 @pytest.mark.parametrize("path", ["events", "follow"])
 def test_readers_that_stall(flood: Flood, path: str) -> None:
-    connections = flood.connect(READERS, f"GET {STORE}/{path}")
+    connections = flood.connect(READERS, f"GET {STORE}/{path}?timeout=120")
     assert {200} <= flood.statuses(connections) <= {200, 429}
     # The status of an event stream precedes its first page. A token's pages are read in order.
-    assert flood.statuses(flood.connect(1, f"GET {STORE}/events")) == {200}
+    assert flood.statuses(flood.connect(1, f"GET {STORE}/events?timeout=120")) == {200}
 
 
 @pytest.fixture

@@ -196,6 +196,7 @@ def test_data_is_a_download_that_cannot_run(shop: Shop) -> None:
     problem(shop.send("GET", "/events/0/data"), 400)
 
 
+@pytest.mark.usefixtures("unrecorded")  # only a released version could store these values
 def test_stored_values_cannot_break_an_answer(shop: Shop) -> None:
     old = NewEvent._as_stored("E", b'1,"stream":"forged"', "application/json")
     id_ = uuid4()

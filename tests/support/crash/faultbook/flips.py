@@ -45,9 +45,9 @@ def spread(size: int, step: int = PAGE, every: int = 1) -> list[int]:
     return places[::every]
 
 
-def flip(path: Path, place: int) -> None:
+def flip(path: Path, place: int, bit: int | None = None) -> None:
     content = bytearray(path.read_bytes())
-    content[place] ^= 1 << random.Random(place).randrange(8)
+    content[place] ^= 1 << (random.Random(place).randrange(8) if bit is None else bit)
     path.write_bytes(content)
 
 
@@ -60,11 +60,11 @@ def told(scene: Scene, error: pyesdb.PyesdbError, name: str) -> None:
 
 
 @contextmanager
-def one_flip(scene: Scene, path: Path, place: int) -> Iterator[None]:
+def one_flip(scene: Scene, path: Path, place: int, bit: int | None = None) -> Iterator[None]:
     """The directory with one bit flipped; as it was again behind the block."""
     kept = scene.directory / "kept"
     shutil.copytree(scene.data, kept)
-    flip(path, place)
+    flip(path, place, bit)
     try:
         yield
     finally:
@@ -179,8 +179,13 @@ def marker(scene: Scene) -> None:
     right = asked(scene)
     scene.close()
     path = scene.data / "pyesdb.json"
-    for place in range(0, path.stat().st_size, 2):
-        with one_flip(scene, path, place):
+    digit = path.read_bytes().index(b":") + 1  # of the format, which can become older or newer
+    flips: list[tuple[int, int | None]] = [
+        (place, None) for place in range(0, path.stat().st_size, 2)
+    ]
+    flips += [(digit, bit) for bit in range(8)]
+    for place, bit in sorted(flips, key=lambda one: one[0]):
+        with one_flip(scene, path, place, bit):
             try:
                 scene.open()
                 assert asked(scene) == right
