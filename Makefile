@@ -55,7 +55,7 @@ $(VENV)/.run: $(VENV)/.made requirements/run.txt pyproject.toml
 	@touch $@
 
 $(VENV)/.test: $(VENV)/.run requirements/test.txt
-	$(PIP) install --quiet --no-deps --require-hashes -r requirements/test.txt
+	$(PIP) install --quiet --no-compile --no-deps --require-hashes -r requirements/test.txt
 	@touch $@
 
 $(VENV)/.check: $(VENV)/.test requirements/check.txt

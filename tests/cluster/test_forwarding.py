@@ -240,6 +240,7 @@ def test_other_nodes_store_events_while_the_disk_of_one_is_full(
         until(lambda: here.version("s") == 3)
 
 
+@pytest.mark.slow
 def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -106,6 +106,7 @@ def test_expected_refuses_bool_negative_and_other_types(own_store: Any, expected
     assert head(own_store) == 2
 
 
+@pytest.mark.slow
 def test_ten_thousand_events_are_one_call(own_store: Any) -> None:
     result = own_store.append("s", new_events(10_000))
     assert (result.count, result.version, result.position) == (10_000, 9_999, 10_000)

@@ -234,6 +234,7 @@ def test_a_waiting_task_is_woken_by_an_append_and_by_stop(tmp_path: Path) -> Non
     run(tmp_path, test)
 
 
+@pytest.mark.slow
 def test_many_waiting_consumers_do_not_stop_the_loop(tmp_path: Path) -> None:
     """A hundred tasks wait without blocking the loop, and each gets its event."""
 

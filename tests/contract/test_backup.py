@@ -202,6 +202,7 @@ def test_a_damaged_store_is_named(db: Any, data_dir: Path, target: Path) -> None
     assert left(target.parent) == []
 
 
+@pytest.mark.slow
 def test_a_killed_backup_is_no_backup(db: Any, data_dir: Path, target: Path) -> None:
     code = (
         "import os, signal, sys, pyesdb\n"

@@ -195,6 +195,7 @@ def test_32_threads_make_as_many_stores_as_max_stores_allows(data_dir: Path) -> 
         )
 
 
+@pytest.mark.slow
 def test_four_processes_make_as_many_stores_as_max_stores_allows(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         with children(4, "fill", data_dir, 10) as started:

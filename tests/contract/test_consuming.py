@@ -73,6 +73,7 @@ def test_only_what_is_selected_is_delivered(own_store: Any) -> None:
         own_store.remove_subscription("sub")
 
 
+@pytest.mark.slow
 def test_many_pages_come_without_gap_or_repeat(own_store: Any) -> None:
     for number in range(5):
         own_store.append(f"s{number}", new_events(700))

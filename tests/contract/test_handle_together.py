@@ -140,6 +140,7 @@ def test_a_nested_call_does_not_wait_for_its_caller(
     call_handle_in_decide(data_dir, operator.call)
 
 
+@pytest.mark.slow
 def test_processes_sell_each_seat_once(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("a")

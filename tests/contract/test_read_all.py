@@ -134,6 +134,7 @@ def test_big_events_are_complete_too(own_store: Any) -> None:
         lambda store: store.read("s", limit=9000),
     ],
 )
+@pytest.mark.slow
 def test_large_events_behind_small_ones_make_no_large_page(
     own_store: Any, monkeypatch: pytest.MonkeyPatch, ask: Any
 ) -> None:

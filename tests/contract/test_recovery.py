@@ -468,6 +468,7 @@ def test_recovery_and_erasure_have_one_winner(data_dir: Path) -> None:
             assert list(db.list_stores()) == ["default"]
 
 
+@pytest.mark.slow
 def test_two_processes_one_winner(data_dir: Path) -> None:
     """This process erases what the other one recovers, many times, at the same moment."""
     with (

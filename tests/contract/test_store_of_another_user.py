@@ -71,6 +71,7 @@ def reached() -> Iterator[Path]:
 
 
 @pytest.mark.parametrize("foreign", ["of-root", "of-root/store.db"])
+@pytest.mark.slow
 def test_the_others_go_on(reached: Path, foreign: str) -> None:
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", SCRIPT, str(reached), foreign],

@@ -184,6 +184,7 @@ def shelled(script: str, **more: str) -> tuple[int, str]:
     return done.returncode, done.stdout
 
 
+@pytest.mark.slow
 def test_closed_and_full_streams(shell: Shell) -> None:
     shell("append", "s", "T", '"\u00e4"')
     there = f"--data {shell.data}"

@@ -21,6 +21,7 @@ def test_top_sorts_the_stores(shell: Shell) -> None:
         assert table[1:3] == ["STORE", first]
 
 
+@pytest.mark.slow
 def test_a_terminal_shows_it_live_until_ctrl_c(shell: Shell) -> None:
     shell("append", "s", "E")
     control, terminal = pty.openpty()

@@ -428,6 +428,7 @@ def holders(path: Path) -> int:
     return len({tuple(row[6:8]) for row in rows if row[4:6] == [str(pid), wanted]})
 
 
+@pytest.mark.slow
 def test_an_interrupt_leaves_no_lock_file_locked(tmp_path: Path) -> None:
     path = tmp_path / "a.lock"
     path.touch()

@@ -85,6 +85,7 @@ def test_little_work_is_done_at_once(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.slow
 def test_settings_that_change_halfway_and_events_that_come_and_go(lab: Lab, seed: int) -> None:
     random = Random(seed)
     paths: list[str] = []

@@ -150,6 +150,7 @@ def test_a_client_that_does_not_read_is_held_and_then_ended(
             client.close_socket()
 
 
+@pytest.mark.slow
 def test_a_client_that_reads_late_gets_all_answers(
     server: Serving, token: str, polite: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

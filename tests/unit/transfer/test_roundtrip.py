@@ -69,6 +69,7 @@ def lines_of(file: bytes) -> list[dict[str, Any]]:
     suppress_health_check=list(HealthCheck),
 )  # fmt: skip
 @given(st.lists(placed, min_size=1, max_size=8))
+@pytest.mark.slow
 def test_every_event_comes_back_byte_by_byte(
     kept_two: Two, given_events: list[tuple[str | None, NewEvent]]
 ) -> None:

@@ -49,6 +49,7 @@ def test_verifying_changes_nothing(path: Path) -> None:
     assert [p.name for p in path.parent.iterdir()] == ["store.db"]
 
 
+@pytest.mark.slow
 def test_a_flipped_byte_in_any_page_is_found_and_the_page_named(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
