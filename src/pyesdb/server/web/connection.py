@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 import time
 import weakref
 from contextlib import suppress
@@ -27,6 +28,8 @@ READ_BYTES = 8 << 10
 
 The parser is written in Python, so a large read of tiny headers or chunks would delay all clients.
 """
+_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else -1)
+"""Some builds of Python for Linux, such as conda-forge's, lack this constant."""
 STEP_S = 0.001
 """How long the server parses a long request before its connection waits for its turn."""
 HEAD_S = 10.0
@@ -168,7 +171,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             self._listener.admit(self._wire)
             # Otherwise the kernel buffers megabytes, and a slow reader looks like a stalled one.
             with suppress(AttributeError, OSError):
-                option = socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, PART_BYTES
+                option = socket.IPPROTO_TCP, _NOTSENT_LOWAT, PART_BYTES
                 self._wire.get_extra_info("socket").setsockopt(*option)
         self._traffic = traffic
 
