@@ -109,6 +109,8 @@ BAD_BODIES = {
     "surrogate": b'{"events": [{"type": "\\ud800"}]}',
     "NaN": b'{"events": [{"type": "E", "data": NaN}]}',
     "deep": b'{"events": [{"type": "E", "data": %b}]}' % (b"[" * 100_000 + b"]" * 100_000),
+    "deep after brackets in text": b'{"events": [{"type": "E", "data": ["\\"%b", %b]}]}'
+    % (b"]" * 2000, b"[" * 1200 + b"]" * 1200),
     "control character": b'{"events": [{"type": "a\\n"}]}',
     "both kinds of data": b'{"events": [{"type": "E", "data": null, "data_base64": ""}]}',
     "bad base64": b'{"events": [{"type": "E", "data_base64": "*"}]}',
@@ -128,6 +130,11 @@ def test_a_bad_body_is_refused_and_stores_nothing(shop: Shop) -> None:
         assert response.status_code == 400, (name, response.text)
         assert len(response.json()["detail"]) < 500, name
     assert shop.store.stats().events == 0
+
+
+def test_brackets_in_text_are_no_nesting(shop: Shop) -> None:
+    body = b'{"events": [{"type": "E", "data": ["\\\\", "\\"%b"]}]}' % (b"[" * 2000)
+    assert shop.send("POST", "/stream/events", body, stream="s").status_code == 200
 
 
 def test_a_body_of_countless_items_is_refused_before_it_is_decoded(shop: Shop) -> None:

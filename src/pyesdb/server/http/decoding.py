@@ -12,6 +12,7 @@ from msgspec import inspect
 from msgspec.structs import astuple
 
 from pyesdb.model import limits
+from pyesdb.model.encoding import deeper_than
 from pyesdb.model.errors import LimitExceeded, RequestError
 from pyesdb.server.web.steps import in_steps
 
@@ -165,6 +166,9 @@ ITEMS_MAX = limits.APPEND_EVENTS_MAX
 """Of one array or object."""
 _OBJECTS_MAX = 25_000
 """Of a whole body. The largest append has an object for each stream, event and alternative."""
+_DEPTH_MAX = 1000
+"""Python 3.11 cannot decode deeper JSON, so a server on a newer Python must not store it."""
+_NOT_STRUCTURE = bytes(byte for byte in range(256) if byte not in b'[]{}"')
 
 
 class _Shape(NamedTuple):
@@ -260,6 +264,14 @@ def _decoder(kind: Any) -> tuple[msgspec.json.Decoder[Any], _Shape | None]:
     return msgspec.json.Decoder(kind), _shape(inspect.type_info(kind))
 
 
+def _is_too_deep(body: bytes) -> bool:
+    """Return True if valid JSON nests too deeply. Brackets in strings do not count."""
+    if body.count(b"[") + body.count(b"{") <= _DEPTH_MAX:
+        return False
+    structure = body.replace(b"\\\\", b"").replace(b'\\"', b"").translate(None, _NOT_STRUCTURE)
+    return deeper_than(b"".join(structure.replace(b'""', b"").split(b'"')[::2]), _DEPTH_MAX)
+
+
 def decode_body(kind: type[T], body: bytes) -> T:
     """Decode a JSON body. Raises RequestError."""
     if not body:
@@ -268,10 +280,13 @@ def decode_body(kind: type[T], body: bytes) -> T:
     try:
         if shape is not None:
             _Check().check(shape, body.lstrip(), "$")
-        return decoder.decode(body)
+        decoded = decoder.decode(body)
+        if not _is_too_deep(body):
+            return decoded
     except msgspec.ValidationError as error:
         raise RequestError(f"The body is invalid: {_explained(error)}.") from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise RequestError(f"The body is not JSON in UTF-8: {_explained(error)}.") from None
     except RecursionError:
-        raise RequestError("The JSON of the body is nested too deeply.") from None
+        pass
+    raise RequestError("The JSON of the body is nested too deeply.")
