@@ -193,8 +193,9 @@ wheel: $(VENV)/.check ## build the wheel and test it in an empty environment out
 	$(BIN)/python tools/try_wheel.py
 
 # Only the async target runs: it also calls the synchronous code, and depends more on the Python version.
+# These environments lack the tools for browsers, so those tests are skipped.
 python-3.%: .venv-3.%/.made
-	$(<D)/bin/python $(TESTS) -q --target=async --kind=default $(ON_PYTHONS)
+	$(<D)/bin/python $(filter-out --require=web,$(TESTS)) -q --target=async --kind=default $(ON_PYTHONS)
 
 # Some tests of real nodes are omitted, because they mostly wait for nats-server. `make chaos` runs
 # nodes on each version.
