@@ -32,7 +32,7 @@ _PAGE, _REASONS = 100, 10
 
 INSTRUCTIONS = f"""\
 Read-only access to a PyESDB event store database. A database has stores, a store has streams, and
-a stream has events. `position` orders all events of a store; `version` orders those of a stream.
+a stream has events. `position` orders the events of a store; `version`, of one stream.
 Omit `store` for the default store. Start with list_stores and list_event_types.
 
 Each answer is a JSON object of at most 64 KiB. If `next` is not null, there is more: repeat the

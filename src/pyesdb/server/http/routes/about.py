@@ -26,7 +26,7 @@ class OwnToken(msgspec.Struct):
 
 
 class Limits(msgspec.Struct):
-    """The limits of one request. The settings of a store may lower those of events and appends."""
+    """The limits of one request. A store may have lower limits for events and appends."""
 
     max_body_bytes: int
     max_event_bytes: int

@@ -119,7 +119,7 @@ class StoreAppend(Guarded):
 
 
 class Appended(msgspec.Struct):
-    """The result for one stream. `version` and `position` are those of its last event."""
+    """The result for one stream. `version` and `position` refer to its last event."""
 
     stream: str
     version: int | None
