@@ -1,6 +1,7 @@
 """Many writers at once, one event per append: threads, and tasks of one event loop."""
 
 from contextlib import ExitStack
+from dataclasses import replace
 
 from benchmarks import ours
 from benchmarks.callers import Tasks, Threads
@@ -8,9 +9,11 @@ from benchmarks.peers import eventsourcing_postgres, message_db, umadb
 from benchmarks.plan import Plan
 from benchmarks.rounds import Case, alternate
 from benchmarks.sides import Opener, open_all
+from benchmarks.work import TENANTS
 
 TITLE = "Concurrent writers"
 WRITERS = (16, 64, 512)
+SPREAD = f"64 tasks over {len(TENANTS)} stores"
 OPENERS: dict[str, Opener] = {
     "pyesdb threads": ours.embedded,
     "pyesdb tasks": ours.embedded_async,
@@ -22,7 +25,14 @@ OPENERS: dict[str, Opener] = {
 
 def run(plan: Plan) -> list[Case]:
     """Appends per second of 16, 64 and 512 callers that each wait for their answer."""
-    return [case_of(plan, count, OPENERS) for count in WRITERS]
+    cases = [case_of(plan, count, OPENERS) for count in WRITERS]
+    return [*cases, spread_case(plan, ours.embedded_tenants)]
+
+
+def spread_case(plan: Plan, opener: Opener) -> Case:
+    """64 callers that write to the stores of many tenants, so that few calls share a commit."""
+    openers = {"pyesdb tasks": opener, "umadb threads": umadb.server_tenants}
+    return replace(case_of(replace(plan, folder=plan.folder / "spread"), 64, openers), name=SPREAD)
 
 
 def case_of(plan: Plan, count: int, openers: dict[str, Opener]) -> Case:

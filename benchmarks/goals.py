@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from benchmarks import (
     busy_callers,
+    concurrent_writers,
     conditions,
     console,
     disk_usage,
@@ -129,6 +130,20 @@ def _served() -> list[Goal]:
     ]
 
 
+def _milestones() -> list[Goal]:
+    """Nearer goals for the cases that are furthest from theirs. `against.py` has some more."""
+    spread = concurrent_writers.SPREAD
+    return [
+        Goal("milestone-single", "server", "1 event", "pyesdb", "umadb", 1.1),
+        Goal("milestone-tasks", "server", "64 writers", _TASKS, _UMA, 1.5),
+        Goal("milestone-threads", "server", "64 writers", _THREADS, _UMA, 0.9),
+        Goal("milestone-batch100", "server", "100 events", "pyesdb", "umadb", 0.85),
+        Goal("milestone-all", "server", reads.ALL, "pyesdb", "umadb", 0.85),
+        Goal("milestone-stores", "server", spread, _TASKS, _UMA, 0.5),
+        Goal("milestone-growth", "growth", growth.TASKS, "pyesdb 10M", "pyesdb 10k", 0.8),
+    ]
+
+
 def _replicated() -> list[Goal]:
     """A majority has synced each append, and it is still ahead of a single server."""
     pairs = ("tasks", _TASKS), ("threads", _THREADS)
@@ -159,7 +174,7 @@ GOALS = [
     Goal("single-apsw", "single_writer", "1 event", "pyesdb", "apsw", 0.8),
     Goal("single-umadb", "single_writer", "1 event", "pyesdb", "umadb", 1.5),
     *_ahead("single", "single_writer", "1 event"),
-    Goal("tasks64-umadb", "concurrent_writers", "64 writers", _TASKS, _UMA, 2.0),
+    Goal("tasks64-umadb", "concurrent_writers", "64 writers", _TASKS, _UMA, 2.2),
     Goal("threads64-umadb", "concurrent_writers", "64 writers", _THREADS, _UMA, 1.0),
     Goal(
         "tasks512-tasks64", "concurrent_writers", "512 writers", _TASKS, _TASKS, 0.9, "64 writers"
@@ -181,6 +196,7 @@ GOALS = [
     Goal("consume", "following", following.CONSUME, "pyesdb", None, 30_000),
     Goal("consume-umadb", "following", following.CONSUME, "pyesdb", "umadb", 1.0),
     *_served(),
+    *_milestones(),
     # the ratio of the times, so at most 2.5 times the CPU time
     Goal("http-append", "http_api", http_api.APPEND, http_api.NATIVE, http_api.HTTP, 0.4),
     Goal("http-memory", "http_api", http_api.ADDED, http_api.HTTP, None, 10, at_most=True),
@@ -232,5 +248,6 @@ def judge(goal: Goal, result: Result) -> Verdict:
 
 
 def verdicts(found: dict[str, Result]) -> list[Verdict]:
-    """Every goal whose row was measured."""
-    return [judge(goal, found[goal.row]) for goal in GOALS if goal.row in found]
+    """Every goal whose case was measured. A result may be older than a case."""
+    measured = {(row, case.name) for row, result in found.items() for case in result.cases}
+    return [judge(goal, found[goal.row]) for goal in GOALS if (goal.row, goal.case) in measured]

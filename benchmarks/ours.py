@@ -2,13 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
 import pyesdb
 from benchmarks.sides import Refused, looked_at
-from benchmarks.work import Body, kind, matching, tags
+from benchmarks.work import TENANTS, Body, kind, matching, tags, tenant_of
 from pyesdb import Append, AppendCondition, ConditionFailed, NewEvent, Query, QueryItem
 
 
@@ -115,22 +115,63 @@ class OursAsync:
         return result.position
 
 
+class OursTenants:
+    """A store for each tenant, from tasks of one event loop."""
+
+    def __init__(self, runner: asyncio.Runner, stores: dict[str, Any]) -> None:
+        self.runner = runner
+        self._stores = stores
+
+    def append(self, stream: str, version: int, bodies: Sequence[Body]) -> None:
+        """One append, waited for by the loop."""
+        self.runner.run(self.append_async(stream, version, bodies))
+
+    async def append_async(self, stream: str, version: int, bodies: Sequence[Body]) -> None:
+        """One append call to the store of the stream's tenant."""
+        await self._stores[tenant_of(stream)].append(stream, _events(stream, version, bodies))
+
+
 @asynccontextmanager
-async def _opened(target: Path | str) -> AsyncIterator[Any]:
+async def _default_store(target: Path | str) -> AsyncIterator[Any]:
     async with pyesdb.open_async(target) as database:
         yield database.store()
+
+
+@asynccontextmanager
+async def _tenant_stores(target: Path | str) -> AsyncIterator[dict[str, Any]]:
+    async with pyesdb.open_async(target) as database:
+        yield {tenant: await database.create_store(tenant) for tenant in TENANTS}
+
+
+@contextmanager
+def _on_a_loop(opened: AbstractAsyncContextManager[Any]) -> Iterator[tuple[asyncio.Runner, Any]]:
+    with asyncio.Runner() as runner:
+        entered = runner.run(opened.__aenter__())
+        try:
+            yield runner, entered
+        finally:
+            runner.run(opened.__aexit__(None, None, None))
 
 
 @contextmanager
 def opened_async(target: Path | str, *, tagged: bool = False) -> Iterator[OursAsync]:
     """The default store of a directory or of a server, from asyncio."""
-    with asyncio.Runner() as runner:
-        opened = _opened(target)
-        store = runner.run(opened.__aenter__())
-        try:
-            yield OursAsync(runner, store, tagged=tagged)
-        finally:
-            runner.run(opened.__aexit__(None, None, None))
+    with _on_a_loop(_default_store(target)) as (runner, store):
+        yield OursAsync(runner, store, tagged=tagged)
+
+
+@contextmanager
+def opened_tenants(target: Path | str) -> Iterator[OursTenants]:
+    """A new store for each tenant in a directory or on a server, from asyncio."""
+    with _on_a_loop(_tenant_stores(target)) as (runner, stores):
+        yield OursTenants(runner, stores)
+
+
+@contextmanager
+def embedded_tenants(folder: Path) -> Iterator[OursTenants]:
+    """As embedded_async, with a store for each tenant."""
+    with opened_tenants(folder / "data") as writer:
+        yield writer
 
 
 @contextmanager

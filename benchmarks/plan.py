@@ -50,12 +50,12 @@ def quick(folder: Path, prepared: Path | None = None) -> Plan:
 
 
 def full(folder: Path, prepared: Path | None = None) -> Plan:
-    """Most of an hour on two cores."""
+    """More than half an hour on two cores."""
     return Plan(
         "full",
         folder,
         rounds=7,
-        seconds=2.0,
+        seconds=1.0,
         events=1_000_000,
         replays=4000,
         stores=10_000,

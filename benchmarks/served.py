@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pyesdb
-from benchmarks.ours import Ours, OursAsync, opened_async
+from benchmarks.ours import Ours, OursAsync, OursTenants, opened_async, opened_tenants
 from benchmarks.sides import Missing
 
 _SERVE = "import sys, pyesdb.cli; sys.exit(pyesdb.cli.main())"
@@ -64,6 +64,13 @@ def client_tagged(folder: Path) -> Iterator[Ours]:
 def client_async(folder: Path, *, tagged: bool = False) -> Iterator[OursAsync]:
     """As client, from asyncio."""
     with serving(folder) as url, opened_async(url, tagged=tagged) as side:
+        yield side
+
+
+@contextmanager
+def client_tenants(folder: Path) -> Iterator[OursTenants]:
+    """As client_async, with a store for each tenant."""
+    with serving(folder) as url, opened_tenants(url) as side:
         yield side
 
 

@@ -45,6 +45,7 @@ def run(plan: Plan) -> list[Case]:
     return [
         batches.case_of(plan, 1, ALONE),
         concurrent_writers.case_of(plan, WRITERS, MANY),
+        concurrent_writers.spread_case(plan, served.client_tenants),
         *(batches.case_of(plan, size, ALONE) for size in batches.SIZES),
         *reads.cases_of(plan, ALONE),
         *(

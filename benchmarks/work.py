@@ -9,6 +9,7 @@ Body = dict[str, object]
 EVENT_BYTES = 256
 TYPES = ("OrderPlaced", "OrderPaid", "OrderPacked", "OrderShipped", "OrderClosed")
 EVENTS_PER_STREAM = 10
+TENANTS = [f"tenant-{number}" for number in range(50)]
 
 encode = msgspec.json.Encoder().encode
 
@@ -38,6 +39,11 @@ def kind(version: int) -> str:
 def stream_name(number: int) -> str:
     """The name of a stream: a UUID, because every side accepts one."""
     return f"00000000-0000-4000-8000-{number:012x}"
+
+
+def tenant_of(stream: str) -> str:
+    """The tenant that a stream belongs to. Consecutive streams belong to different tenants."""
+    return TENANTS[int(stream[-12:], 16) % len(TENANTS)]
 
 
 def picks(streams: int, count: int) -> list[int]:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.sides import Missing, Refused, looked_at
-from benchmarks.work import Body, encode, kind, matching, tags
+from benchmarks.work import Body, encode, kind, matching, tags, tenant_of
 
 START_S = 10.0
 READ_BATCH = 1000
@@ -31,12 +31,12 @@ class Uma:
         self._client, self._module = client, module
         self._event = module.Event
         self.pid = pid
-        self._tags = _three if tagged else _stream_only
+        self.tags = _three if tagged else _stream_only
         self._query = lambda tag: module.Query([module.QueryItem(tags=[tag])])
 
     def _events(self, stream: str, version: int, bodies: Sequence[Body]) -> list[Any]:
         return [
-            self._event(kind(at), encode(body), self._tags(stream, at), uuid.uuid4())
+            self._event(kind(at), encode(body), self.tags(stream, at), uuid.uuid4())
             for at, body in enumerate(bodies, version)
         ]
 
@@ -71,8 +71,12 @@ class Uma:
 
     def replay(self, stream: str) -> tuple[int, int]:
         """A read by the stream's tag."""
-        query = self._query(self._tags(stream, 0)[0])
+        query = self._query(self.tags(stream, 0)[0])
         return looked_at(found.event.data for found in self._client.read(query))
+
+
+def _stream_and_tenant(stream: str, at: int) -> list[str]:
+    return [stream, tenant_of(stream)]
 
 
 def _stream_only(stream: str, at: int) -> list[str]:
@@ -129,6 +133,14 @@ def server(folder: Path, *, tagged: bool = False) -> Iterator[Uma]:
         except subprocess.TimeoutExpired:
             child.kill()
             child.wait()
+
+
+@contextmanager
+def server_tenants(folder: Path) -> Iterator[Uma]:
+    """As server; UmaDB has one log for all tenants, so an event's tenant is its second tag."""
+    with server(folder) as side:
+        side.tags = _stream_and_tenant
+        yield side
 
 
 @contextmanager

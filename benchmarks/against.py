@@ -1,0 +1,110 @@
+"""The working tree beside an earlier commit: `python -m benchmarks.against COMMIT`.
+
+Each source tree runs in its own process (`against_process`), and the two take turns in short
+rounds. Prints a line for each case, and exits with 1 if a goal is missed.
+"""
+
+import argparse
+import io
+import os
+import subprocess
+import sys
+import tarfile
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from statistics import median, quantiles
+
+from benchmarks.against_process import COMPARISONS, Comparison
+from benchmarks.report import ROOT
+from benchmarks.rounds import Case, alternate
+
+NOW, THEN = "now", "then"
+
+
+def _extract(commit: str, folder: Path) -> Path:
+    """Extract the source of a commit, and return its folder."""
+    command = ["git", "archive", "--end-of-options", commit, "src"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+    if done.returncode:
+        raise SystemExit(f"Cannot read commit {commit!r}: {done.stderr.decode().strip()}")
+    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+        archive.extractall(folder, filter="data")
+    return folder / "src"
+
+
+@contextmanager
+def _started(
+    source: Path, name: str, scratch: Path, seconds: float
+) -> Iterator[Callable[[], float]]:
+    """Start a case with the package in `source`. Yields a function that measures one round."""
+    with (
+        tempfile.TemporaryDirectory(dir=scratch) as folder,
+        subprocess.Popen(
+            [sys.executable, "-m", "benchmarks.against_process", name, folder],
+            cwd=ROOT,
+            env={**os.environ, "PYTHONPATH": str(source)},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as child,
+    ):
+
+        def measure() -> float:
+            assert child.stdin is not None
+            assert child.stdout is not None
+            print(seconds, file=child.stdin, flush=True)
+            if not (line := child.stdout.readline()):
+                raise RuntimeError(f"the process ended with {child.wait()}")
+            return float(line)
+
+        yield measure
+
+
+def verdict(case: Case, comparison: Comparison) -> tuple[str, bool]:
+    """The line that reports a case, and whether its goal is met."""
+    if case.absent:
+        return f"{case.name:<42} not measured: {case.absent}", False
+    now, then = case.samples[NOW], case.samples[THEN]
+    low, ratio, high = quantiles([a / b for a, b in zip(now, then, strict=True)], n=4)
+    met = ratio <= comparison.factor if comparison.at_most else ratio >= comparison.factor
+    return (
+        f"{case.name:<42} {median(then):>9,.0f} -> {median(now):>9,.0f} {case.unit:<9} "
+        f"ratio {ratio:.2f} (quartiles {low:.2f}, {high:.2f}), "
+        f"goal {'<=' if comparison.at_most else '>='} {comparison.factor:g}: "
+        f"{'met' if met else 'MISSED'}"
+    ), met
+
+
+def main() -> int:
+    """Measure each case with both source trees."""
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.against", description=__doc__)
+    parser.add_argument("commit")
+    parser.add_argument("--case", action="append", choices=COMPARISONS, help="may be repeated")
+    parser.add_argument("--rounds", type=int, default=15)
+    parser.add_argument("--seconds", type=float, default=0.4, help="of a round")
+    parser.add_argument("--scratch", type=Path, help="a folder on the disk to measure")
+    given = parser.parse_args()
+    if given.rounds < 2 or not given.seconds > 0:
+        parser.error("--rounds must be at least 2, and --seconds more than 0")
+    all_met = True
+    with tempfile.TemporaryDirectory(prefix="bench-", dir=given.scratch) as folder:
+        scratch = Path(folder).resolve()
+        earlier = _extract(given.commit, scratch)
+        for name in given.case or COMPARISONS:
+            comparison = COMPARISONS[name]
+            with (
+                _started(ROOT.resolve() / "src", name, scratch, given.seconds) as now,
+                _started(earlier, name, scratch, given.seconds) as then,
+            ):
+                case = Case(comparison.title, comparison.unit)
+                alternate(case, {NOW: now, THEN: then}, given.rounds)
+            line, met = verdict(case, comparison)
+            print(line, flush=True)
+            all_met &= met
+    return 0 if all_met else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,126 @@
+"""One side of `benchmarks.against`: a case, measured with the package that PYTHONPATH names.
+
+It reads the seconds of a round from each line of its input, and prints the round's figure. It uses
+only the public API, so that it runs with every release.
+"""
+
+import os
+import sys
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from itertools import cycle
+from pathlib import Path
+from typing import Any
+
+import pyesdb
+from benchmarks import ours, prepared, served
+from benchmarks.callers import Appending, Tasks
+from benchmarks.sides import Missing, Opener
+from benchmarks.work import EVENTS_PER_STREAM, Body, picks, stream_name
+
+STORED = 100_000
+"""Events of the store whose streams are replayed."""
+Round = Callable[[float], float]
+"""Measures for so many seconds, and returns the figure."""
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """A case and its goal: `factor` times the earlier figure, at least or `at_most`."""
+
+    title: str
+    unit: str
+    opener: Opener
+    prepare: Callable[[Any], Round]
+    factor: float = 1.0
+    at_most: bool = False
+
+
+class Timed:
+    """A writer that records how long each append takes."""
+
+    def __init__(self, side: Any) -> None:
+        self._side = side
+        self.runner: Any = getattr(side, "runner", None)
+        self.times: list[float] = []
+
+    def append(self, stream: str, version: int, bodies: Sequence[Body]) -> None:
+        """Time one append."""
+        start = time.perf_counter()
+        self._side.append(stream, version, bodies)
+        self.times.append(time.perf_counter() - start)
+
+    async def append_async(self, stream: str, version: int, bodies: Sequence[Body]) -> None:
+        """Time one append of a task."""
+        start = time.perf_counter()
+        await self._side.append_async(stream, version, bodies)
+        self.times.append(time.perf_counter() - start)
+
+
+def _rate(size: int) -> Callable[[Any], Round]:
+    return lambda side: Appending(side, size).rate
+
+
+def _percentile(side: Any) -> Round:
+    timed = Timed(side)
+    callers = Appending(timed, 1) if timed.runner is None else Tasks(timed, 64)
+
+    def measure(seconds: float) -> float:
+        timed.times.clear()
+        callers.rate(seconds)
+        return sorted(timed.times)[len(timed.times) * 99 // 100] * 1e6
+
+    return measure
+
+
+def _replays(side: Any) -> Round:
+    for batch in prepared.many_streams(STORED):
+        side.fill(batch)
+    names = cycle(map(stream_name, picks(STORED // EVENTS_PER_STREAM, 4000)))
+
+    def measure(seconds: float) -> float:
+        count, start = 0, time.perf_counter()
+        while (elapsed := time.perf_counter() - start) < seconds or not count:
+            if (found := side.replay(next(names))[0]) != EVENTS_PER_STREAM:
+                raise ValueError(f"replayed {found} events of a stream")
+            count += 1
+        return count / elapsed
+
+    return measure
+
+
+def _latency(title: str, opener: Opener) -> Comparison:
+    return Comparison(f"99th percentile, {title}", "us", opener, _percentile, at_most=True)
+
+
+COMPARISONS = {
+    "single": Comparison("embedded, one caller", "events/s", ours.embedded, _rate(1)),
+    "batches": Comparison("embedded, batches of 1000", "events/s", ours.embedded, _rate(1000)),
+    "replay": Comparison("embedded, replay of a stream", "streams/s", ours.embedded, _replays, 0.9),
+    "server-replay": Comparison(
+        "server, replay of a stream", "streams/s", served.client, _replays, 0.9
+    ),
+    "p99": _latency("embedded, one caller", ours.embedded),
+    "p99-tasks": _latency("embedded, 64 tasks", ours.embedded_async),
+    "server-p99": _latency("server, one caller", served.client),
+    "server-p99-tasks": _latency("server, 64 tasks", served.client_async),
+}
+
+
+def main(name: str, folder: str) -> None:
+    """Open the case, and measure a round for each line of the input."""
+    if not Path(pyesdb.__file__).is_relative_to(os.environ["PYTHONPATH"]):
+        raise SystemExit(f"Imported {pyesdb.__file__}, which is not the source tree to measure.")
+    comparison = COMPARISONS[name]
+    with comparison.opener(Path(folder)) as side:
+        measure = comparison.prepare(side)
+        for line in sys.stdin:
+            print(measure(float(line)), flush=True)
+
+
+if __name__ == "__main__":
+    try:
+        main(*sys.argv[1:])
+    except Missing as reason:  # the first release has no server
+        sys.exit(str(reason))

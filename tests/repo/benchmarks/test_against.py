@@ -1,0 +1,41 @@
+"""The comparison of the working tree with an earlier commit."""
+
+import subprocess
+import sys
+
+import pytest
+
+from benchmarks.against import NOW, THEN, verdict
+from benchmarks.against_process import COMPARISONS
+from benchmarks.report import ROOT
+from benchmarks.rounds import Case
+
+
+@pytest.mark.parametrize(
+    ("name", "now", "met"),
+    [("single", 101, True), ("single", 99, False), ("replay", 91, True), ("replay", 89, False),
+     ("p99", 99, True), ("p99", 101, False)],
+)  # fmt: skip
+def test_a_rate_must_hold_and_a_latency_must_not_rise(name: str, now: float, met: bool) -> None:
+    case = Case(name, "", {NOW: [now] * 3, THEN: [100] * 3})
+    line, found = verdict(case, COMPARISONS[name])
+    assert found is met
+    assert line.endswith(": met" if met else ": MISSED")
+
+
+def test_a_side_that_failed_misses_the_goal() -> None:
+    case = Case("single", "", {NOW: [1.0] * 3}, {THEN: "failed: no such call"})
+    line, met = verdict(case, COMPARISONS["single"])
+    assert not met
+    assert "no such call" in line
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not (ROOT / ".git").exists(), reason="needs a git clone")
+def test_both_trees_are_measured() -> None:
+    command = [sys.executable, "-m", "benchmarks.against", "HEAD", "--case", "p99-tasks"]
+    done = subprocess.run(
+        [*command, "--rounds", "2", "--seconds", "0.02"],
+        cwd=ROOT, capture_output=True, text=True, check=False, timeout=100,
+    )  # fmt: skip
+    assert " ratio " in done.stdout, done.stdout + done.stderr
