@@ -299,6 +299,11 @@ class WriteQueue(WaitingCalls):
         self.pace = pace
         self.post(call)
 
+    def post_alone(self, call: RemoteCall, run: Callable[[Callable[[], None]], None]) -> None:
+        """Queue a command. If there is no leader, `run(f)` must run f soon, instead of the pool."""
+        if (handover := self._enqueue_nowait(call)) is not None:
+            run(partial(self._claim_and_lead, handover))
+
     def post(self, call: PostedCall | RemoteCall) -> None:
         """Queue a command without waiting for its outcome; `call.on_done` gets it."""
         try:
