@@ -70,6 +70,10 @@ class Log(Protocol):
         """Do not send a batch again. A copy that is on its way may still become an entry."""
         ...
 
+    def remind(self, delay_s: float) -> None:
+        """Call `deliver` after a delay, even without an entry. Replaces an earlier reminder."""
+        ...
+
     @property
     def standing(self) -> Standing:
         """Whether the log accepts batches now."""

@@ -94,6 +94,10 @@ class StoreLog:
         assert self._member is not None
         self._member.settled(batch)
 
+    def remind(self, delay_s: float) -> None:
+        assert self._member is not None
+        self._member.remind(delay_s)
+
     @property
     def standing(self) -> Standing:
         return self._member.standing if self._member else Standing(State.OPEN)

@@ -260,6 +260,12 @@ class SimulatedLog:
         """See `log.contract.Log`."""
         self.unsettled.pop(batch, None)
 
+    def remind(self, delay_s: float) -> None:
+        """See `log.contract.Log`. The delay lasts until a later step."""
+        del delay_s
+        self.tell = True
+        self._shared.woken()
+
     @property
     def standing(self) -> Standing:
         """See `log.contract.Log`."""

@@ -196,3 +196,14 @@ def test_a_shorter_log_with_a_later_entry_has_another_history_at_once() -> None:
     server = Short([{"state": state}])
     run(test)
     assert (server.store.log.standing.state, server.store.numbers) == (State.DIVERGED, [])
+
+
+def test_a_reminder_calls_the_store_without_an_entry() -> None:
+    async def test() -> None:
+        log, sizes = Store(Server(10)).log, list[int]()
+        log.start(0, 0, lambda entries: sizes.append(len(entries)))
+        await until(lambda: sizes == [1])
+        log.remind(0.001)
+        await until(lambda: sizes == [1, 0])
+
+    run(test)

@@ -96,18 +96,32 @@ def test_two_batches_are_in_flight_and_the_rest_shares_the_next(cluster: Cluster
     assert [call.answer.results[0][3] for call in calls] == list(range(1, 31))
 
 
-@pytest.mark.parametrize(("again", "sizes"), [(30, [1, 14, 15]), (4, [1, 3])])
+@pytest.mark.parametrize(("again", "sizes"), [(14, [1, 7, 6]), (4, [1, 3])])
 def test_a_second_batch_waits_for_half_of_the_callers_or_for_the_first(
     cluster: Cluster, again: int, sizes: list[int]
 ) -> None:
     member = cluster.members[0]
-    for number in range(1, 31):
+    for number in range(1, 16):
         member.post(appending(number))
     cluster.log.settle()
-    calls = [member.post(appending(31 + number)) for number in range(again)]
+    calls = [member.post(appending(16 + number)) for number in range(again)]
     cluster.log.settle()
     assert batches(cluster)[3:] == sizes
-    assert [call.answer.results[0][3] for call in calls] == list(range(31, 31 + again))
+    assert [call.answer.results[0][3] for call in calls] == list(range(16, 16 + again))
+
+
+@pytest.mark.parametrize(("again", "sizes"), [(20, [18, 2]), (4, [4])])
+def test_a_batch_waits_briefly_for_many_callers_and_travels_alone(
+    cluster: Cluster, again: int, sizes: list[int]
+) -> None:
+    member = cluster.members[0]
+    first = [member.post(appending(number)) for number in range(1, 23)]
+    while first[-1].answer is None:
+        cluster.log.step()
+    calls = [member.post(appending(23 + number)) for number in range(again)]
+    cluster.log.settle()
+    assert batches(cluster) == [1, 1, 20, *sizes]
+    assert all(isinstance(call.answer, Appended) for call in calls)
 
 
 def test_a_batch_has_half_a_megabyte_and_a_larger_command_travels_alone(cluster: Cluster) -> None:

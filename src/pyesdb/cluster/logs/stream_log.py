@@ -94,6 +94,7 @@ class StreamLog:
         """Whether the stream was verified to match the entries that this node has applied."""
         self._must_notify = False
         """Whether `deliver` must be called although there is no new entry."""
+        self._reminder: asyncio.TimerHandle | None = None
         self._delivering = False
         self._deliverer = 0
         """The id of the thread that is calling `deliver`, or 0."""
@@ -121,6 +122,10 @@ class StreamLog:
     def settled(self, batch: Batch) -> None:
         """See `log.contract.Log`."""
         self._connection.soon(self._settled, batch)
+
+    def remind(self, delay_s: float) -> None:
+        """See `log.contract.Log`."""
+        self._connection.soon(self._remind, delay_s)
 
     def close(self) -> None:
         """See `log.contract.Log`."""
@@ -309,6 +314,16 @@ class StreamLog:
             self._delivering = False
             self._idle.set()
 
+    def _notify(self) -> None:
+        """Call `deliver` even if there is no new entry."""
+        self._must_notify = True
+        self._call()
+
+    def _remind(self, delay_s: float) -> None:
+        if self._reminder is not None:
+            self._reminder.cancel()
+        self._reminder = asyncio.get_running_loop().call_later(delay_s, self._notify)
+
     def _hand_over(self, deliver: Deliver, found: list[c.Stored]) -> None:
         """Call `deliver`. Runs on a pool thread."""
         self._deliverer = threading.get_ident()
@@ -400,8 +415,7 @@ class StreamLog:
             await asyncio.sleep(pause)
             pause = min(_AGAIN_MAX_S, 2 * pause)
         self._sending.pop(batch, None)
-        self._must_notify = True
-        self._call()
+        self._notify()
 
     async def _check_replicas(self) -> None:
         """Raise LeaderUnavailable if the stream's leader could commit an entry alone.
@@ -443,8 +457,7 @@ class StreamLog:
                 state = known
         if (state, error) != (self.standing.state, self.standing.error):
             self.standing = Standing(state, time.monotonic(), error)
-            self._must_notify = True
-            self._call()
+            self._notify()
 
     def _fail(self, error: PyesdbError, state: State = State.OPEN) -> None:
         """Stop delivering entries until `start` is called again."""

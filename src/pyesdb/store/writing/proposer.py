@@ -67,6 +67,11 @@ a sync and some work, so fewer and larger ones are quicker: for 64 callers and t
 busy machine, 2 gave 1.5 times the rate of 8. See also `Proposer._is_worth_an_entry`."""
 BATCH_BYTES_MAX = 512 << 10
 """A larger command travels alone."""
+MANY_CALLERS = 16
+"""From this number of callers on, a batch travels alone and waits for the callers that were just
+answered. Fewer callers would gain less from the larger batches than the wait costs them."""
+_RETURN_S = 0.02
+"""How long a batch waits for the callers that were just answered."""
 _LEADER_PATIENCE_S = 15.0
 """An election takes up to 8 s. After an outage of this length calls are refused at once."""
 _RETRY_S = 0.05
@@ -114,6 +119,8 @@ class Proposer(WaitingCalls):
         """The calls that wait for an entry, by command id."""
         self._callers = 0
         """How many calls were queued or in flight when the last entry came."""
+        self._awaits_callers = False
+        """Whether many callers were answered within the last `_RETURN_S`, and may call again."""
         self._barrier: Command | None = None
         """The queued barrier that reads may still share."""
         self._user: Pause | None = None
@@ -309,7 +316,7 @@ class Proposer(WaitingCalls):
             most = BATCHES_MAX if self._log.standing.state is State.OPEN else 1
             if fresh >= most or not (self._follows and self._applier.loaded):
                 return None
-            if fresh and not self._is_worth_an_entry():
+            if not self._is_worth_an_entry(beside_another=fresh > 0):
                 return None
             calls = self._choose()
             if not calls and self._flights and not fresh:  # an entry will end the doubt about them
@@ -333,12 +340,16 @@ class Proposer(WaitingCalls):
                 raise
             return flight
 
-    def _is_worth_an_entry(self) -> bool:
-        """Whether the queued calls leave although a batch is in flight, instead of after it.
+    def _is_worth_an_entry(self, *, beside_another: bool) -> bool:
+        """Whether the queued calls leave now, instead of waiting for more calls.
 
-        The first callers that come back would else take both places, and all others would wait.
+        Otherwise the first callers that return would each take an entry, and the rest would wait.
         """
-        return 2 * len(self._queued) >= self._callers or self._queued_bytes >= BATCH_BYTES_MAX
+        if self._queued_bytes >= BATCH_BYTES_MAX:
+            return True
+        if beside_another:
+            return self._callers < MANY_CALLERS and 2 * len(self._queued) >= self._callers
+        return not self._awaits_callers or 10 * len(self._queued) >= 9 * self._callers
 
     def _choose(self) -> list[PendingCall]:
         """The queued calls that fit into one batch. Changes nothing."""
@@ -382,6 +393,7 @@ class Proposer(WaitingCalls):
 
     def _deliver(self, entries: Sequence[Entry]) -> None:
         """Apply entries, and answer their calls. Called by the log."""
+        self._awaits_callers = False
         if entries:
             self._alone(partial(self._apply, entries), wait=True)
         self._send()
@@ -415,6 +427,9 @@ class Proposer(WaitingCalls):
                 answered += self._expired(flight)
             ended = [flight for flight in self._flights if not flight.left]
             self._flights = [flight for flight in self._flights if flight.left]
+            self._awaits_callers = awaits = bool(answered) and self._callers >= MANY_CALLERS
+        if awaits:
+            self._log.remind(_RETURN_S)
         for flight in ended:
             self._log.settled(flight.batch)
         wake_all(answered)
