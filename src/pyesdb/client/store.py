@@ -42,6 +42,8 @@ order, however far their node lags.
 """
 _FOLLOWING = frozenset((q.Examine, q.EventsAt, q.Poll))
 """Queries that followers and consumers retry until answered; see `OutgoingCall.follows`."""
+_IN_COLUMNS = frozenset((q.ContinueRead, q.Examine))
+"""Queries whose events a server may send as columns."""
 
 
 class RemoteStore:
@@ -98,6 +100,8 @@ class RemoteStore:
         latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_COPY)
         latest = latest and not q.accepts_lag.get()
         applied = m.LATEST if latest else self.known.seen.entry
+        if type(query) in _IN_COLUMNS:
+            query = replace(query, columns=True)
         body, follows = codec.encode_query(query), type(query) in _FOLLOWING
         return OutgoingCall(
             "query",

@@ -133,6 +133,8 @@ class ContinueRead(Query[Page], frozen=True):
 
     read: ReadStream | ReadAll
     state: ReadState
+    columns: bool = False
+    """Whether the answer may be a `WithColumns`. An older server ignores this field."""
 
 
 class Examined(msgspec.Struct, frozen=True):
@@ -160,6 +162,42 @@ class Examine(Query[Examined], frozen=True):
     select: Selector | None
     system: bool
     page: int
+    columns: bool = False
+    """As in `ContinueRead`."""
+
+
+class Columns(msgspec.Struct, frozen=True):
+    """Events with one value for each field, which joins that field of all events in their order.
+
+    Numbers are decimal and separated by commas. Bytes follow each other without a separator.
+    """
+
+    stream_names: dict[int, str]
+    """The names for the numbers in `streams`."""
+    type_names: dict[int, str]
+    positions: bytes
+    streams: bytes
+    versions: bytes
+    types: bytes
+    created: bytes
+    ids: bytes
+    data: bytes
+    data_sizes: bytes
+    metadata: bytes
+    metadata_sizes: bytes
+    tags: bytes
+    tags_sizes: bytes
+    times: bytes
+    """A JSON object by position, for the events that have a time of their own."""
+    content_types: bytes
+    """A JSON object by position, for the events whose data is not JSON."""
+
+
+class WithColumns(msgspec.Struct, frozen=True):
+    """An answer for another process, whose decoder creates the events of `rest` from `columns`."""
+
+    columns: Columns
+    rest: Page | Examined
 
 
 class EventsAt(Query[list[RecordedEvent]], frozen=True):

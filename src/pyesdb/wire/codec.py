@@ -3,8 +3,8 @@
 The type of a call determines the type of its answer, so an answer carries no type. Decoding checks
 every type and raises RequestError for malformed bytes. The code that uses a value validates it.
 
-Events make up most of the traffic, so they are rows without field names. The receiver adds what
-all events of a store have in common (`Origin`).
+Events make up most of the traffic, so they are rows without field names, or columns. The receiver
+adds what all events of a store have in common (`Origin`).
 """
 
 import re
@@ -31,6 +31,7 @@ from pyesdb.model.outcomes import Outcome
 from pyesdb.model.selectors import check_selector
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.model.subscriptions import ParkedEvent
+from pyesdb.wire.columns import events_of
 
 T = TypeVar("T")
 Query = q.Query[Any]
@@ -44,7 +45,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 class _Page(msgspec.Struct, array_like=True):
-    events: list[EventRow]
+    events: list[EventRow] | q.Columns
     version: int | StreamState
     head: int
     following: q.ReadState | None
@@ -61,7 +62,7 @@ _page_ends = msgspec.msgpack.Decoder(_PageEnd)
 
 
 class _Examined(msgspec.Struct, array_like=True):
-    events: list[EventRow]
+    events: list[EventRow] | q.Columns
     scanned: int
     position: int
     page: int
@@ -87,7 +88,9 @@ def _rows(events: list[RecordedEvent]) -> list[Any]:
     return list(map(_without_origin, map(astuple, events)))
 
 
-def _events(rows: list[EventRow], origin: Origin) -> list[RecordedEvent]:
+def _events(rows: list[EventRow] | q.Columns, origin: Origin) -> list[RecordedEvent]:
+    if not isinstance(rows, list):
+        return events_of(rows, origin)
     make: Any = RecordedEvent
     return [make(origin, *row) for row in rows]
 
@@ -231,6 +234,7 @@ _PACK: dict[Any, Callable[[Any], Any]] = {
     q.Page: lambda page: _Page(_rows(page.events), page.version, page.head, page.following),
     q.Examined: lambda f: _Examined(_rows(f.events), f.scanned, f.position, f.page, f.scanned_id),
     q.PollResult: lambda f: _Polled(_rows(f.events), replace(f, events=[])),
+    q.WithColumns: lambda f: replace(_PACK[type(f.rest)](f.rest), events=f.columns),
 }
 _UNPACK: dict[Any, tuple[Any, Callable[[Any, Origin], Any]]] = {
     q.Page: (

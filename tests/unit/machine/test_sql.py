@@ -16,7 +16,7 @@ from tests.support.machine.lab import Lab, event
 LARGE = {"event", "event_tag", "event_payload", "command", "stream", "tag", "pruned", "delivery"}
 """Tables that grow with the store. A whole walk through one of them needs a reason below."""
 
-PARTS = ("and_", "pick_")
+PARTS = ("and_", "pick_", "join_")
 """Statements that are pieces of a larger one (store.reading.plan); planned through it, below."""
 
 ONCE = "cut_"

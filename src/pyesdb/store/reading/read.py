@@ -11,8 +11,11 @@ Invariants:
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from copy import copy
 from itertools import islice
-from typing import Any, Protocol
+from operator import itemgetter
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -27,11 +30,13 @@ from pyesdb.model.errors import (
     StreamTombstoned,
 )
 from pyesdb.model.events import Origin, RecordedEvent, fitting
+from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.selectors import Selector
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.model.versions import version_of
 from pyesdb.sqlite.statements import statement
 from pyesdb.store.reader import NameCache, Reader
+from pyesdb.store.reading.columns import JoinedPage, NoColumnsError, join_at
 from pyesdb.store.reading.plan import Plan
 
 Row = tuple[Any, ...]
@@ -48,12 +53,15 @@ class Page:
     `cut`: whether the page ended because of its bytes.
     """
 
-    __slots__ = ("cut", "rows", "size")
+    __slots__ = ("count", "cut", "last", "rows", "size")
 
     def __init__(self, rows: list[Row], size: int, *, cut: bool) -> None:
         self.rows = rows
         self.size = size
         self.cut = cut
+        self.count = len(rows)
+        self.last = rows[-1] if rows else (0, 0, 0)
+        """Begins with the position, the stream and the version of the last event."""
 
 
 def bytes_of(rows: list[Row]) -> int:
@@ -78,7 +86,7 @@ def fetch(reader: Reader, name: str, *args: Any) -> Page:
 
 
 def fetch_at(reader: Reader, positions: list[int]) -> tuple[Page, int]:
-    """One page of the events at these positions, and how many positions it covers."""
+    """One page of the events at these ordered positions, and how many positions it covers."""
     rows: list[Row] = []
     count = size = 0
     while count < len(positions) and size <= BYTES:
@@ -86,7 +94,23 @@ def fetch_at(reader: Reader, positions: list[int]) -> tuple[Page, int]:
         size += bytes_of(part)
         rows += part
         count += STEP
+    rows.sort(key=itemgetter(0), reverse=len(positions) > 1 and positions[0] > positions[1])
     return Page(rows, size, cut=size > BYTES), min(count, len(positions))
+
+
+P = TypeVar("P", Page, JoinedPage)
+
+
+class Fetcher(NamedTuple, Generic[P]):
+    """How the events that a read has chosen are fetched: as rows, or as columns."""
+
+    page: Callable[..., P]
+    """See `fetch`."""
+    at: Callable[[Reader, list[int]], tuple[P, int]]
+    """See `fetch_at`."""
+
+
+_ROWS, _COLUMNS = Fetcher(fetch, fetch_at), Fetcher(JoinedPage, join_at)
 
 
 class Repeatable:
@@ -135,6 +159,8 @@ class Repeatable:
 
 
 _FIRST, _MOST = 64, 1024
+_MOST_JOINED, _JOINED_BYTES = 2048, 1 << 20
+"""The most rows of a page of columns, and the size that it aims at."""
 SPAN = 200_000
 """The most positions that one statement scans when it may find nothing there. A statement cannot be
 stopped, and other reads and calls wait for it."""
@@ -218,6 +244,7 @@ class Read(Repeatable):
     _left: int | None
     _backwards: bool
     _low: int
+    _high: int
     _head: int
     _page = _FIRST
     _last = 0
@@ -282,19 +309,39 @@ class Read(Repeatable):
         return [] if self.over else self._fetch(reader)
 
     def _fetch(self, reader: Reader) -> list[RecordedEvent]:
-        wanted = self._page
-        if self._left is not None and not self._filtered:
-            wanted = min(wanted, self._left)
-        page = self._rows(reader, wanted)
+        page = self._rows(reader, self._wanted(), _ROWS)
         events = self._kept(self._built(reader, page.rows))
         self._grow(page.size)
         if self._left is not None:
             events = events[: self._left]
-            self._left -= len(events)
-            self.over = self.over or self._left == 0
         if events:
-            self._last = events[-1].position
+            self._returned(len(events), events[-1].position)
         return events
+
+    def _wanted(self) -> int:
+        return self._page if self._left is None or self._filtered else min(self._page, self._left)
+
+    def _returned(self, count: int, last: int) -> None:
+        self._last = last
+        if self._left is not None:
+            self._left -= count
+            self.over = self.over or self._left == 0
+
+    def suits_columns(self) -> bool:
+        """Whether the next piece may have many events, none of which Python must examine."""
+        most = min(self._wanted(), self._high - self._low)
+        return most >= _FIRST and not (self.over or self._filtered)
+
+    def columns(self, reader: Reader) -> q.Columns:
+        """The next piece as columns. After NoColumnsError, this read must not be used any more."""
+        page = self._rows(reader, self._wanted(), _COLUMNS)
+        columns = page.columns(reader, self._source.names, backwards=self._backwards)
+        rows = self._page * 4
+        if page.count:
+            self._returned(page.count, page.last[0])
+            rows = min(rows, _JOINED_BYTES * page.count // page.size)
+        self._page = max(_FIRST, min(rows, _MOST_JOINED))
+        return columns
 
     def _grow(self, size: int) -> None:
         """Set the number of rows of the next page: more while pages stay small, else fewer."""
@@ -312,9 +359,9 @@ class Read(Repeatable):
     def _start(self, reader: Reader) -> None:
         """Set `_version`, `_head` and the range to read."""
 
-    def _rows(self, reader: Reader, wanted: int) -> Page:
+    def _rows(self, reader: Reader, wanted: int, get: Fetcher[P]) -> P:
         """The next rows; sets `over` when there are no more."""
-        raise AssertionError(reader, wanted)
+        raise AssertionError(reader, wanted, get)
 
 
 def last_position_of(reader: Reader, query: q.ReadStream | q.ReadAll) -> int | None:
@@ -353,13 +400,13 @@ class StreamRead(Read):
         self._left = query.limit
         self._backwards = query.backwards
         self._low = query.first or 0
-        self._high = query.last
+        self._high = POSITION_MAX if query.last is None else query.last
         self.over = query.limit == 0
 
     def next_state(self) -> q.ReadState | None:
         """See `Read.next_state`."""
         state = super().next_state()
-        return None if state is None else replace(state, high=self._high or 0, stream=self._id)
+        return None if state is None else replace(state, high=self._high, stream=self._id)
 
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
         super()._resume(reader, state)
@@ -396,7 +443,7 @@ class StreamRead(Read):
         self._grow(bytes_of(rows))
         rows = [row for row in rows if row[2] >= self._low]
         self._low = max(self._low, last + 1)
-        self.over = self._low > (self._high or 0)
+        self.over = self._low > self._high
         return build(reader, self._source, rows, self._stream)
 
     def _newest(self, reader: Reader, wanted: int) -> list[RecordedEvent]:
@@ -430,7 +477,7 @@ class StreamRead(Read):
         self._version = last
         self._low = max(self._low, visible)
         self._position = self._head
-        if self._high is None or self._high >= last:
+        if self._high >= last:
             self._high = last
         else:  # a read up to a version has examined everything before the next version
             following = reader.all("version_behind", self._id, self._high + 1)
@@ -440,15 +487,14 @@ class StreamRead(Read):
         if self._page > self._high - self._low + 1 > 0:
             self._page = self._high - self._low + 1
 
-    def _rows(self, reader: Reader, wanted: int) -> Page:
+    def _rows(self, reader: Reader, wanted: int, get: Fetcher[P]) -> P:
         name = "stream_backwards" if self._backwards else "stream_forwards"
-        page = fetch(reader, name, self._id, self._low, self._high, self._position, wanted)
-        rows = page.rows
-        if rows and self._backwards:
-            self._high = rows[-1][2] - 1
-        elif rows:
-            self._low = rows[-1][2] + 1
-        self.over = (len(rows) < wanted and not page.cut) or self._low > (self._high or 0)
+        page = get.page(reader, name, self._id, self._low, self._high, self._position, wanted)
+        if page.count and self._backwards:
+            self._high = page.last[2] - 1
+        elif page.count:
+            self._low = page.last[2] + 1
+        self.over = (page.count < wanted and not page.cut) or self._low > self._high
         return page
 
 
@@ -537,19 +583,17 @@ class AllRead(Read):
             return found, None
         return found, low + 1 if self._backwards else high - 1
 
-    def _rows(self, reader: Reader, wanted: int) -> Page:
+    def _rows(self, reader: Reader, wanted: int, get: Fetcher[P]) -> P:
         if self._plan is None:
             name = "all_backwards" if self._backwards else "all_forwards"
-            page = fetch(reader, name, self._low, self._high, wanted)
-            count = len(page.rows)
-            last = page.rows[-1][0] if count else 0
+            page = get.page(reader, name, self._low, self._high, wanted)
+            count, last = page.count, page.last[0]
         else:
             found, stop = self._found(reader, self._plan, wanted)
-            page, count = fetch_at(reader, found)
+            page, count = get.at(reader, found)
             last = found[count - 1] if found else 0
             if stop is not None and count == len(found):
                 last, count = stop, wanted
-            page.rows.sort(key=_position, reverse=self._backwards)
         if self._backwards:
             self._high = last
         else:
@@ -565,10 +609,6 @@ class AllRead(Read):
                 e for e in events if selects(self._selector, e.stream, e.type, e.tags, e.data)
             ]
         return events
-
-
-def _position(row: Row) -> int:
-    return row[0]
 
 
 def selects(selector: Selector, stream: str, type_: str, tags: Iterable[str], data: bytes) -> bool:
@@ -596,7 +636,7 @@ def first_page(reader: Reader, source: Source, query: q.ReadStream | q.ReadAll) 
     return _bounded(lambda: read_of(here, query), lambda read: read.begin())
 
 
-def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page:
+def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page | q.WithColumns:
     """The answer to a read that goes on."""
     here = OneConnection(reader, source.origin, source.names)
 
@@ -606,6 +646,10 @@ def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page:
         read._resume(reader, query.state)  # pyright: ignore[reportPrivateUsage]
         return read
 
+    if query.columns and (read := resumed()).suits_columns():
+        with suppress(NoColumnsError):
+            columns = read.columns(reader)
+            return q.WithColumns(columns, q.Page([], read.version, read.head, read.next_state()))
     return _bounded(resumed, lambda read: read.piece())
 
 
@@ -628,14 +672,21 @@ EXAMINED_MAX = 50_000
 read cannot be stopped, and while it runs the write-ahead log cannot be reset."""
 
 
-def examined(reader: Reader, source: Source, query: q.Examine) -> q.Examined:
+def examined(reader: Reader, source: Source, query: q.Examine) -> q.Examined | q.WithColumns:
     """The answer to a follower."""
     before = None if query.select is None else query.after + EXAMINED_MAX + 1
     here = OneConnection(reader, source.origin, source.names)
     wanted = q.ReadAll(after=query.after, before=before, select=query.select, system=query.system)
     read = AllRead(here, wanted, page=query.page)
-    events = read.begin()
+    read._start(reader)  # pyright: ignore[reportPrivateUsage]
+    columns = None
+    if query.columns and read.suits_columns():
+        with suppress(NoColumnsError):
+            joined = copy(read)
+            columns, read = joined.columns(reader), joined
+    events = [] if columns is not None or read.over else read.piece()
     scanned = max(query.after, read.scanned_to)
-    is_left_out = query.select is not None and not (events and events[-1].position == scanned)
+    is_left_out = query.select is not None and not query.after < read._last == scanned  # pyright: ignore[reportPrivateUsage]
     found = reader.all("id_at", scanned) if is_left_out else []
-    return q.Examined(events, scanned, read.reach, read._page, found[0][0] if found else b"")  # pyright: ignore[reportPrivateUsage]
+    rest = q.Examined(events, scanned, read.reach, read._page, found[0][0] if found else b"")  # pyright: ignore[reportPrivateUsage]
+    return rest if columns is None else q.WithColumns(columns, rest)

@@ -1,0 +1,77 @@
+"""Pages of a long read as columns, for a client in another process.
+
+SQLite joins the values of each column without holding the interpreter lock, so the server creates
+no row and no event. Any page that is unusual in some way is read again as rows (`read`), which also
+report every error.
+"""
+
+from functools import cache
+from typing import Any
+
+import msgspec
+
+from pyesdb.model import queries as q
+from pyesdb.model.events import ANSWER_BYTES
+from pyesdb.sqlite.errors import FAILURES
+from pyesdb.sqlite.statements import statement
+from pyesdb.store.reader import NameCache, Reader
+
+_numbers = msgspec.json.Decoder(list[int]).decode
+_ids = msgspec.json.Decoder(set[int]).decode
+
+
+class NoColumnsError(Exception):
+    """The page must be read as rows."""
+
+
+@cache
+def _joining(name: str) -> str:
+    return f"WITH page AS ({statement(name)}\n)\n{statement('join_page')}"
+
+
+class JoinedPage:
+    """The rows of a named statement as columns. Raises NoColumnsError.
+
+    Its attributes mean the same as those of `read.Page`.
+    """
+
+    cut = False
+
+    def __init__(self, reader: Reader, name: str, *args: Any) -> None:
+        text = _joining(name)
+        row: tuple[Any, ...]
+        try:
+            (row,) = reader.at_once(lambda _: reader.execute(text, args).fetchall(), ANSWER_BYTES)
+        except FAILURES:  # above all, the events are too large
+            raise NoColumnsError from None
+        self._values: list[Any] = [value or b"" for value in row[:-1]]
+        self.size = sum(map(len, self._values))
+        self._positions = _numbers(b"[%b]" % self._values[0])
+        self.count = len(self._positions)
+        self.last = tuple(int(value.rpartition(b",")[2] or 0) for value in self._values[:3])
+
+    def columns(self, reader: Reader, names: NameCache, *, backwards: bool) -> q.Columns:
+        """The page with the names of its streams and types. Raises NoColumnsError."""
+        if self._positions != sorted(self._positions, reverse=backwards):
+            raise NoColumnsError  # SQLite does not promise the order in which it joins rows
+        stream_ids, type_ids = _ids(b"[%b]" % self._values[1]), _ids(b"[%b]" % self._values[3])
+        names.load(reader, stream_ids, type_ids)
+        try:
+            streams, types = _among(names.streams, stream_ids), _among(names.types, type_ids)
+        except KeyError:  # a scavenge has removed events and their names meanwhile
+            raise NoColumnsError from None
+        characters = sum(map(len, streams.values())) + sum(map(len, types.values()))
+        # a character has at most 4 bytes in UTF-8, and a name has a number and a length
+        if self.size + 4 * characters + 12 * (len(streams) + len(types)) > ANSWER_BYTES:
+            raise NoColumnsError
+        return q.Columns(streams, types, *self._values)
+
+
+def join_at(reader: Reader, positions: list[int]) -> tuple[JoinedPage, int]:
+    """The events at these positions, and the number of positions; see `read.fetch_at`."""
+    listed = msgspec.json.encode(positions).decode()
+    return JoinedPage(reader, "events_listed", listed), len(positions)
+
+
+def _among(names: dict[int, str], ids: set[int]) -> dict[int, str]:
+    return {id_: names[id_] for id_ in ids}
