@@ -50,7 +50,6 @@ def tokens(clock: Clock) -> tuple[Share, Share]:
     for share, sizes in ((noisy, [30_000] * 50), (quiet, [300])):
         for size in sizes:
             share.begun(size)
-            share.count_call()
     return noisy, quiet
 
 
@@ -85,7 +84,6 @@ def test_equal_tokens_do_not_wait_for_each_other(clock: Clock) -> None:
     for _ in range(1000):
         for share in pair:
             share.begun(300)
-            share.count_call()
     assert [share.gives_way() for share in pair] == [False, False]
 
 
@@ -128,3 +126,25 @@ def test_a_server_sets_the_pace_and_counts_calls(database: Any, server: Serving)
         assert database._backend.node.runtime("default").queue.pace == share.pace
         assert share._cost > 0.01
     assert (share.small, share.taken) == (0, 0)
+
+
+def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clock: Clock) -> None:
+    pool, recent = Workers(1), Recent()
+    share, other = Share(pool, recent), Share(pool, recent)
+
+    def call_in_turn() -> None:
+        for _ in range(shares.LONE_CALLS + 1):
+            share.begun(300)
+            share.ended(300)
+
+    assert not share.is_lone()
+    call_in_turn()
+    assert share.is_lone()
+    other.begun(300)
+    call_in_turn()
+    assert not share.is_lone()
+    clock.now += shares.ALONE_S + 0.001
+    assert share.is_lone()
+    share.begun(300, 30_000)
+    assert not share.is_lone()
+    assert (share.small, share.taken) == (1, 30_300)

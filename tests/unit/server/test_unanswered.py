@@ -225,14 +225,13 @@ def test_the_timeout_of_a_client_goes_before_that_of_the_store(
     most: int,
 ) -> None:
     database.create_store("shop", timeout=60)
-    real, left = server_side.Caller.start, []
+    real, left = server_side.Caller.start_all, []
 
     def call(caller: Any, sent: Any, reply: Any) -> Any:
-        if sent.kind in ("command", "query"):
-            left.append(sent.left_ms / 1000)
+        left.extend(one.left_ms / 1000 for one in sent if one.kind in ("command", "query"))
         return real(caller, sent, reply)
 
-    monkeypatch.setattr(server_side.Caller, "start", call)
+    monkeypatch.setattr(server_side.Caller, "start_all", call)
     token = operations.add_token(database, "app", stores=["*"], may=["read", "write"])
     with pyesdb.open(server.url(token), **given) as db:
         db.store("shop").append("s", NewEvent("E"))

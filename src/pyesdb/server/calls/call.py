@@ -14,7 +14,7 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -148,6 +148,8 @@ class ClientState:
         """The version of the client's package."""
         self.loop = asyncio.get_running_loop()
         self.calls: set[ClientCall] = set()
+        self.count = 0
+        """The number of calls since the client connected."""
         self.bytes = 0
         """The total size in bytes of the calls in flight."""
         self.deadlines = LoopDeadlines(self.loop, ClientCall.cancel)
@@ -155,11 +157,17 @@ class ClientState:
         self.gone = False
         """True if the client will not reconnect: it closed the connection, or was refused."""
         self.unflushed: set[Reply] = set()
-        self._thread = threading.get_ident()
         self._mutex = threading.Lock()
         self._posted: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
         self._held: list[Work] = []
         """Work that waits until the client has read its answers."""
+
+    def begin(self, sent: Sequence[m.Call | Invocation], reply: Reply) -> list[ClientCall]:
+        """Account for calls that arrived together, and return their states."""
+        calls = [ClientCall(self, what, reply, n) for n, what in enumerate(sent, self.count + 1)]
+        self.count += len(calls)
+        self.share.begun(*[call.size for call in calls])
+        return calls
 
     def post(self, function: Callable[..., None], *arguments: Any) -> None:
         """From any thread: schedule a function on the event loop.
@@ -170,7 +178,10 @@ class ClientState:
             self._posted.append((function, arguments))
             if len(self._posted) > 1:
                 return
-        is_on_loop = threading.get_ident() == self._thread
+        try:
+            is_on_loop = asyncio.get_running_loop() is self.loop
+        except RuntimeError:
+            is_on_loop = False
         try:
             (self.loop.call_soon if is_on_loop else self.loop.call_soon_threadsafe)(self._deliver)
         except RuntimeError:
@@ -261,7 +272,6 @@ class ClientCall:
         """Passes the call to another node. None if this node must answer it."""
         client.calls.add(self)
         client.bytes += size
-        client.share.begun(size)
 
     @property
     def is_encoded(self) -> bool:
@@ -308,7 +318,7 @@ class ClientCall:
         if self.cancelled:
             raise too_late()
 
-    def attempt(self, step: Callable[..., None], *arguments: Any) -> None:
+    def attempt(self, step: Callable[..., object], *arguments: Any) -> None:
         """From any thread: run `step(call, *arguments)`, and fail the call if that raises."""
         if not self.client.closed:
             try:
@@ -316,7 +326,7 @@ class ClientCall:
             except BaseException as error:  # noqa: BLE001  (every call is answered)
                 self.fail(error)
 
-    def on_loop(self, step: Callable[..., None], *arguments: Any) -> None:
+    def on_loop(self, step: Callable[..., object], *arguments: Any) -> None:
         """From a thread: continue the call with a step on the event loop."""
         self.client.loop.call_soon_threadsafe(self.attempt, step, *arguments)
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from pyesdb.model import limits
 from pyesdb.model.access import CLUSTER, PEER
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError, Unavailable
+from pyesdb.model.errors import AccessDenied, PyesdbError, RateLimited, RequestError, Unavailable
 from pyesdb.model.results import ClientFigures
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import catalog_is_stuck
@@ -72,7 +73,7 @@ class Caller:
 
         The protocol must then call `close`.
         """
-        self._address, self._connected, self._count = address, to_datetime(now_us()), 0
+        self._address, self._connected = address, to_datetime(now_us())
         self._commands = ClientCommands(client)
         self._queries = ClientQueries(handlers.quick)
         self._requests = handlers.requests
@@ -89,30 +90,59 @@ class Caller:
 
     def start(self, what: m.Call | Invocation, reply: Reply) -> ClientCall:
         """Begin a call. `reply` gets its result or its error later, never during this method."""
-        client = self.client
-        self._count += 1
-        call = ClientCall(client, what, reply, self._count)
-        if self._router is not None:
-            call.forward = self._router.forward
-        try:
-            if self.over.done():
-                self.over.result()  # raises the reason
-            if client.shared.stopping:
-                raise stopping()
-            if wait_s := client.share.count_call():
-                client.loop.call_later(wait_s, call.attempt, self._begin)
-            else:
-                self._begin(call)
-        except Exception as error:  # noqa: BLE001  (every call is answered)
-            call.fail(error)
-        return call
+        return self.start_all([what], reply)[0]
 
-    def _begin(self, call: ClientCall) -> None:
-        kind, most = call.sent.kind, limits.CONTROL_CALL_BYTES_MAX
-        if call.is_large and kind in ("watch", "job", "find") and len(call.sent.body) > most:
-            raise RequestError(f"A {kind} call may have at most {most:,} bytes.")
-        if self._router is None or not self._router.forwards_at_once(call):
-            self._begin_here(call)
+    def start_all(self, sent: Sequence[m.Call | Invocation], reply: Reply) -> list[ClientCall]:
+        """Begin calls that arrived together, in their order. Each succeeds or fails by itself."""
+        client = self.client
+        calls = client.begin(sent, reply)
+        if self._router is not None:
+            for call in calls:
+                call.forward = self._router.forward
+        refusal = self.over.exception() if self.over.done() else None
+        if refusal is not None or client.shared.stopping:
+            for call in calls:
+                call.fail(refusal or stopping())
+        elif client.share.calls_per_second is None:
+            self._begin(calls)
+        else:
+            self._begin([call for call in calls if self._is_within_rate(call)])
+        return calls
+
+    def _is_within_rate(self, call: ClientCall) -> bool:
+        """Return True if a call may begin now. Otherwise it begins later, or fails."""
+        try:
+            wait_s = self.client.share.count_call()
+        except RateLimited as error:
+            call.fail(error)
+            return False
+        if wait_s:
+            self.client.loop.call_later(wait_s, call.attempt, self._begin_late)
+        return not wait_s
+
+    def _begin_late(self, call: ClientCall) -> None:
+        self._begin([call])
+
+    def _begin(self, calls: list[ClientCall]) -> None:
+        router, holds = self._router, self._history.holds
+        commands: list[ClientCall] = []
+        for call in calls:
+            try:
+                if call.is_large:
+                    _check_size(call.sent)
+                if (router is not None and router.forwards_at_once(call)) or holds(call):
+                    continue
+                if call.sent.kind == "command":
+                    commands.append(call)
+                    continue
+                if commands:
+                    self._commands.start(commands)
+                    commands = []
+                self._dispatch(call)
+            except Exception as error:  # noqa: BLE001  (every call is answered)
+                call.fail(error)
+        if commands:
+            self._commands.start(commands)
 
     def _begin_here(self, call: ClientCall) -> None:
         if not self._history.holds(call):
@@ -121,7 +151,7 @@ class Caller:
     def _dispatch(self, call: ClientCall) -> None:
         match call.sent.kind:
             case "command":
-                self._commands.start(call)
+                self._commands.start([call])
             case "query":
                 self._queries.start(call)
             case "watch":
@@ -190,7 +220,7 @@ class Caller:
     def figures(self) -> ClientFigures:
         """Return this client's row in the list of clients."""
         name, version = self.client.identity.name, self.client.version
-        return ClientFigures(name, self._address, version, self._connected, self._count)
+        return ClientFigures(name, self._address, version, self._connected, self.client.count)
 
     def check(self) -> None:
         """End the connection if it is stuck, or if this node's tokens may be out of date."""
@@ -225,3 +255,9 @@ class Caller:
         self._queries.close()
         if self._router is not None:
             self._router.forwarder.close()
+
+
+def _check_size(sent: m.Call) -> None:
+    most = limits.CONTROL_CALL_BYTES_MAX
+    if sent.kind in ("watch", "job", "find") and len(sent.body) > most:
+        raise RequestError(f"A {sent.kind} call may have at most {most:,} bytes.")

@@ -17,6 +17,9 @@ from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.outcomes import Outcome, Refused
 from pyesdb.node import full_disk
 from pyesdb.server.access.rights import needs
+from pyesdb.server.calls.call import too_late
+from pyesdb.server.calls.loop import StandbyLoop
+from pyesdb.store.writing.group_commit import WriteQueue
 from pyesdb.store.writing.pending import RemoteCall, outcome_unknown
 from pyesdb.wire import codec
 
@@ -50,17 +53,53 @@ class ClientCommands:
         self._opening: dict[EmbeddedStore, list[tuple[ClientCall, Command]]] = {}
         """Commands that wait, in order, until the files of their store can be opened."""
 
-    def start(self, call: ClientCall) -> None:
-        """Check a command and queue it."""
-        if call.is_large:
+    def start(self, calls: list[ClientCall]) -> None:
+        """Check commands that arrived together, and queue them. Each succeeds or fails by itself.
+
+        Consecutive appends to one store share the checks of the rights and of the store.
+        """
+        ready: EmbeddedStore | None = None
+        for call in calls:
+            sent = call.sent
+            try:
+                if call.is_large:
+                    self._start_large(call)
+                    continue
+                command = call.value(codec.decode_command)
+                is_append = command.__class__ is AppendEvents
+                if (
+                    is_append
+                    and ready is not None
+                    and sent.store == ready.store_id
+                    and sent.incarnation == ready.incarnation
+                ):
+                    admit(command)
+                    call.operation = "append"
+                    self._queue(call, command, ready)
+                else:
+                    store = self._route(call, _admitted(call, command))
+                    ready = store if is_append else None
+            except Exception as error:  # noqa: BLE001  (every call is answered)
+                call.fail(error)
+
+    def _start_large(self, call: ClientCall) -> None:
+        if (loop := self._free_loop()) is None:
             call.on_thread(self._admit_large)
         else:
-            self._route(call, _admitted(call))
+            loop.run_outside(partial(call.attempt, self._admit_large))
 
     def _admit_large(self, call: ClientCall) -> None:
-        call.on_loop(self._route, _admitted(call))
+        call.on_loop(self._route, _admitted(call, call.value(codec.decode_command)))
 
-    def _route(self, call: ClientCall, command: Command) -> None:
+    def _free_loop(self) -> StandbyLoop | None:
+        """Return the event loop if its thread has nothing to do but to work for this client."""
+        loop = self._client.loop
+        if self._client.share.is_lone() and isinstance(loop, StandbyLoop):
+            return loop if loop.can_run_outside() else None
+        return None
+
+    def _route(self, call: ClientCall, command: Command) -> EmbeddedStore | None:
+        """Pass an admitted command to its store. Returns the store if the command was queued."""
         call.check_wanted()
         if isinstance(command, AppendEvents):
             call.operation = "append"
@@ -70,10 +109,12 @@ class ClientCommands:
         elif store in self._opening:
             self._opening[store].append((call, command))
         elif store.runtime.applier.open:
-            self._queue(call, command, store)
+            self._queue_first(call, command, store)
+            return store
         else:
             self._opening[store] = [(call, command)]
             self._client.share.waiting.put(partial(self._make_room, store))
+        return None
 
     def _make_room(self, store: EmbeddedStore) -> None:
         """On a thread: close other stores if necessary, so that this store can open its files.
@@ -87,17 +128,25 @@ class ClientCommands:
 
     def _queue_all(self, store: EmbeddedStore) -> None:
         for call, command in self._opening.pop(store):
-            call.attempt(self._queue, command, store)
+            call.attempt(self._queue_first, command, store)
+
+    def _queue_first(self, call: ClientCall, command: Command, store: EmbeddedStore) -> None:
+        store.node.writable()
+        store.runtime.used = time.monotonic()
+        self._queue(call, command, store)
 
     def _queue(self, call: ClientCall, command: Command, store: EmbeddedStore) -> None:
-        call.check_wanted()
-        client = self._client
+        if call.cancelled:
+            raise too_late()
+        client, queue = self._client, store.runtime.queue
         call.pending = queued = _Queued(call, store, command, self._settled)
         left = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
         client.deadlines.add(call, client.loop.time() + left)
-        store.node.writable()
-        store.runtime.used = time.monotonic()
-        store.runtime.queue.post_on(client.loop, queued, client.share.pace)
+        if len(client.calls) == 1 and isinstance(queue, WriteQueue) and (loop := self._free_loop()):
+            queue.pace = client.share.pace
+            queue.post_alone(queued, loop.run_outside)
+        else:
+            queue.post_on(client.loop, queued, client.share.pace)
 
     def _settled(self, commands: list[_Queued]) -> None:
         """On the leader's thread: deliver a commit's results, except for forwarded commands."""
@@ -116,9 +165,8 @@ class ClientCommands:
                 call.forward(call, outcome_unknown(queued))
 
 
-def _admitted(call: ClientCall) -> Command:
+def _admitted(call: ClientCall, command: Command) -> Command:
     """Return the command of a call, after checking the client's rights and the command itself."""
-    command = call.value(codec.decode_command)
     call.client.guard(needs(command, call.sent.store))
     admit(command)
     return command

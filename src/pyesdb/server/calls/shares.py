@@ -33,6 +33,8 @@ Queries are CPU-bound, so more threads would hardly be faster and would delay ot
 """
 ALONE_S = 1.0
 """A token counts as the only active token once no other token has made a call for this long."""
+LONE_CALLS = 16
+"""A token counts as a lone caller after this many consecutive calls that overlapped no other."""
 WAITING_OF_ONE = THREADS // 2
 """How many threads one token may use for calls that can block.
 
@@ -176,6 +178,8 @@ class Share:
         """Bytes of the token's calls in flight."""
         self.small = 0
         """The number of the token's small calls in flight."""
+        self._in_flight = self._in_turn = 0
+        """The number of calls in flight, and of consecutive calls that were the only one."""
         self._cost = self._cost_before = self._window = 0.0
         """The token's cost in the current and previous windows, and the current window's start."""
         self._step_s = STEP_S
@@ -187,18 +191,26 @@ class Share:
     def _queries_at_once(self) -> int:
         return QUERIES_ALONE if self._recent.is_alone(self) else QUERIES_OF_ONE
 
+    def is_lone(self) -> bool:
+        """True if the token makes one call at a time, and no other token is active."""
+        return self._in_turn > LONE_CALLS and self._recent.is_alone(self)
+
     # -- yielding
 
-    def begun(self, size: int) -> None:
-        """Account for a new call of `size` bytes."""
-        self.add_cost(time.monotonic(), CALL_S + size * BYTE_S)
-        self.taken += size
-        if size <= SMALL_BYTES:
-            self.small += 1
+    def begun(self, *sizes: int) -> None:
+        """Account for new calls, given their sizes in bytes."""
+        now, total = time.monotonic(), sum(sizes)
+        self._recent.called(self, now)
+        self.add_cost(now, len(sizes) * CALL_S + total * BYTE_S)
+        self._in_flight += len(sizes)
+        self._in_turn = self._in_turn + 1 if self._in_flight == 1 else 0
+        self.taken += total
+        self.small += len(sizes) if total <= SMALL_BYTES else sum(n <= SMALL_BYTES for n in sizes)
 
     def ended(self, size: int, answer: int = 0) -> None:
         """Account for the end of a call of `size` bytes, whose answer has `answer` bytes."""
         self._cost += answer * ANSWER_BYTE_S
+        self._in_flight -= 1
         self.taken -= size
         if size <= SMALL_BYTES:
             self.small -= 1
@@ -264,9 +276,7 @@ class Share:
         A client that makes one call at a time is delayed, but never refused. Raises RateLimited if
         the wait would exceed a second, which happens only with many concurrent calls.
         """
-        now = time.monotonic()
-        self._recent.called(self, now)
-        rate = self.calls_per_second
+        now, rate = time.monotonic(), self.calls_per_second
         if rate is None:
             return 0.0
         left = min(rate, self._left + (now - self._counted) * rate)

@@ -107,8 +107,10 @@ class Meter:
             calls = self.calls[operation] = _Calls()
             self.latency[operation] = [0] * (len(_BOUNDS) + 1)
         self.latency[operation][bisect_left(_BOUNDS, seconds)] += 1
-        self._add(calls, seconds, code)
+        calls.count += 1
+        calls.seconds += seconds
         if code:
+            calls.failed += 1
             self.errors[code] += 1
         own = self.stores.get(store_id)
         if own is None:
@@ -118,10 +120,6 @@ class Meter:
         calls = own.get(operation)
         if calls is None:
             calls = own[operation] = _Calls()
-        self._add(calls, seconds, code)
-
-    @staticmethod
-    def _add(calls: _Calls, seconds: float, code: str) -> None:
         calls.count += 1
         calls.seconds += seconds
         if code:

@@ -19,6 +19,8 @@ from pyesdb.server.native.sending import DIRECT, Sender, failure
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from pyesdb.server.access.rights import Identity
     from pyesdb.server.calls.service import Service
 
@@ -26,6 +28,8 @@ TURN_S = 0.002
 """How long the server may spend starting one message's calls before it serves other clients."""
 AT_ONCE = 64
 """A message with more calls than this is handled by a task, which can yield to other clients."""
+_LIST_OF_ONE = b"\x91"
+"""The first byte of a message with one call. If that call is large, a thread decodes its body."""
 _CLOSED = 1000
 """The close code of a client that disconnects on purpose."""
 _LAST_WORDS_S = 5.0
@@ -91,37 +95,54 @@ class Session(Observer):
         self._receiving = True
         await self.sender.room.wait()
         end = time.perf_counter() + TURN_S
-        for message in _decoded(data):
+        for group in _groups(_decoded(data)):
             if time.perf_counter() > end:
                 await self.caller.client.share.give_way_on_loop()
                 end = time.perf_counter() + TURN_S
-            self._take(message)
+            self._take(group)
         self.sender.check_room()
         await self.sender.room.wait()
         self._receiving = False
 
     def _take_at_once(self, data: bytes) -> bool:
         """Handle a small message without a task. Returns False if `_receive` must do it."""
-        if self._receiving or len(data) > SMALL_BYTES or m.count(data) > AT_ONCE:
+        is_small = len(data) <= SMALL_BYTES and m.count(data) <= AT_ONCE
+        if self._receiving or not (is_small or data.startswith(_LIST_OF_ONE)):
             return False
         if not self.sender.room.is_set() or self.caller.over.done():
             return False
         try:
-            for message in _decoded(data):
-                self._take(message)
+            self._take(_decoded(data))
         except PyesdbError as error:
             self.caller.end(error)
         self.sender.check_room()
         return True
 
-    def _take(self, message: m.ToServer) -> None:
+    def _take(self, messages: list[m.ToServer]) -> None:
+        """Handle messages in their order. Consecutive calls begin together."""
+        calls = self.sender.calls
+        new: dict[int, m.Call] = {}
+        try:
+            for message in messages:
+                if not isinstance(message, m.Call) or self._protocol is None:
+                    self._start(new)
+                    self._take_other(message)
+                elif message.n in calls or message.n in new:
+                    raise RequestError(f"call {message.n} has not been answered yet")
+                else:
+                    new[message.n] = message
+        finally:
+            self._start(new)
+
+    def _start(self, new: dict[int, m.Call]) -> None:
+        if new and not self.caller.over.done():  # else the client resends them after reconnecting
+            started = self.caller.start_all(list(new.values()), self.sender)
+            self.sender.calls.update(zip(new, started, strict=True))
+        new.clear()
+
+    def _take_other(self, message: m.ToServer) -> None:
         calls = self.sender.calls
         match message:
-            case m.Call() if self._protocol is not None:
-                if message.n in calls:
-                    raise RequestError(f"call {message.n} has not been answered yet")
-                if not self.caller.over.done():  # else the client resends it after reconnecting
-                    calls[message.n] = self.caller.start(message, self.sender)
             case m.Cancel():
                 if message.n in calls:
                     calls[message.n].cancel()
@@ -163,6 +184,16 @@ def _decoded(data: bytes) -> list[m.ToServer]:
         return m.from_client(data)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise RequestError(f"The server cannot decode this message: {error}") from None
+
+
+def _groups(messages: list[m.ToServer]) -> Iterator[list[m.ToServer]]:
+    """Divide messages into groups that are about as much work as a small message."""
+    first = size = 0
+    for at, message in enumerate(messages, 1):
+        size += len(message.body) if isinstance(message, m.Call) else 0
+        if size >= SMALL_BYTES or at - first == AT_ONCE or at == len(messages):
+            yield messages[first:at]
+            first, size = at, 0
 
 
 async def _refuse(scope: Scope, receive: Receive, send: Send, error: PyesdbError) -> None:

@@ -14,6 +14,7 @@ import weakref
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
+from pyesdb.server.calls.loop import StandbyLoop
 from pyesdb.server.web.exchange import CONNECTION, PART_BYTES
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ LINGER_S = 1.0
 """How long a client may continue to send after a response that closes its connection."""
 
 
-class ServerLoop(asyncio.SelectorEventLoop):
+class ServerLoop(StandbyLoop):
     """The event loop of a server. Other loops would also bypass `Listener.accept`."""
 
     async def create_server(  # pyright: ignore[reportIncompatibleMethodOverride]

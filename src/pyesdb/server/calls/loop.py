@@ -1,0 +1,146 @@
+"""An event loop whose thread can leave it for a moment, to do blocking work itself.
+
+A lone command then needs no change of threads. If the work takes long, a standby thread runs the
+loop until the work has ended, so a stalled disk delays other clients by `AWAY_S` at most.
+
+Invariants:
+- At most one thread runs the loop at a time, but it is not always the same thread.
+- Callbacks never run inside the work, so they cannot see that it is half done on their own thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable
+from contextvars import Context
+from typing import Any
+
+from pyesdb.telemetry.log import logger
+
+AWAY_S = 0.01
+"""How long the loop may stand still. The standby thread wakes this often while there is work."""
+
+
+class StandbyLoop(asyncio.SelectorEventLoop):
+    """An event loop with `run_outside`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._work: Callable[[], None] | None = None
+        """The work that is about to run, or is running."""
+        self._must_return = False
+        """True once `stop` was called. The loop also stops for each piece of work."""
+        self._mutex = threading.RLock()  # a signal handler may schedule a callback
+        self._absent: int | None = None
+        """The id of the loop's thread, while it works and no thread runs the loop."""
+        self._left_at = 0.0
+        self._standby: threading.Thread | None = None
+        self._is_needed = threading.Event()
+        """Set while the standby thread must check the loop."""
+        self._given_back = threading.Semaphore(0)
+        self._is_recalled = False
+        self._failure: BaseException | None = None
+        """What a callback has raised through the loop on the standby thread."""
+
+    def can_run_outside(self) -> bool:
+        """On the loop: return True if `run_outside` may be called now."""
+        if self._standby is None:
+            standby = threading.Thread(target=self._stand_by, name="pyesdb-standby", daemon=True)
+            try:
+                standby.start()
+            except RuntimeError:
+                return False
+            self._standby = standby
+        return self._work is None
+
+    def run_outside(self, work: Callable[[], None]) -> None:
+        """Run `work` on the loop's thread, after this turn and while the loop is stopped."""
+        self._work = work
+        super().stop()
+
+    def stop(self) -> None:
+        """Let `run_forever` return."""
+        self._must_return = True
+        super().stop()
+
+    def run_forever(self) -> None:
+        """Run the loop, and the work between its turns, until `stop` is called."""
+        try:
+            while True:
+                super().run_forever()
+                if self._work is not None:
+                    self._leave_for(self._work)
+                if self._must_return:
+                    return
+        finally:
+            self._must_return = False
+
+    def _leave_for(self, work: Callable[[], None]) -> None:
+        self._left_at = time.monotonic()
+        self._absent = threading.get_ident()
+        if not self._is_needed.is_set():
+            self._is_needed.set()
+        try:
+            work()
+        except Exception:  # noqa: BLE001  (the loop has other work, too)
+            logger.exception("work outside the event loop")
+        finally:
+            self._take_back()
+
+    def _take_back(self) -> None:
+        """Wait until the standby thread has left the loop, if it has taken over."""
+        with self._mutex:
+            is_replaced, self._absent = self._absent is None, None
+        if is_replaced:
+            super().call_soon_threadsafe(self._recall)
+            self._given_back.acquire()
+        failure, self._failure, self._work = self._failure, None, None
+        if failure is not None:
+            raise failure
+
+    def _recall(self) -> None:
+        self._is_recalled = True
+        super().stop()
+
+    def call_soon_threadsafe(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> asyncio.Handle:
+        """Schedule a callback from any thread. The work need not wake a loop that is stopped."""
+        if self._absent == threading.get_ident():
+            with self._mutex:
+                if self._absent is not None:
+                    return self.call_soon(callback, *args, context=context)
+        return super().call_soon_threadsafe(callback, *args, context=context)
+
+    def _stand_by(self) -> None:
+        while self._is_needed.wait() and not self.is_closed():
+            left_at = self._left_at
+            time.sleep(max(0.0, left_at + AWAY_S - time.monotonic()))
+            if self._left_at != left_at:
+                continue
+            self._is_needed.clear()  # first: work that begins from now on sets it again
+            with self._mutex:
+                is_late = self._absent is not None and self._left_at == left_at
+                if is_late:
+                    self._absent = None
+            if is_late:
+                self._replace()
+            elif self._left_at != left_at or self.is_closed():
+                self._is_needed.set()
+
+    def _replace(self) -> None:
+        """Run the loop until its own thread has finished the work."""
+        self._is_recalled = False
+        while not self._is_recalled:
+            try:
+                super().run_forever()
+            except BaseException as error:  # noqa: BLE001  (the loop's own thread raises it)
+                self._failure = error
+        self._given_back.release()
+
+    def close(self) -> None:
+        """Close the loop, and end the standby thread."""
+        super().close()
+        self._is_needed.set()
