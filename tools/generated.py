@@ -57,6 +57,8 @@ _LIMITS = {
     "REASON_CHARACTERS_MAX": ("`reason` of a nack", "cut off"),
     "QUEUE_CALLS_MAX": ("calls that wait for a store", "DeadlineExceeded"),
     "QUEUE_BYTES_MAX": ("bytes that wait for a store", "DeadlineExceeded"),
+    "FIRST_VERSION_MAX": ("`first_version` of an `Append`", "RequestError"),
+    "SUBSCRIPTION_CUSTOM_BYTES_MAX": ("`subscription_custom`", "LimitExceeded"),
     "TIMEOUT_MAX_S": ("`timeout`", "InvalidConfig"),
     "DEDUP_WINDOW_MIN_S": ("`dedup_window`, at least", "InvalidConfig"),
     "CONNECTIONS_MAX": ("connections of a server", "Unavailable"),

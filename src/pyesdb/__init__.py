@@ -77,6 +77,7 @@ from pyesdb.model.errors import (
     UnsafeFileSystem,
     WindowFull,
     WrongEventLoop,
+    WrongExpectedRevision,
     WrongExpectedVersion,
 )
 from pyesdb.model.events import NewEvent, RecordedEvent
@@ -265,6 +266,7 @@ __all__ = [
     "VerifyResult",
     "WindowFull",
     "WrongEventLoop",
+    "WrongExpectedRevision",
     "WrongExpectedVersion",
     "__version__",
     "open",

@@ -32,6 +32,7 @@ from tests.support.cluster.later_node import LATER, TODAY, know_later
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import overview
 from tests.support.cluster.serving import Cluster
+from tests.support.contract.newer_calls import NEWER_CALLS
 from tests.support.machine.plugin import Recorder
 from tests.support.server.api import ok, problem
 from tests.support.server.http import http_client
@@ -161,6 +162,21 @@ def test_no_event_is_deferred_before_the_upgrade(nodes: Nodes) -> None:
         consumer.defer(consumer.get(60), until=timedelta(hours=1))
     assert versions(nodes, "shop") == {TODAY}
     assert [db.store("shop").subscription_info("sub").deferred for db in nodes.databases] == [1] * 3
+
+
+def test_newer_arguments_are_refused_until_the_upgrade(nodes: Nodes) -> None:
+    store = nodes.databases[0].create_store("shop")
+    store.append("kept", NewEvent("E"))
+    assert store.set_stream_metadata("kept", max_count=5).revision == 0
+    for call in NEWER_CALLS:
+        with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
+            call(store)
+    assert versions(nodes, "shop") == {2}
+    overview(nodes).answer(UpgradeCluster())
+    for call in NEWER_CALLS:
+        call(store)
+    assert versions(nodes, "shop") == {TODAY}
+    assert {db.store("shop").stream_info("kept").revision for db in nodes.databases} == {3}
 
 
 def test_the_http_api_defers_no_event_before_the_upgrade(nodes: Nodes) -> None:

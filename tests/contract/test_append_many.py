@@ -57,11 +57,48 @@ def test_a_tombstoned_stream_refuses_all(store: Any) -> None:
     assert not store.exists("a")
 
 
-def test_a_stream_appears_once(store: Any) -> None:
-    with pytest.raises(pyesdb.RequestError) as caught:
-        store.append_many([Append("a", one()), Append("b", one()), Append("a", one())])
-    assert "a" in str(caught.value)
-    assert head(store) == 0
+def test_a_stream_may_appear_again(store: Any) -> None:
+    appends = [
+        Append("a", [], expected=NO_STREAM),
+        Append("a", new_events(2)),
+        Append("b", one()),
+        Append("a", one(), expected=1),
+    ]
+    done = store.append_many(appends)
+    assert [(e.stream, e.version) for e in store.read_all()] == [
+        ("a", 0), ("a", 1), ("b", 0), ("a", 2),
+    ]  # fmt: skip
+    places = [(r.count, r.version, r.position) for r in done.results]
+    assert places == [(0, None, None), (2, 1, 2), (1, 0, 3), (1, 2, 4)]
+    store.append("a", one())
+    again = store.append_many(appends)
+    assert again.duplicate
+    assert [(r.count, r.version, r.position) for r in again.results] == places
+
+
+@pytest.mark.parametrize(
+    ("events", "expected", "actual"), [(1, 0, 1), (1, NO_STREAM, 1), (0, 1, 0)]
+)
+def test_a_later_part_expects_the_version_after_the_earlier_ones(
+    store: Any, events: int, expected: Any, actual: int
+) -> None:
+    store.append("a", one())
+    with pytest.raises(pyesdb.WrongExpectedVersion) as caught:
+        store.append_many(
+            [Append("a", new_events(events), expected=0), Append("a", one(), expected=expected)]
+        )
+    assert (caught.value.actual, head(store)) == (actual, 1)
+
+
+@pytest.mark.slow
+def test_a_stream_that_appears_twice_counts_once_for_the_quota(db: Any) -> None:
+    store = db.create_store("small", max_streams=1, max_events=3)
+    with pytest.raises(pyesdb.LimitExceeded, match="max_events"):
+        store.append_many([Append("a", new_events(2)), Append("a", new_events(2))])
+    constant = one()
+    store.append_many([Append("a", constant), Append("a", constant)])
+    assert len({e.id for e in store.read("a")}) == 2
+    assert store.verify().ok
 
 
 def test_the_same_command_again_gets_the_first_results(store: Any) -> None:

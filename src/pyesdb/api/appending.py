@@ -5,6 +5,8 @@
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal
 
+from msgspec import UNSET
+
 from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.appends import Append, Types, over, part_of, target_of
@@ -78,7 +80,15 @@ def append_many(
     types: Types | None = None,
 ) -> c.AppendEvents:
     """Build the command that appends to several streams."""
-    parts = [append.part(types, command_id) for append in appends]
+    parts: list[c.StreamAppend] = []
+    counts: dict[str | None, int] = {}
+    begins: list[str] = []
+    for append in appends:
+        earlier = counts.get(append.stream, 0)
+        parts.append(append.part(types, command_id, earlier))
+        if append.first_version is not None and append.stream not in counts:
+            begins.append(parts[-1].stream)
+        counts[append.stream] = earlier + len(append.events)
     _check_many(parts)
     id_ = uuid7_bytes() if command_id is None else check_uuid(command_id, "command_id").bytes
     guard = None if condition is None else _condition(condition)
@@ -89,7 +99,7 @@ def append_many(
         _with_ids(part, (store, part.stream), append.events, same=same)
         for part, append in zip(parts, appends, strict=True)
     ]
-    return c.append_events(id_, parts, guard, source, many=True)
+    return c.append_events(id_, parts, guard, source, many=True, begins=tuple(begins) or UNSET)
 
 
 def _with_ids(part: c.StreamAppend, place: Place, events: Any, *, same: bool) -> c.StreamAppend:
@@ -130,14 +140,6 @@ def appends_of(appends: object) -> list[Append]:
 
 
 def _check_many(parts: list[c.StreamAppend]) -> None:
-    seen: set[str] = set()
-    for part in parts:
-        if part.stream in seen:
-            raise RequestError(
-                f"stream {part.stream!r} appears twice in one append_many: merge the two Append "
-                "objects"
-            )
-        seen.add(part.stream)
     events = sum(len(part.events) for part in parts)
     if events > limits.APPEND_EVENTS_MAX:
         raise over("events in one append", "max_append_events", limits.APPEND_EVENTS_MAX, events)

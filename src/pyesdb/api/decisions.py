@@ -142,9 +142,7 @@ def proposal(
     """Return the method name, arguments and keyword arguments that append a decision."""
     at, stream = step.at, order.target
     appends = [
-        Append(item.stream, _others(order, item.events, item.stream, place), expected=item.expected)
-        for item in step.events
-        if isinstance(item, Append)
+        _with_new_ids(order, item, place) for item in step.events if isinstance(item, Append)
     ]
     plain = [item for item in step.events if not isinstance(item, Append)]
     plain = _others(order, plain, stream if isinstance(stream, str) else None, place)
@@ -158,7 +156,18 @@ def proposal(
     guarded = [_guarded(item, stream, expected) for item in appends]
     if plain or (stream is not None and all(item.stream != stream for item in guarded)):
         guarded.insert(0, Append(stream, plain, expected=expected))
+    if len({item.stream for item in guarded}) < len(guarded):
+        raise RequestError(
+            "a stream appears twice in one decision: merge its events into one Append"
+        )
     return "append_many", [guarded], more
+
+
+def _with_new_ids(order: Order[Any], item: Append, place: Store) -> Append:
+    events = _others(order, item.events, item.stream, place)
+    if item.first_version is not None:
+        return Append(item.stream, events, first_version=item.first_version)
+    return Append(item.stream, events, expected=item.expected)
 
 
 def _others(order: Order[Any], events: list[Any], stream: str | None, store: Store) -> list[Any]:

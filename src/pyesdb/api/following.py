@@ -9,6 +9,8 @@ Invariants:
 import time
 from collections.abc import Sequence
 
+from msgspec import UNSET, UnsetType
+
 from pyesdb.api.backend import RunningStore
 from pyesdb.api.server_outage import Outage
 from pyesdb.model import queries as q
@@ -58,10 +60,12 @@ class Following:
         head: int,
         *,
         system: bool,
+        hidden: bool | UnsetType = UNSET,
     ) -> None:
         self.store = store
         self._selector = selector
         self._system = system
+        self._hidden = hidden
         self.scanned = head if after is None else after
         """The last position examined."""
         self._failures = store.changes.failures
@@ -103,7 +107,7 @@ class Following:
 
         Nothing changes before `put`. If the query fails, the same part is examined again.
         """
-        query = q.Examine(self.scanned, self._selector, self._system, self._page)
+        query = q.Examine(self.scanned, self._selector, self._system, self._page, self._hidden)
         return query, self.store.changes.failures
 
     def put(self, found: q.Examined, failures: int) -> None:

@@ -4,6 +4,9 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any
 
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
+
 from pyesdb.model import commands as c
 from pyesdb.model import encoding, limits
 from pyesdb.model import queries as q
@@ -20,7 +23,8 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.names import EVENTS, check_label, check_stream, check_target
 from pyesdb.model.outcomes import Done, Outcome
-from pyesdb.model.results import Snapshot, snapshot_of
+from pyesdb.model.refusals import over_limit
+from pyesdb.model.results import Snapshot, StreamInfo, snapshot_of
 from pyesdb.model.selectors import Selector, check_selector, restriction
 from pyesdb.model.subscriptions import (
     checked_settings,
@@ -28,10 +32,23 @@ from pyesdb.model.subscriptions import (
 from pyesdb.model.versions import Cursor, Token, expected_code
 
 
-def delete(stream: object, expected: object, *, tombstone: bool) -> c.DeleteStream:
+def delete(
+    stream: object, expected: object, *, tombstone: bool, missing_ok: object = False
+) -> c.DeleteStream:
     """Build the command for `delete_stream` or `tombstone_stream`."""
-    code = expected_code(expected)
-    return c.with_digest(c.DeleteStream, uuid7_bytes(), check_target(stream), code, tombstone)
+    code, missing = expected_code(expected), _flag(missing_ok, "missing_ok")
+    name = check_target(stream)
+    return c.with_digest(c.DeleteStream, uuid7_bytes(), name, code, tombstone, missing)
+
+
+def _flag(value: object, name: str) -> bool | UnsetType:
+    """Check a flag that older releases do not know. It is sent only if it is set."""
+    return check_bool(value, name) or UNSET
+
+
+def _number(value: object, name: str) -> int | UnsetType:
+    """Check a number that older releases do not know. It is sent only if it is given."""
+    return UNSET if value is None else check_int(value, name)
 
 
 def truncate(stream: object, before_version: object) -> c.TruncateStream:
@@ -49,7 +66,14 @@ UNCHANGED: Any = type("Unchanged", (), {"__repr__": lambda self: "unchanged"})()
 
 
 def stream_metadata(
-    stream: object, max_age: object, max_count: object, custom: object
+    stream: object,
+    max_age: object,
+    max_count: object,
+    custom: object,
+    *,
+    before_version: object = None,
+    expected_revision: object = None,
+    missing_ok: object = False,
 ) -> c.SetStreamMetadata:
     """Build the command for `set_stream_metadata`. None clears a value, and UNCHANGED keeps it."""
     changes: dict[str, int | bytes | None] = {}
@@ -62,7 +86,21 @@ def stream_metadata(
         changes["max_count"] = max_count
     if custom is not UNCHANGED:
         changes["custom"] = None if custom is None else _custom(custom)
-    return c.with_digest(c.SetStreamMetadata, uuid7_bytes(), _kept(stream), changes)
+    return c.with_digest(
+        c.SetStreamMetadata,
+        uuid7_bytes(),
+        _kept(stream),
+        changes,
+        _number(before_version, "before_version"),
+        _number(expected_revision, "expected_revision"),
+        _flag(missing_ok, "missing_ok"),
+    )
+
+
+def revised(info: StreamInfo, outcome: Outcome) -> StreamInfo:
+    """Give `info` the revision that a command has made, although another one may have followed."""
+    revision = outcome.value if isinstance(outcome, Done) else None
+    return info if revision is None else replace(info, revision=revision)
 
 
 def _custom(custom: object) -> bytes:
@@ -181,6 +219,7 @@ def read_all(
     *,
     backwards: object,
     system: object,
+    hidden: object = True,
 ) -> q.ReadAll:
     """Build the query for `read_all`."""
     until, until_time = _until(as_of)
@@ -193,7 +232,13 @@ def read_all(
         check_bool(system, "system"),
         until,
         until_time,
+        check_hidden(hidden),
     )
+
+
+def check_hidden(hidden: object) -> bool | UnsetType:
+    """Validate the argument `hidden`. A query has it only if it is False."""
+    return UNSET if check_bool(hidden, "hidden") else False
 
 
 def _until(as_of: object) -> tuple[int | None, int | None]:
@@ -285,9 +330,18 @@ def _after(after: object) -> int:
 
 
 def save_subscription(
-    name: object, select: object, after: object, exist_ok: object, settings: Mapping[str, Any]
+    name: object,
+    select: object,
+    after: object,
+    exist_ok: object,
+    settings: Mapping[str, Any],
+    *,
+    exclusive: object = False,
+    custom: object = None,
 ) -> c.SaveSubscription:
     """Build the command that creates a subscription."""
+    if exist_ok is True and exclusive is True:
+        raise RequestError("exist_ok and exclusive contradict each other: pass only one of them")
     return c.with_digest(
         c.SaveSubscription,
         uuid7_bytes(),
@@ -296,13 +350,27 @@ def save_subscription(
         _after(after),
         checked_settings(settings),
         check_bool(exist_ok, "exist_ok"),
+        _flag(exclusive, "exclusive"),
+        _subscription_custom(custom) or UNSET,
     )
 
 
-def update_subscription(name: object, settings: Mapping[str, Any]) -> c.UpdateSubscription:
+def update_subscription(
+    name: object, settings: Mapping[str, Any], custom: object = UNCHANGED
+) -> c.UpdateSubscription:
     """Build the command that changes a subscription's settings."""
     changes = checked_settings(settings)
-    return c.with_digest(c.UpdateSubscription, uuid7_bytes(), check_subscription(name), changes)
+    own = UNSET if custom is UNCHANGED else _subscription_custom(custom)
+    return c.with_digest(
+        c.UpdateSubscription, uuid7_bytes(), check_subscription(name), changes, own
+    )
+
+
+def _subscription_custom(custom: object) -> bytes:
+    encoded = encoding.encode_metadata(custom, "custom metadata")
+    if len(encoded) > limits.SUBSCRIPTION_CUSTOM_BYTES_MAX:
+        raise over_limit("subscription_custom", limits.SUBSCRIPTION_CUSTOM_BYTES_MAX, len(encoded))
+    return encoded
 
 
 def remove_subscription(name: object) -> c.RemoveSubscription:

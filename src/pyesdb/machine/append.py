@@ -7,8 +7,11 @@ them in one piece, exactly as `append` would. A test compares the two.
 from hashlib import blake2b
 from struct import Struct as Layout
 
+from msgspec.structs import replace
+
 from pyesdb.machine.conditions import matching_position
 from pyesdb.machine.deduplication import Known
+from pyesdb.machine.parts import Result, join, split
 from pyesdb.machine.refusals import (
     deleted,
     over_limit,
@@ -25,7 +28,6 @@ from pyesdb.model.events import Record, record_bytes
 from pyesdb.model.outcomes import Appended, Refused, encode_outcome
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
-Result = tuple[int, int, int, int]
 _NESTED_MAX = 200
 """How deep JSON is decoded here: far below the recursion limit of any interpreter."""
 _PLACE = Layout(">qqqqq")
@@ -111,8 +113,11 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     earlier: list[Result] = []
     refusals: list[Refused] = []
     fresh = repeated = False
-    for part in command.appends:
-        found = _expectation(tx, part, tx.streams.get(part.stream))
+    parts, begins = command.appends, set(command.begins or ())
+    joined = join(parts) if command.many else parts
+    for part in joined:
+        check = _beginning if part.stream in begins else _expectation
+        found = check(tx, part, tx.streams.get(part.stream))
         if isinstance(found, Refused):
             return found
         if found:
@@ -125,11 +130,14 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
         else:
             earlier.append(_write(tx, part))  # no events: it only returns the result
     if repeated and not fresh:
-        return Appended(tuple(earlier), command.many, duplicate=True)
+        results = earlier if joined is parts else split(tx, parts, joined, earlier)
+        return Appended(tuple(results), command.many, duplicate=True)
     if refusals:
         return refusals[0]
-    if refusal := _conflict(tx, command):
+    refusal = None if joined is parts else _later_parts(tx, parts, begins)
+    if refusal := refusal or _conflict(tx, command):
         return refusal
+    _begin(tx, joined, begins)
     if command.tracking:
         tx.run("set_tracked", *command.tracking)
     return Appended(tuple([_write(tx, part) for part in command.appends]), command.many)
@@ -170,7 +178,7 @@ def _expectation(
 ) -> Refused | list[Result] | None:
     """A refusal; or the earlier result if the stream has these very events; or None to continue."""
     expected = part.expected
-    if stream is None:
+    if stream is None or stream.unused:
         return None if expected in (ANY, NO_STREAM) else wrong_version(part.stream, expected, -1)
     if stream.state == TOMBSTONED:
         return tombstoned(part.stream)
@@ -192,6 +200,46 @@ def _expectation(
         if part.events and (found := _earlier(tx, part, stream, start)):
             return found
     return wrong_version(part.stream, expected, stream.last)
+
+
+def _beginning(tx: Tx, part: StreamAppend, stream: Stream | None) -> Refused | list[Result] | None:
+    """Like `_expectation`, for a part whose first event must get the version after `expected`."""
+    if stream is None or stream.unused:
+        return None
+    if stream.state == DELETED and part.expected != stream.last:  # NO_STREAM would revive it
+        return wrong_version(part.stream, part.expected, stream.last)
+    return _expectation(tx, part, stream)
+
+
+def _begin(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> None:
+    """Let new streams begin after `expected`, as if a scavenge had removed the earlier events."""
+    for part in parts:
+        if part.stream in begins:
+            stream = tx.stream(part.stream) or tx.add_stream(part.stream)
+            if stream.last < part.expected:
+                stream.last = part.expected
+                stream.first = stream.swept = part.expected + 1
+                tx.touch(part.stream, stream)
+
+
+def _later_parts(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> Refused | None:
+    """Check each part against the version that its stream has after the parts before it."""
+    written: dict[str, int] = {}
+    for part in parts:
+        name, last = part.stream, written.get(part.stream)
+        if last is not None:
+            if part.expected not in (ANY, EXISTS, last):
+                return wrong_version(name, part.expected, last)
+        elif name in begins:
+            last = part.expected
+        else:
+            found = _expectation(tx, replace(part, events=[]), tx.stream(name))
+            if isinstance(found, Refused):
+                return found
+            last = _last(tx, name)
+        if part.events:
+            written[name] = last + len(part.events)
+    return None
 
 
 def _earlier(tx: Tx, part: StreamAppend, stream: Stream, start: int) -> list[Result] | None:
@@ -255,7 +303,7 @@ def _quotas(tx: Tx, command: AppendEvents) -> Refused | None:
         if value > settings.max_bytes:
             return over_limit("max_bytes", settings.max_bytes, value)
     if settings.max_streams is not None:
-        new = sum(1 for p in command.appends if p.events and tx.stream(p.stream) is None)
+        new = len({p.stream for p in command.appends if p.events and tx.stream(p.stream) is None})
         if new and state.streams + new > settings.max_streams:
             return over_limit("max_streams", settings.max_streams, state.streams + new)
     return None

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from pyesdb.machine import tidy
-from pyesdb.machine.state import MACHINE_VERSION, Settings
+from pyesdb.machine.state import MACHINE_VERSION, REVISIONS_SINCE, Settings
 from pyesdb.machine.transaction import Tx, newer_machine
 from pyesdb.model.commands import Adopt, Configure, RaiseMachine, Seal
 from pyesdb.model.errors import NewerFormat
@@ -101,6 +101,10 @@ def raise_machine(tx: Tx, command: RaiseMachine) -> Done:
     if command.version > MACHINE_VERSION:
         raise newer_machine(command.version)
     if command.version > tx.meta["machine"]:
+        if tx.meta["machine"] < REVISIONS_SINCE <= command.version:
+            tx.flush()
+            tx.run("create_revisions")
+            tx.run("first_revisions")
         tx.set_meta("machine", command.version)
         if tx.defers:
             tx.run("index_deliveries")  # a file of an older release lacks some of these indexes

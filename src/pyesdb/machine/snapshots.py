@@ -1,7 +1,7 @@
 """Snapshots: stored by stream, source and version. A snapshot is deleted with its stream."""
 
-from pyesdb.machine.refusals import deleted, not_found, refuse, tombstoned
-from pyesdb.machine.state import DELETED, TOMBSTONED
+from pyesdb.machine.refusals import refuse
+from pyesdb.machine.streams import usable
 from pyesdb.machine.transaction import Tx
 from pyesdb.model.commands import DeleteSnapshot, RecordSnapshot
 from pyesdb.model.outcomes import Done, Refused
@@ -9,13 +9,9 @@ from pyesdb.model.outcomes import Done, Refused
 
 def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
     """Store a snapshot. An identical one changes nothing, other content is a conflict."""
-    stream = tx.stream(command.stream)
-    if stream is None:
-        return not_found(command.stream)
-    if stream.state == TOMBSTONED:
-        return tombstoned(command.stream)
-    if stream.state == DELETED:
-        return deleted(command.stream)
+    stream = usable(tx, command.stream)
+    if isinstance(stream, Refused):
+        return stream
     if command.version > stream.last:
         return refuse(
             "request_error", stream=command.stream, version=command.version, last=stream.last

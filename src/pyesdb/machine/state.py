@@ -14,6 +14,8 @@ cluster, and to the cluster's version inside one.
 """
 DEFERS_SINCE = 3
 """The first version with deferred events."""
+REVISIONS_SINCE = 3
+"""The first version that counts the changes of a stream's metadata."""
 
 ACTIVE, DELETED, TOMBSTONED = 0, 1, 2
 
@@ -45,6 +47,11 @@ class Stream(msgspec.Struct, gc=False):
     last_position: int = -1
     erased: bool = False
     """Whether the file has a digest in place of its name."""
+
+    @property
+    def unused(self) -> bool:
+        """Whether the stream has only metadata, and has never had events."""
+        return self.last < 0 and self.state == DELETED
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

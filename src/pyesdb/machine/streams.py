@@ -1,10 +1,25 @@
 """Deletion, truncation and retention of streams. Visibility is stored, not computed by reads."""
 
-from pyesdb.machine.refusals import deleted, not_found, tombstoned, wrong_version
-from pyesdb.machine.state import ACTIVE, DELETED, TOMBSTONED, Stream
+from msgspec import UNSET
+
+from pyesdb.machine.refusals import (
+    deleted,
+    not_found,
+    over_limit,
+    refuse,
+    tombstoned,
+    wrong_version,
+)
+from pyesdb.machine.state import ACTIVE, DELETED, REVISIONS_SINCE, TOMBSTONED, Stream
 from pyesdb.machine.tidy import drop_deferred
 from pyesdb.machine.transaction import Tx
-from pyesdb.model.commands import DeleteStream, Expire, SetStreamMetadata, TruncateStream
+from pyesdb.model.commands import (
+    DeleteStream,
+    Expire,
+    SetStreamMetadata,
+    TruncateStream,
+    needs_version_3,
+)
 from pyesdb.model.outcomes import Done, Refused
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
@@ -12,10 +27,14 @@ from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 def delete(tx: Tx, command: DeleteStream) -> Done | Refused:
     """Hide all events. Versions continue if the stream is revived; a tombstone prevents that."""
     stream = tx.stream(command.stream)
-    if stream is None:
+    if stream is None or stream.unused:
         if command.expected >= 0:
             return wrong_version(command.stream, command.expected, -1)
-        return not_found(command.stream)
+        if not (command.tombstone and command.missing_ok) or command.expected == EXISTS:
+            return not_found(command.stream)
+        stream = stream or _add_unused(tx, command.stream)
+        if isinstance(stream, Refused):
+            return stream
     if stream.state == TOMBSTONED:
         return tombstoned(command.stream)
     if stream.state == DELETED and not command.tombstone:
@@ -27,7 +46,25 @@ def delete(tx: Tx, command: DeleteStream) -> Done | Refused:
     tx.touch(command.stream, stream)
     tx.run("drop_stream_snapshots", command.stream)
     drop_deferred(tx, stream.id)
+    _revise(tx, stream)
     return Done()
+
+
+def _add_unused(tx: Tx, name: str) -> Stream | Refused:
+    """Add a stream without events. Like a deleted stream, it becomes active with an append."""
+    most = tx.settings.max_streams
+    if most is not None and tx.state.streams >= most:
+        return over_limit("max_streams", most, tx.state.streams + 1)
+    stream = tx.add_stream(name)
+    stream.state = DELETED
+    return stream
+
+
+def _revise(tx: Tx, stream: Stream) -> int | None:
+    """Count a change of a stream's metadata, and return the new revision."""
+    if tx.meta["machine"] < REVISIONS_SINCE:
+        return None
+    return tx.all("raise_revision", stream.id)[0][0]
 
 
 def _expected(command: DeleteStream, stream: Stream) -> Refused | None:
@@ -41,9 +78,10 @@ def _expected(command: DeleteStream, stream: Stream) -> Refused | None:
     return wrong_version(command.stream, expected, stream.last)
 
 
-def _usable(tx: Tx, name: str) -> Stream | Refused:
+def usable(tx: Tx, name: str) -> Stream | Refused:
+    """Return an active stream, or the reason why the stream is not active."""
     stream = tx.stream(name)
-    if stream is None:
+    if stream is None or stream.unused:
         return not_found(name)
     if stream.state == TOMBSTONED:
         return tombstoned(name)
@@ -54,20 +92,40 @@ def _usable(tx: Tx, name: str) -> Stream | Refused:
 
 def truncate(tx: Tx, command: TruncateStream) -> Done | Refused:
     """Hide the events below a version, at most all that exist."""
-    stream = _usable(tx, command.stream)
+    stream = usable(tx, command.stream)
     if isinstance(stream, Refused):
         return stream
     if min(command.before, stream.last + 1) > stream.first:
         stream.first = min(command.before, stream.last + 1)
         tx.touch(command.stream, stream)
+        _revise(tx, stream)
     return Done()
 
 
+def _to_describe(tx: Tx, command: SetStreamMetadata) -> Stream | Refused:
+    """Return the stream whose metadata may be changed. A missing one is added after all checks."""
+    name, stream = command.stream, tx.stream(command.stream)
+    found = usable(tx, name)
+    if isinstance(found, Refused) and (found.code == "stream_tombstoned" or not command.missing_ok):
+        return found
+    if command.revision is not UNSET:
+        rows = tx.all("stream_revision", stream.id) if stream else None
+        actual = rows[0][0] if rows else 0
+        if actual != command.revision:
+            revisions = {"expected_revision": command.revision, "actual_revision": actual}
+            return refuse("wrong_expected_revision", stream=name, **revisions)
+    return stream or _add_unused(tx, name)
+
+
 def set_metadata(tx: Tx, command: SetStreamMetadata) -> Done | Refused:
-    """Change retention and custom metadata. max_count takes effect at once."""
-    stream = _usable(tx, command.stream)
+    """Change retention and custom metadata. max_count takes effect at once.
+
+    The outcome is the new revision, unless the command is one that machine version 2 knows.
+    """
+    stream = _to_describe(tx, command)
     if isinstance(stream, Refused):
         return stream
+    stream.first = max(stream.first, min(command.before or 0, stream.last + 1))
     changes = command.changes
     if "max_age" in changes:
         stream.max_age = changes["max_age"]  # type: ignore[assignment]
@@ -79,7 +137,8 @@ def set_metadata(tx: Tx, command: SetStreamMetadata) -> Done | Refused:
     tx.flush()
     if "custom" in changes:
         tx.run("set_stream_custom", changes["custom"], stream.id)
-    return Done()
+    revision = _revise(tx, stream)
+    return Done(revision if needs_version_3(command) else None)
 
 
 def expire(tx: Tx, command: Expire) -> Done:

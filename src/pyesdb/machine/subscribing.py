@@ -34,13 +34,17 @@ def save(tx: Tx, command: c.SaveSubscription) -> Done | Refused:
         return rules
     found = named(tx, command.name)
     if isinstance(found, Subscription):
+        if command.exclusive:
+            return refuse("subscription_already_exists", name=command.name, exclusive=True)
         same = set(decode_clauses(found.clauses)) == set(command.clauses)
+        same = same and found.kept.custom == command.custom
         if command.exist_ok or (same and found.kept.rules == rules):
             return Done(found.id)
         return refuse("subscription_already_exists", name=command.name)
     number = max(tx.meta.get("last_subscription", 0), tx.all("last_subscription")[0][0]) + 1
     after = tx.state.position if command.after == c.AT_END else command.after
-    row = number, command.name, _encode(command.clauses), _encode(Kept(**_fields(rules)))
+    kept = Kept(**_fields(rules), custom=command.custom)
+    row = number, command.name, _encode(command.clauses), _encode(kept)
     tx.run("index_deliveries")  # an older file does not have these indexes
     tx.set_meta("last_subscription", number)
     tx.run("add_subscription", *row, after, tx.now)
@@ -60,9 +64,10 @@ def update(tx: Tx, command: c.UpdateSubscription) -> Done | Refused:
     rules = _checked(_fields(before.rules) | command.changes)
     if isinstance(rules, Refused):
         return rules
-    if rules == before.rules:
+    custom = before.custom if command.custom is msgspec.UNSET else command.custom or msgspec.UNSET
+    if rules == before.rules and custom == before.custom:
         return Done(found.id)
-    found.keep(Kept(**_fields(rules), epoch=before.epoch))
+    found.keep(Kept(**_fields(rules), epoch=before.epoch, custom=custom))
     if rules.ack_timeout != before.ack_timeout:
         tx.run("shift_leases", rules.ack_timeout - before.ack_timeout, found.id)
     if rules.in_order != before.in_order:

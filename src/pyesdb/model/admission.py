@@ -51,6 +51,7 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
         case c.SetStreamMetadata():
             _kept(command.stream)
             _stream_metadata(command.changes)
+            _ints((command.before or 0, command.revision or 0), "a version or a revision")
         case c.RecordSnapshot():
             _snapshot(command)
         case c.DeleteSnapshot():
@@ -62,10 +63,10 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
             check_label(command.name, "the name of a subscription")
             _clauses(command.clauses, payload=True)
             _int(command.after, "after", least=c.AT_END)
-            _rules(command.settings)
+            _rules(command.settings, command.custom or b"")
         case c.UpdateSubscription():
             check_label(command.name, "the name of a subscription")
-            _rules(command.changes)
+            _rules(command.changes, command.custom or b"")
         case c.RemoveSubscription():
             check_label(command.name, "the name of a subscription")
         case c.ResetSubscription():
@@ -125,14 +126,14 @@ def _expected(expected: int) -> None:
 
 def _append(command: c.AppendEvents) -> None:
     parts = command.appends
-    streams: set[str] = set()
     events = size = 0
     for part in parts:
-        streams.add(part.stream)
         events += len(part.events)
         size += part.size
-    if len(streams) < len(parts) or (len(parts) != 1 and not command.many):
-        raise RequestError("an append must name each of its streams once")
+    if not command.many and (len(parts) != 1 or command.begins):
+        raise RequestError("an append to one stream must have one part, and no first version")
+    if command.begins:
+        _beginnings(parts, command.begins)
     events = max(len(parts), events)
     if events > limits.APPEND_EVENTS_MAX:
         raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, events)
@@ -146,6 +147,15 @@ def _append(command: c.AppendEvents) -> None:
     if command.tracking is not None:
         check_label(command.tracking[0], "source")
         _int(command.tracking[1], "position")
+
+
+def _beginnings(parts: tuple[c.StreamAppend, ...], begins: tuple[str, ...]) -> None:
+    firsts = {part.stream: part for part in reversed(parts)}
+    for name in begins:
+        part = firsts.pop(name, None)
+        if part is None or not part.events:
+            raise RequestError("a stream that begins at a version must begin with events")
+        _int(part.expected + 1, "first_version", most=limits.FIRST_VERSION_MAX)
 
 
 def _part(part: c.StreamAppend) -> None:
@@ -237,7 +247,10 @@ def _snapshot(command: c.RecordSnapshot) -> None:
 # -- subscriptions
 
 
-def _rules(settings: dict[str, Any]) -> None:
+def _rules(settings: dict[str, Any], custom: bytes) -> None:
+    if len(custom) > limits.SUBSCRIPTION_CUSTOM_BYTES_MAX:
+        raise over_limit("subscription_custom", limits.SUBSCRIPTION_CUSTOM_BYTES_MAX, len(custom))
+    _json_object(custom, "custom metadata")
     try:
         msgspec.convert(settings, Rules)
     except msgspec.ValidationError as error:

@@ -4,6 +4,7 @@ from typing import Any, Protocol
 
 from pyesdb.model import commands as c
 from pyesdb.model import limits
+from pyesdb.model.checks import check_int
 from pyesdb.model.errors import (
     LimitExceeded,
     RequestError,
@@ -18,7 +19,9 @@ from pyesdb.model.versions import ANY, expected_code
 class Types(Protocol):
     """Converts registered objects into new events."""
 
-    def new_events(self, events: object, stream: object, command_id: object) -> list[NewEvent]:
+    def new_events(
+        self, events: object, stream: object, command_id: object, earlier: int = 0
+    ) -> list[NewEvent]:
         """New events of NewEvents and objects; raises InvalidEvent."""
         ...
 
@@ -26,18 +29,32 @@ class Types(Protocol):
 class Append:
     """One stream's part of an append_many: events for `stream`, at version `expected`.
 
+    `first_version` replaces `expected` when you move events from another store. The first event
+    gets this version, so the stream must either be at the version before, or never have had events.
+
     Objects of registered types become events when it is appended: the store knows the types.
     """
 
-    __slots__ = ("_part", "events", "expected", "stream")
+    __slots__ = ("_part", "events", "expected", "first_version", "stream")
     stream: str | None
     events: list[Any]
     expected: ExpectedVersion
+    first_version: int | None
 
     def __init__(
-        self, stream: str | None, events: Any, *, expected: ExpectedVersion = StreamState.ANY
+        self,
+        stream: str | None,
+        events: Any,
+        *,
+        expected: ExpectedVersion = StreamState.ANY,
+        first_version: int | None = None,
     ) -> None:
         self.events = [events] if isinstance(events, NewEvent) else list(listed(events))
+        self.first_version = first_version
+        if first_version is not None:
+            if stream is None or not self.events or expected is not StreamState.ANY:
+                raise RequestError("first_version needs a stream and events, and excludes expected")
+            expected = _version_before(first_version)
         objects = {cls for cls in set(map(type, self.events)) if kind_of(cls)}
         # the other events are checked now, independently of the types
         known = [event for event in self.events if type(event) not in objects]
@@ -46,15 +63,25 @@ class Append:
         self.stream = stream
         self.expected = expected
 
-    def part(self, types: Types | None, command_id: object) -> c.StreamAppend:
-        """The part for the command. Raises InvalidEvent for objects of unregistered classes."""
+    def part(self, types: Types | None, command_id: object, earlier: int = 0) -> c.StreamAppend:
+        """The part for the command. Raises InvalidEvent for objects of unregistered classes.
+
+        `earlier` is the number of events that earlier parts of the call have for this stream.
+        """
         if types is not None:
-            events = types.new_events(self.events, self.stream, command_id)
+            events = types.new_events(self.events, self.stream, command_id, earlier)
             return part_of(self.stream, events, self.expected)
         return self._part or part_of(self.stream, self.events, self.expected)
 
     def __repr__(self) -> str:
         return f"Append({self.stream!r}, <{len(self.events)} events>)"
+
+
+def _version_before(first_version: object) -> ExpectedVersion:
+    first = check_int(first_version, "first_version")
+    if first > limits.FIRST_VERSION_MAX:
+        raise RequestError(f"first_version must be at most {limits.FIRST_VERSION_MAX:,}")
+    return first - 1 if first else StreamState.NO_STREAM
 
 
 def target_of(stream: object, expected: object) -> tuple[str, int]:

@@ -3,6 +3,9 @@
 A command has an `id` (16 bytes, created once by the caller, the same in every retry), a `digest`
 (16 bytes over its content, without id and expiry) and `expires` (microseconds of log time).
 Commands that the catalog requires (`required`) are the same whoever proposes them.
+
+A field that a later release adds has the default UNSET, which is not encoded. A command without it
+keeps its digest, and an older release refuses a command with it (`needs_version_3`).
 """
 
 from collections.abc import Iterable
@@ -11,6 +14,7 @@ from typing import Annotated, Any
 from uuid import UUID
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from pyesdb.model import limits
 from pyesdb.model.errors import NewerFormat
@@ -55,12 +59,17 @@ class Condition(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class AppendEvents(Base, frozen=True, tag="append"):
-    """Append to one or more streams, all or nothing."""
+    """Append to one or more streams, all or nothing.
+
+    `begins`: streams whose first part gives its first event the version after `expected`, even if
+    the stream has never had events.
+    """
 
     appends: tuple[StreamAppend, ...]
     condition: Condition | None = None
     tracking: tuple[str, int] | None = None
     many: bool = False
+    begins: tuple[str, ...] | UnsetType = UNSET
 
 
 class DeleteStream(Base, frozen=True, tag="delete_stream"):
@@ -69,6 +78,8 @@ class DeleteStream(Base, frozen=True, tag="delete_stream"):
     stream: str
     expected: int
     tombstone: bool = False
+    missing_ok: bool | UnsetType = UNSET
+    """Whether a stream that never existed can be tombstoned."""
 
 
 class TruncateStream(Base, frozen=True, tag="truncate_stream"):
@@ -83,6 +94,12 @@ class SetStreamMetadata(Base, frozen=True, tag="set_stream_metadata"):
 
     stream: str
     changes: dict[str, int | bytes | None]
+    before: int | UnsetType = UNSET
+    """Also hide the events below this version."""
+    revision: int | UnsetType = UNSET
+    """The revision that the stream must have."""
+    missing_ok: bool | UnsetType = UNSET
+    """Whether the stream may be deleted, or may never have existed."""
 
 
 class RecordSnapshot(Base, frozen=True, tag="record_snapshot"):
@@ -190,7 +207,8 @@ class Barrier(Base, frozen=True, tag="barrier"):
 class SaveSubscription(Base, frozen=True, tag="save_subscription"):
     """Create a persistent subscription that starts after `after` (AT_END: the end when applied).
 
-    `settings` are in the machine's units. `exist_ok`: an existing one stays unchanged.
+    `settings` are in the machine's units. `exist_ok`: an existing one stays unchanged. `exclusive`:
+    an existing one is a conflict, even if it is identical. `custom` is the user's JSON object.
     """
 
     name: str
@@ -198,13 +216,16 @@ class SaveSubscription(Base, frozen=True, tag="save_subscription"):
     after: int
     settings: dict[str, Any]
     exist_ok: bool = False
+    exclusive: bool | UnsetType = UNSET
+    custom: bytes | UnsetType = UNSET
 
 
 class UpdateSubscription(Base, frozen=True, tag="update_subscription"):
-    """Change the settings of a subscription that are in `changes`."""
+    """Change the settings of a subscription that are in `changes`. Empty `custom` clears it."""
 
     name: str
     changes: dict[str, Any]
+    custom: bytes | UnsetType = UNSET
 
 
 class RemoveSubscription(Base, frozen=True, tag="remove_subscription"):
@@ -359,6 +380,30 @@ def defers(command: Command) -> bool:
     return isinstance(command, (Claim, Settle)) and any(n.action == "defer" for n in command.nacks)
 
 
+def needs_version_3(command: Command) -> str:
+    """Say what a command does that machine version 2 cannot do. Return "" if there is nothing."""
+    match command:
+        case AppendEvents(appends=parts):
+            if len(parts) > 1 and len({part.stream for part in parts}) < len(parts):
+                return "append to a stream twice in one call"
+            return "" if command.begins is UNSET else "begin a stream at `first_version`"
+        case DeleteStream() | SetStreamMetadata() | SaveSubscription() | UpdateSubscription():
+            added = (name for name in _ADDED if getattr(command, name, UNSET) is not UNSET)
+            return next((f"use the argument `{_ADDED[name]}`" for name in added), "")
+        case _:
+            return "defer events" if defers(command) else ""
+
+
+_ADDED = {
+    "before": "before_version",
+    "revision": "expected_revision",
+    "missing_ok": "missing_ok",
+    "exclusive": "exclusive",
+    "custom": "custom",
+}
+"""The fields that machine version 3 has added to these commands, and the names of the arguments."""
+
+
 def stream_append(stream: str, expected: int, events: list[Record]) -> StreamAppend:
     """Events of one stream with their digest and size as encoded."""
     encoded = _encode(events)
@@ -383,15 +428,18 @@ def append_events(
     tracking: tuple[str, int] | None = None,
     *,
     many: bool = False,
+    begins: tuple[str, ...] | UnsetType = UNSET,
 ) -> AppendEvents:
     """An append command with its content digest."""
     appends = tuple(appends)
     content = [(a.stream, a.expected, a.digest) for a in appends]
     encoded = _encode((content, condition, tracking, many))
+    if begins is not UNSET:
+        encoded += _encode(begins)
     if len(encoded) > limits.SELECTOR_BYTES_MAX:
         _check_names(len(encoded) + sum(part.size for part in appends), condition)
     digest = blake2b(encoded, digest_size=16).digest()
-    return AppendEvents(id, digest, 0, appends, condition, tracking, many)
+    return AppendEvents(id, digest, 0, appends, condition, tracking, many, begins)
 
 
 def _check_names(size: int, condition: Condition | None) -> None:
@@ -408,8 +456,10 @@ def with_digest(kind: type[Any], id: bytes, *args: Any, **fields: Any) -> Any:  
     """A command of `kind` with its content digest."""
     command = kind(b"", b"", 0, *args, **fields)
     encoded = _encode(command)
-    if kind is SaveSubscription and len(encoded) > limits.SELECTOR_BYTES_MAX:
-        raise over_limit("selector_bytes", limits.SELECTOR_BYTES_MAX, len(encoded))
+    if kind is SaveSubscription:
+        size = len(encoded) - len(command.custom or b"")
+        if size > limits.SELECTOR_BYTES_MAX:
+            raise over_limit("selector_bytes", limits.SELECTOR_BYTES_MAX, size)
     digest = blake2b(encoded, digest_size=16).digest()
     return msgspec.structs.replace(command, id=id, digest=digest)
 
@@ -418,7 +468,7 @@ def digest_again(command: Command) -> bytes:
     """The digest of a command, computed from its content."""
     if isinstance(command, AppendEvents):
         content = command.appends, command.condition, command.tracking
-        return append_events(command.id, *content, many=command.many).digest
+        return append_events(command.id, *content, many=command.many, begins=command.begins).digest
     return digest_of(msgspec.structs.replace(command, id=b"", digest=b"", expires=0))
 
 
@@ -464,6 +514,8 @@ def weight(command: Command) -> tuple[int, int]:
             size += _condition_weight(command.condition)
         if command.tracking is not None:
             size += _NAME
+        if command.begins:
+            size += _NAME * len(command.begins)
         return events, size
     if isinstance(command, (Claim, Settle)):
         return _claim_weight(command)

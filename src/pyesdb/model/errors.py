@@ -134,6 +134,14 @@ class WrongExpectedVersion(ConflictError):
     actual: StreamVersion
 
 
+class WrongExpectedRevision(ConflictError):
+    """The stream's metadata is not at the expected revision: read it and decide again."""
+
+    stream: str
+    expected_revision: int
+    actual_revision: int
+
+
 class ConditionFailed(ConflictError):
     """An event that matches the append condition exists: read the events and decide again."""
 

@@ -130,3 +130,9 @@ SQL_PROCESSES_MAX = 2
 """Each statement can occupy a CPU. A token runs one statement at a time."""
 
 POSITION_MAX = 2**62
+
+FIRST_VERSION_MAX = 1 << 36
+"""The highest version at which a stream may begin. The sum over all streams must fit 64 bits."""
+
+SUBSCRIPTION_CUSTOM_BYTES_MAX = 16 << 10
+"""Bytes of a subscription's custom metadata. Each claim reads it, together with the settings."""

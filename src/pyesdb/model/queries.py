@@ -14,6 +14,7 @@ from contextvars import ContextVar
 from typing import Generic, NamedTuple, TypeVar
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.outcomes import Outcome
@@ -126,6 +127,8 @@ class ReadAll(Query[Page], frozen=True):
     """Whether events of system streams are included."""
     until: int | None = None
     until_time: int | None = None
+    hidden: bool | UnsetType = UNSET
+    """False leaves out deleted, truncated and expired events; see `WithoutHidden`."""
 
 
 class ContinueRead(Query[Page], frozen=True):
@@ -162,6 +165,7 @@ class Examine(Query[Examined], frozen=True):
     select: Selector | None
     system: bool
     page: int
+    hidden: bool | UnsetType = UNSET
     columns: bool = False
     """As in `ContinueRead`."""
 
@@ -207,6 +211,7 @@ class EventsAt(Query[list[RecordedEvent]], frozen=True):
     """
 
     positions: list[int]
+    hidden: bool | UnsetType = UNSET
 
 
 # -- streams
@@ -372,3 +377,14 @@ class Poll(Query[PollResult | None], frozen=True):
     settling: int
     cursor: int
     scanned: int
+    hidden: bool | UnsetType = UNSET
+
+
+class WithoutHidden(Query[None], frozen=True):
+    """The envelope in which a query with `hidden=False` is sent to another process.
+
+    An older server ignores unknown fields of a query, and would return the hidden events. It does
+    not know this envelope, so it refuses the query.
+    """
+
+    query: ReadAll | ContinueRead | Examine | EventsAt | Poll

@@ -7,7 +7,7 @@ chain of the log (`repr` follows the Unicode tables of the interpreter).
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from pyesdb.model.errors import LimitExceeded
+from pyesdb.model.errors import LimitExceeded, NewerFormat
 from pyesdb.model.versions import expected_of, version_of
 
 Fields = Mapping[str, Any]
@@ -31,6 +31,7 @@ _LIMITS = {
         "bytes of a condition or a subscription's selector",
         "select by fewer or shorter names",
     ),
+    "subscription_custom": ("bytes of a subscription's custom metadata", "store less in it"),
     "command_bytes": ("bytes of the call with all names", "split the call"),
 }
 """For each limit: what is counted, and what to do."""
@@ -66,10 +67,23 @@ def _request(f: Fields) -> str:
     )
 
 
+def _subscription_exists(f: Fields) -> str:
+    if f.get("exclusive"):
+        return f"subscription {f['name']!r} exists already: it was not changed; use another name"
+    return (
+        f"subscription {f['name']!r} exists with another selector or other settings: "
+        "exist_ok=True keeps it unchanged, update_subscription() changes its settings"
+    )
+
+
 _TEXTS: dict[str, Callable[[Fields], str]] = {
     "wrong_expected_version": lambda f: (
         f"stream {f['stream']!r} is at {version_of(f['actual'])!r}, not at "
         f"{expected_of(f['expected'])!r}: read it and decide again"
+    ),
+    "wrong_expected_revision": lambda f: (
+        f"the metadata of stream {f['stream']!r} is at revision {f['actual_revision']}, not at "
+        f"{f['expected_revision']}: nothing was changed; read stream_info() and decide again"
     ),
     "stream_not_found": lambda f: f"there is no stream {f['stream']!r}",
     "stream_deleted": lambda f: (
@@ -102,10 +116,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
     "snapshot_not_found": _snapshot_missing,
     "subscription_not_found": lambda f: f"there is no subscription {f['name']!r}",
     "subscription_removed": lambda _: "the subscription was removed",
-    "subscription_already_exists": lambda f: (
-        f"subscription {f['name']!r} exists with another selector or other settings: "
-        "exist_ok=True keeps it unchanged, update_subscription() changes its settings"
-    ),
+    "subscription_already_exists": _subscription_exists,
     "invalid_config": lambda _: (
         'on_poison="park_stream" needs order="stream": without an order, later events cannot wait '
         "for a parked one"
@@ -117,6 +128,15 @@ def over_limit(setting: str, limit: int, value: int) -> LimitExceeded:
     """The error of a call that is larger than a limit."""
     fields: dict[str, Any] = {"limit": limit, "value": value, "setting": setting}
     return LimitExceeded(text_of(LimitExceeded.code, fields), **fields)
+
+
+def not_upgraded(action: str) -> NewerFormat:
+    """The error for a call that needs machine version 3, in a store that follows version 2."""
+    return NewerFormat(
+        f"This store cannot {action} yet, because it follows machine version 2. Nothing was "
+        "changed. Upgrade the server. In a cluster, upgrade all nodes, then run `pyesdb cluster "
+        "upgrade`."
+    )
 
 
 def text_of(code: str, fields: Fields) -> str:

@@ -43,7 +43,11 @@ class AppendManyResult(msgspec.Struct, frozen=True):
 
 
 class StreamInfo(msgspec.Struct, frozen=True, omit_defaults=True, repr_omit_defaults=True):
-    """A stream: its last and first visible version, state, visible events, retention."""
+    """A stream: its last and first visible version, state, visible events, retention.
+
+    `revision` counts the calls that set its metadata, truncated it or deleted it. A stream that has
+    metadata but has never had events has the state "deleted" and the version -1.
+    """
 
     stream: str
     version: int
@@ -57,6 +61,7 @@ class StreamInfo(msgspec.Struct, frozen=True, omit_defaults=True, repr_omit_defa
     custom: Mapping[str, Any]
     _custom: bytes = b""
     """The stored JSON, if `custom` would be encoded differently: floats lose digits."""
+    revision: int = 0
 
 
 class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True, repr_omit_defaults=True):

@@ -10,7 +10,7 @@ from msgspec.structs import astuple
 
 from pyesdb.model import limits
 from pyesdb.model.durations import Duration, seconds
-from pyesdb.model.errors import InvalidConfig, NewerFormat
+from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.selectors import Selector
 
@@ -61,6 +61,8 @@ class Kept(Rules, frozen=True):
     """The settings as stored, with the number of resets."""
 
     epoch: int = 0
+    custom: bytes | msgspec.UnsetType = msgspec.UNSET
+    """The user's JSON object. Consumers do not get it, because older ones would refuse it."""
 
     @property
     def rules(self) -> Rules:
@@ -78,7 +80,8 @@ class SubscriptionInfo(msgspec.Struct, frozen=True):
     that are delivered but not settled. `consumers`: the number of consumers that hold events.
     `oldest_unacked`: since when the oldest event in flight has been held. `deferred`: deferred
     events that are not queued again yet. `next_deferred`: when the first of them is due. If that
-    time stays in the past, the consumers have stopped or cannot keep up.
+    time stays in the past, the consumers have stopped or cannot keep up. `custom`: your own
+    metadata.
     """
 
     name: str
@@ -92,6 +95,7 @@ class SubscriptionInfo(msgspec.Struct, frozen=True):
     oldest_unacked: datetime | None
     deferred: int = 0
     next_deferred: datetime | None = None
+    custom: Mapping[str, Any] = {}
 
 
 class ParkedEvent(msgspec.Struct, frozen=True):
@@ -132,15 +136,6 @@ _make: Any = DeliveredEvent
 def delivered(event: RecordedEvent, attempt: int, reason: str, lease: Lease) -> DeliveredEvent:
     """Convert an event into a delivered one."""
     return _make(*astuple(event), attempt, reason, lease)
-
-
-def cannot_defer() -> NewerFormat:
-    """The error for a store whose machine version has no deferred events."""
-    return NewerFormat(
-        "This store cannot defer events yet, because it follows machine version 2. The event was "
-        "not deferred. Upgrade the server. In a cluster, upgrade all nodes, then run `pyesdb "
-        "cluster upgrade`."
-    )
 
 
 def _retries(value: object) -> int:

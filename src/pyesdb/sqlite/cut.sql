@@ -52,6 +52,12 @@ FROM stream s WHERE s.id > ? ORDER BY s.id LIMIT ?;
 -- name: cut_stream
 DELETE FROM stream WHERE id = ?;
 
+-- name: cut_last_stream
+SELECT max(coalesce((SELECT max(stream) FROM event), 0), coalesce((SELECT max(stream) FROM pruned), 0));
+
+-- name: cut_revisions
+DELETE FROM stream_revision WHERE stream > ?;
+
 -- name: cut_snapshots
 DELETE FROM snapshot WHERE stream = ? AND version > ?;
 

@@ -125,6 +125,21 @@ WHERE id = ?;
 -- name: set_stream_custom
 UPDATE stream SET custom = ? WHERE id = ?;
 
+-- name: create_revisions
+-- Since machine version 3. A stream without a row has the revision 0.
+CREATE TABLE IF NOT EXISTS stream_revision (stream INTEGER PRIMARY KEY, revision INTEGER NOT NULL) STRICT;
+
+-- name: first_revisions
+INSERT INTO stream_revision (stream, revision) SELECT id, 1 FROM stream
+WHERE state <> 0 OR max_age IS NOT NULL OR max_count IS NOT NULL OR custom IS NOT NULL;
+
+-- name: stream_revision
+SELECT revision FROM stream_revision WHERE stream = ?;
+
+-- name: raise_revision
+INSERT INTO stream_revision (stream, revision) VALUES (?, 1)
+ON CONFLICT DO UPDATE SET revision = revision + 1 RETURNING revision;
+
 -- name: aged_streams
 SELECT id, name FROM stream WHERE id > ? AND max_age IS NOT NULL ORDER BY id LIMIT ?;
 
@@ -170,7 +185,10 @@ SELECT first, digest FROM pruned WHERE position = ?;
 INSERT OR REPLACE INTO pruned (position, stream, first, last, digest, kept) VALUES (?, ?, ?, ?, ?, ?);
 
 -- name: stream_left
-SELECT s.name, s.state, EXISTS (SELECT 1 FROM event WHERE stream = s.id) FROM stream s WHERE s.id = ?;
+-- The name stays while the stream has events, or has custom metadata for its first event.
+SELECT s.name, s.state, EXISTS (SELECT 1 FROM event WHERE stream = s.id)
+    OR (s.state = 1 AND s.first = 0 AND s.custom <> x'')
+FROM stream s WHERE s.id = ?;
 
 -- name: stream_named
 SELECT id, state FROM stream WHERE name = ?;

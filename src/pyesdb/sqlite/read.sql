@@ -95,6 +95,9 @@ WHERE s.name = ?;
 -- name: visible_from
 SELECT first FROM stream WHERE name = ?;
 
+-- name: first_versions
+SELECT id, first FROM stream WHERE first > 0 AND id IN (?);
+
 -- name: last_touched
 SELECT coalesce(max(touched), 0) FROM stream;
 
@@ -170,6 +173,7 @@ SELECT coalesce(sum(first - swept), 0) FROM stream WHERE first > swept;
 
 -- name: unused_streams
 SELECT s.id FROM stream s WHERE s.id > ? AND s.state <> 0 AND s.name >= ' '
+    AND NOT (s.state = 1 AND s.first = 0 AND coalesce(s.custom, x'') <> x'')
     AND NOT EXISTS (SELECT 1 FROM event WHERE stream = s.id) ORDER BY s.id LIMIT ?;
 
 -- name: unused_types

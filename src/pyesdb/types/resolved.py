@@ -44,14 +44,17 @@ class Resolved:
 
     # -- appending
 
-    def new_events(self, events: object, stream: object, command_id: object) -> list[NewEvent]:
+    def new_events(
+        self, events: object, stream: object, command_id: object, earlier: int = 0
+    ) -> list[NewEvent]:
         """New events from one object or an iterable of them: NewEvents and registered objects.
 
         Raises InvalidEvent if anything would be lost or changed when the event is read. With a
         command id, ids of objects are derived from it, so that a repeated call has equal content.
+        `earlier` is the number of events before these that the call has for the same stream.
         """
         found = [events] if isinstance(events, NewEvent) else listed(events)
-        return [self._new(item, stream, command_id, n) for n, item in enumerate(found)]
+        return [self._new(item, stream, command_id, n) for n, item in enumerate(found, earlier)]
 
     def _new(self, item: object, stream: object, command_id: object, number: int) -> NewEvent:
         if isinstance(item, NewEvent):

@@ -147,12 +147,16 @@ def decode_outcome(data: bytes) -> Outcome:
 
 def encode_query(query: Query) -> bytes:
     """Encode a query."""
+    read = getattr(query, "read", query)  # of a `ContinueRead`
+    if getattr(read, "hidden", True) is False:
+        return _encoder.encode(q.WithoutHidden(cast(Any, query)))
     return _encoder.encode(query)
 
 
 def decode_query(data: bytes) -> Query:
     """Decode a query. Raises RequestError."""
-    return _decode(_decoder_of(q.Query), data, "query")
+    query = _decode(_decoder_of(q.Query), data, "query")
+    return query.query if query.__class__ is q.WithoutHidden else query
 
 
 def encode_request(request: Request) -> bytes:
@@ -344,6 +348,11 @@ _UNKNOWN_CALL = re.compile(
     r"(?:this is no|malformed) \w+: Invalid value '(\w+)' - at `\$\.(?:type|command)`"
 )
 """How a server refuses a call that a later release has added. The wording has changed once."""
+_UNKNOWN_ARGUMENT = re.compile(
+    r"(?:this is no|malformed) command: Object contains unknown field `\w+`"
+    r"|an append must name each of its streams once"
+)
+"""How a server refuses a command that only a later release accepts."""
 
 
 def decode_error(code: str, message: str, fields: dict[str, Any]) -> PyesdbError:
@@ -352,6 +361,11 @@ def decode_error(code: str, message: str, fields: dict[str, Any]) -> PyesdbError
         return NewerFormat(
             f"The server, or the node that has the store, is too old for the call {unknown[1]}. "
             "Nothing was changed. Upgrade pyesdb there."
+        )
+    if code == RequestError.code and _UNKNOWN_ARGUMENT.fullmatch(message):
+        return NewerFormat(
+            "The server, or the node that has the store, is too old for the arguments of this call "
+            f"({message}). Nothing was changed. Upgrade pyesdb there."
         )
     found: dict[str, Any] = {}
     for name, (kind, value) in fields.items():

@@ -18,6 +18,7 @@ from pyesdb.model.browsing import Previews
 from pyesdb.model.monitoring import SumUpStores
 from pyesdb.worker import Worker
 from tests.support.cluster.ports import free_ports
+from tests.support.contract.newer_calls import NEWER_CALLS
 from tests.support.versions.fixtures import Process, Raised, Sources, Start
 
 PAIRS = [("latest", "today"), ("today", "latest")]
@@ -226,6 +227,34 @@ def test_a_released_server_cannot_defer_and_a_released_consumer_gets_deferred_ev
     client("for _ in 'ab': event = consumer.get(60); got.add(event.json()); consumer.ack(event)")
     assert client("got, consumer.get(0.01)") == ({2, 3}, None)
     assert client("consumer.flush(), db.store().subscription_info('sub').lag") == (None, 0)
+
+
+def test_a_released_server_refuses_newer_arguments_and_a_released_client_reads_their_results(
+    server: Server, connect: Callable[[str], Process]
+) -> None:
+    server.start("latest")
+    with pyesdb.open(server.url(), timeout=60) as db:
+        store = db.store()
+        store.append("kept", pyesdb.NewEvent("E"))
+        store.set_stream_metadata("kept", max_count=5)
+        reads = [
+            lambda store: list(store.read_all(hidden=False)),
+            lambda store: next(store.follow(hidden=False)),
+            lambda store: store.consume("sub", hidden=False).get(60),
+        ]
+        store.save_subscription("sub", pyesdb.select.everything)
+        for call in NEWER_CALLS + reads:
+            with pytest.raises(pyesdb.NewerFormat, match="too old"):
+                call(store)
+        server.kill()
+        server.start("today")
+        for call in NEWER_CALLS:
+            call(store)
+
+    client = connect("latest")
+    assert client("db.store().stream_info('unused').version") == -1
+    assert client("db.store().subscription_info('custom').position") == 0
+    assert client("db.store().consume('custom').get(60).stream") == "kept"
 
 
 def test_a_worker_says_that_the_released_server_is_too_old(server: Server) -> None:

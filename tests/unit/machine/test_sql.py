@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from pyesdb.model.commands import RaiseMachine
 from pyesdb.model.versions import ANY
 from pyesdb.sqlite.statements import rows, statement, texts
 from pyesdb.store.reading.plan import StreamWalk, Walk
@@ -36,6 +37,7 @@ WALKS = {
     "type_names": "all types",
     "last_touched": "all streams, for a clean-up, when the last event is not there any more",
     "described_streams": "all streams, once for a copy",
+    "first_revisions": "all streams, once for the upgrade",
     "unused_streams": "all streams, once for each scavenge",
     "unused_types": "all types, once for each scavenge",
     "unused_tags": "all tags, once for each scavenge",
@@ -48,6 +50,7 @@ WALKS = {
 @pytest.fixture(scope="module")
 def planned(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
     lab = Lab(tmp_path_factory.mktemp("plans") / "store.db")
+    lab.do(RaiseMachine, 3)
     for number in range(50):
         lab.append(f"s{number}", [event(f"T{number % 3}", tags=["a", f"b{number}"])] * 2, ANY)
     yield lambda text: _plan(lab, text)

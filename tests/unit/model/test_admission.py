@@ -45,6 +45,10 @@ def samples() -> list[c.Command]:
         append(c.stream_append("s", 0, events(2)), c.stream_append("t", ANY, events(1)), many=True),
         append(c.stream_append("s", ANY, [FULL])),
         c.with_digest(c.DeleteStream, ID, "s", ANY, tombstone=True),
+        append(*[c.stream_append("n", v, events(1)) for v in (4, 5)], many=True, begins=("n",)),
+        c.with_digest(c.DeleteStream, ID, "n", ANY, tombstone=True, missing_ok=True),
+        c.with_digest(c.SetStreamMetadata, ID, "s", {}, 1, 0, missing_ok=True),
+        c.with_digest(c.UpdateSubscription, ID, "sub", {}, b"{}"),
         c.with_digest(c.TruncateStream, ID, "s", 1),
         c.with_digest(
             c.SetStreamMetadata, ID, "s", {"max_age": 9, "max_count": 3, "custom": b"{}"}
@@ -89,6 +93,7 @@ ODD: dict[type, list[Any]] = {
     bytes: [b"", b"x", b"\0" * 16, b"\xff" * 16, b"{", b"[1]", b"{}", b"\xff" * 17],
     bool: [True, False],
     type(None): [None],
+    msgspec.UnsetType: [],
 }
 
 
@@ -129,6 +134,7 @@ def whole(command: c.Command) -> c.Command | None:
 
 @pytest.mark.usefixtures("unrecorded")
 def test_nothing_that_is_admitted_makes_the_machine_raise(lab: Lab) -> None:
+    lab.do(c.RaiseMachine, 3)
     lab.append("s", [event("T", tags=["x"]), event("U")])
     lab.do(c.SaveSubscription, "sub", (), 0, {})
     admitted = refused = 0

@@ -14,6 +14,7 @@ from pyesdb.model.refusals import text_of
 
 FIELDS = {
     "wrong_expected_version": {"stream": "s", "expected": -1, "actual": 3},
+    "wrong_expected_revision": {"stream": "s", "expected_revision": 1, "actual_revision": 3},
     "limit_exceeded": {"limit": 10, "value": 12_000, "setting": "max_append_events"},
     "tracking_conflict": {"source": "feed", "position": 3, "recorded": 5},
     "condition_failed": {"position": 7},

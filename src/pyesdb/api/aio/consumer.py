@@ -16,7 +16,7 @@ from pyesdb.concurrency.loops import Loop
 from pyesdb.concurrency.signals import AsyncWaiter
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
-from pyesdb.model.subscriptions import DeliveredEvent
+from pyesdb.model.subscriptions import DeliveredEvent, check_share
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import AsyncStoreBackend
@@ -60,8 +60,10 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         self,
         start: "Callable[[], Awaitable[tuple[AsyncStoreBackend, ConsumerSteps]]]",
         loop: Loop,
+        share: int | None = None,
     ) -> None:
         self._begin = start
+        self._share = share
         self._loop = loop
         self._store: AsyncStoreBackend | None = None
         self._steps: ConsumerSteps | None = None
@@ -85,6 +87,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         store, made = await self._begin()
         if self._steps is None:  # if two tasks started the consumer, the first one wins
             self._store, self._steps = store, made
+            made.set_share(self._share)  # it may have changed before the start
             if self._stopped:
                 made.stop()
         return self._steps
@@ -149,6 +152,12 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
     def ack(self, event: DeliveredEvent | Iterable[DeliveredEvent]) -> None:
         """See `Consumer.ack`."""
         self._started().ack(event)
+
+    def set_window(self, window: int | None) -> None:
+        """See `Consumer.set_window`."""
+        self._share = check_share(window)
+        if self._steps is not None:
+            self._steps.set_share(self._share)
 
     def ack_until(self, event: DeliveredEvent) -> None:
         """See `Consumer.ack_until`. Events that another task holds are not acknowledged."""

@@ -135,17 +135,27 @@ class AsyncSubscribing(AsyncStoreCalls):
         *,
         after: int | Literal["end"] = 0,
         exist_ok: bool = False,
+        exclusive: bool = False,
+        custom: Mapping[str, Any] | None = None,
         **settings: Unpack[SubscriptionSettings],
     ) -> SubscriptionInfo:
         """See `Store.save_subscription`."""
-        await self._submit(requests.save_subscription(name, select, after, exist_ok, settings))
+        await self._submit(
+            requests.save_subscription(
+                name, select, after, exist_ok, settings, exclusive=exclusive, custom=custom
+            )
+        )
         return await self.subscription_info(name)
 
     async def update_subscription(
-        self, name: str, **settings: Unpack[SubscriptionSettings]
+        self,
+        name: str,
+        *,
+        custom: Mapping[str, Any] | None = UNCHANGED,
+        **settings: Unpack[SubscriptionSettings],
     ) -> SubscriptionInfo:
         """See `Store.update_subscription`."""
-        await self._submit(requests.update_subscription(name, settings))
+        await self._submit(requests.update_subscription(name, settings, custom))
         return await self.subscription_info(name)
 
     async def remove_subscription(self, name: str, *, missing_ok: bool = False) -> None:
@@ -172,20 +182,25 @@ class AsyncSubscribing(AsyncStoreCalls):
         name = requests.check_subscription(name)
         return await self._ask(q.SubscriptionNamed(name))
 
-    def consume(self, name: str, *, window: int | None = None) -> AsyncConsumer:
+    def consume(
+        self, name: str, *, window: int | None = None, hidden: bool = True
+    ) -> AsyncConsumer:
         """See `Store.consume`.
 
         Call it without `await`; the consumer starts when it is entered or first read.
         """
         name, share = requests.check_subscription(name), check_share(window)
+        shown = requests.check_hidden(hidden)
         self._database.check_writable()
 
         async def start() -> "tuple[AsyncStoreBackend, ConsumerSteps]":
             store = await self._store()
             row = await store.ask(q.SubscriptionToConsume(name))
-            return store, ConsumerSteps(store, name, row, share, task_gone, self._database.check)
+            return store, ConsumerSteps(
+                store, name, row, share, task_gone, self._database.check, hidden=shown
+            )
 
-        return AsyncConsumer(start, self._database.loop)
+        return AsyncConsumer(start, self._database.loop, share)
 
     def parked(
         self, name: str, *, after: int = 0, limit: int | None = None
@@ -324,6 +339,7 @@ class AsyncStore(AsyncSubscribing):
         limit: int | None = None,
         backwards: bool = False,
         system: bool = False,
+        hidden: bool = True,
         consistency: Literal["local", "linearizable"] = "local",
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
@@ -336,7 +352,14 @@ class AsyncStore(AsyncSubscribing):
             lambda: self._read(
                 (consistency, at_least, timeout),
                 lambda: requests.read_all(
-                    after, before, as_of, select, limit, backwards=backwards, system=system
+                    after,
+                    before,
+                    as_of,
+                    select,
+                    limit,
+                    backwards=backwards,
+                    system=system,
+                    hidden=hidden,
                 ),
             )
         )
@@ -404,9 +427,11 @@ class AsyncStore(AsyncSubscribing):
         *,
         expected: ExpectedVersion = StreamState.ANY,
         timeout: Duration | None = None,
+        missing_ok: bool = False,
     ) -> StreamInfo:
         """See `Store.tombstone_stream`."""
-        await self._submit(requests.delete(stream, expected, tombstone=True), timeout)
+        command = requests.delete(stream, expected, tombstone=True, missing_ok=missing_ok)
+        await self._submit(command, timeout)
         return await self.stream_info(stream)
 
     async def truncate_stream(
@@ -423,10 +448,22 @@ class AsyncStore(AsyncSubscribing):
         max_age: Duration | None = UNCHANGED,
         max_count: int | None = UNCHANGED,
         custom: Mapping[str, Any] | None = UNCHANGED,
+        before_version: int | None = None,
+        expected_revision: int | None = None,
+        missing_ok: bool = False,
     ) -> StreamInfo:
         """See `Store.set_stream_metadata`."""
-        await self._submit(requests.stream_metadata(stream, max_age, max_count, custom))
-        return await self.stream_info(stream)
+        command = requests.stream_metadata(
+            stream,
+            max_age,
+            max_count,
+            custom,
+            before_version=before_version,
+            expected_revision=expected_revision,
+            missing_ok=missing_ok,
+        )
+        outcome = await self._submit(command)
+        return requests.revised(await self.stream_info(stream), outcome)
 
     async def scavenge(
         self,
@@ -518,6 +555,7 @@ class AsyncStore(AsyncSubscribing):
         *,
         after: int | Cursor | Literal["end"] = 0,
         system: bool = False,
+        hidden: bool = True,
     ) -> AsyncFollower:
         """See `Store.follow`.
 
@@ -526,6 +564,7 @@ class AsyncStore(AsyncSubscribing):
 
         async def start() -> "tuple[AsyncStoreBackend, Following]":
             selector, all_streams = requests.selected(select), check_bool(system, "system")
+            shown = requests.check_hidden(hidden)
             store = await self._store()
             first = requests.position_after(after, store.store_id, store.incarnation)
             head = await store.ask(q.Head())
@@ -533,7 +572,7 @@ class AsyncStore(AsyncSubscribing):
                 await store.catch_up(store.timeout_s)
                 head = await store.ask(q.Head())
                 check_not_past(after, head, store.store_id)
-            return store, Following(store, first, selector, head, system=all_streams)
+            return store, Following(store, first, selector, head, system=all_streams, hidden=shown)
 
         return AsyncFollower(start, self._database.loop, self._database.check)
 

@@ -9,6 +9,8 @@ import time
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, NamedTuple
 
+from msgspec import UNSET, UnsetType
+
 from pyesdb.api.backend import RunningStore
 from pyesdb.api.consuming.background import BackgroundSender
 from pyesdb.api.consuming.in_flight import InFlight, Settlements
@@ -132,6 +134,8 @@ class Claims:
         self.in_flight = in_flight
         self.background = BackgroundSender(store, number, in_flight, on_answer)
         self.page = PageSize()
+        self.hidden: bool | UnsetType = UNSET
+        """If False, hidden events count as handled, and are not delivered."""
         self.cursor = self.scanned = cursor
         """The subscription's cursor, and the position up to which the store was examined."""
         self.unknown: list[SentCommand] = []
@@ -236,7 +240,7 @@ class Claims:
         events: dict[int, RecordedEvent] = {}
         left: list[int] = sorted(positions)
         while left:
-            read: list[RecordedEvent] = yield Ask(q.EventsAt(left))
+            read: list[RecordedEvent] = yield Ask(q.EventsAt(left, self.hidden))
             if not read:
                 break
             events |= {event.position: event for event in read}

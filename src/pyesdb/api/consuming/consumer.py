@@ -20,6 +20,8 @@ from math import inf
 from os import urandom
 from typing import Any
 
+from msgspec import UNSET, UnsetType
+
 from pyesdb.api.backend import RunningStore
 from pyesdb.api.consuming.claims import Ask, Claimed, Claims, Step, Steps, Submit, Wait
 from pyesdb.api.consuming.in_flight import InFlight, Owner, Settlements
@@ -39,8 +41,9 @@ from pyesdb.model.errors import (
     WindowFull,
 )
 from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.refusals import not_upgraded
 from pyesdb.model.selectors import restriction
-from pyesdb.model.subscriptions import DeliveredEvent, cannot_defer
+from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
@@ -84,11 +87,14 @@ class ConsumerSteps(Claims):
         share: int | None,
         ended: Callable[[Owner], bool],
         check_open: Callable[[], None],
+        *,
+        hidden: bool | UnsetType = UNSET,
     ) -> None:
         """`share` is the maximum number of events to hold. For `ended(owner)`, see `InFlight`."""
         in_flight = InFlight(urandom(16), row.kept, ended)
         super().__init__(store, row.number, in_flight, row.cursor, self._on_background)
         self.name = name
+        self.hidden = hidden
         self.own = in_flight.own
         self.kept = row.kept
         self._selector = restriction(row.select)
@@ -204,6 +210,14 @@ class ConsumerSteps(Claims):
                 "with a larger window"
             )
 
+    def set_share(self, share: int | None) -> None:
+        """Change the maximum number of events to hold. Delivered events stay with the consumer."""
+        self._share = share
+        if self._room() < 0 and self.in_flight.ready:
+            self.in_flight.return_ready()
+            self.background.arm()
+        self.wake()
+
     def _room(self) -> int:
         share = self.kept.window if self._share is None else min(self._share, self.kept.window)
         return share - len(self.in_flight.held) - len(self.in_flight.ready)
@@ -255,7 +269,7 @@ class ConsumerSteps(Claims):
             return max(0.001, in_flight.next_lease_end - time.monotonic())
         page = min(most, self.page.events)
         consumer, unsent = in_flight.lease.consumer, in_flight.unsent
-        place = page, unsent, self.cursor, self.scanned
+        place = page, unsent, self.cursor, self.scanned, self.hidden
         found: q.PollResult | None = yield Ask(
             q.Poll(self.number, consumer, self._selector, *place), timeout_s
         )
@@ -379,7 +393,7 @@ class ConsumerSteps(Claims):
         self.own(event)
         until_us = time_us(until, "until", now_us())
         if not self._defers:  # an older server would refuse the whole batch, with its acks
-            raise cannot_defer()
+            raise not_upgraded("defer events")
         self.in_flight.defer(event, until_us)
         self._settled()
 

@@ -21,7 +21,7 @@ from pyesdb.api.handler_outage import KnownOutage, is_outage
 from pyesdb.concurrency.signals import SyncWaiter
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
-from pyesdb.model.subscriptions import DeliveredEvent
+from pyesdb.model.subscriptions import DeliveredEvent, check_share
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
@@ -298,6 +298,13 @@ class Consumer(Iterator[DeliveredEvent]):
     def ack(self, event: DeliveredEvent | Iterable[DeliveredEvent]) -> None:
         """Acknowledge one or more events without blocking. `flush` waits until acks are stored."""
         self._steps.ack(event)
+
+    def set_window(self, window: int | None) -> None:
+        """Change the maximum number of events that this consumer may hold; see `Store.consume`.
+
+        If the window shrinks, the events that were already delivered stay with the consumer.
+        """
+        self._steps.set_share(check_share(window))
 
     def ack_until(self, event: DeliveredEvent) -> None:
         """Acknowledge all events delivered up to this one, except those held by another thread."""

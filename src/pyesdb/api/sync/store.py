@@ -136,22 +136,36 @@ class Subscribing(StoreCalls):
         *,
         after: int | Literal["end"] = 0,
         exist_ok: bool = False,
+        exclusive: bool = False,
+        custom: Mapping[str, Any] | None = None,
         **settings: Unpack[SubscriptionSettings],
     ) -> SubscriptionInfo:
         """Create a persistent subscription that starts after a position ("end": new events only).
 
         Repeating the call with the same name, selector and settings changes nothing. If the
         selector or the settings differ, the call raises SubscriptionAlreadyExists. With `exist_ok`,
-        it keeps the existing subscription unchanged instead.
+        it keeps the existing subscription unchanged instead. With `exclusive`, it raises that error
+        even if they are equal. `custom` is your own metadata, a JSON object of up to 16 KiB.
         """
-        self._submit(requests.save_subscription(name, select, after, exist_ok, settings))
+        self._submit(
+            requests.save_subscription(
+                name, select, after, exist_ok, settings, exclusive=exclusive, custom=custom
+            )
+        )
         return self.subscription_info(name)
 
     def update_subscription(
-        self, name: str, **settings: Unpack[SubscriptionSettings]
+        self,
+        name: str,
+        *,
+        custom: Mapping[str, Any] | None = UNCHANGED,
+        **settings: Unpack[SubscriptionSettings],
     ) -> SubscriptionInfo:
-        """Change the given settings. They apply immediately, even to events in flight."""
-        self._submit(requests.update_subscription(name, settings))
+        """Change the given settings. They apply immediately, even to events in flight.
+
+        `custom` replaces the subscription's custom metadata, and None clears it.
+        """
+        self._submit(requests.update_subscription(name, settings, custom))
         return self.subscription_info(name)
 
     def remove_subscription(self, name: str, *, missing_ok: bool = False) -> None:
@@ -179,20 +193,24 @@ class Subscribing(StoreCalls):
         name = requests.check_subscription(name)
         return self._ask(q.SubscriptionNamed(name))
 
-    def consume(self, name: str, *, window: int | None = None) -> "Consumer":
+    def consume(self, name: str, *, window: int | None = None, hidden: bool = True) -> "Consumer":
         """Create a consumer. A subscription's consumers share its events, even across processes.
 
         `window` is the maximum number of events that this consumer may hold. If the
-        subscription's window is smaller, that window applies.
+        subscription's window is smaller, that window applies. With `hidden=False`, the consumer
+        skips deleted, truncated and expired events, which then count as handled.
         """
         from pyesdb.api.consuming.consumer import ConsumerSteps
         from pyesdb.api.sync.consumer import Consumer, thread_gone
 
         name, share = requests.check_subscription(name), check_share(window)
+        shown = requests.check_hidden(hidden)
         self._database.check_writable()
         store = self._store()
         row = store.ask(q.SubscriptionToConsume(name))
-        steps = ConsumerSteps(store, name, row, share, thread_gone, self._database.check)
+        steps = ConsumerSteps(
+            store, name, row, share, thread_gone, self._database.check, hidden=shown
+        )
         return Consumer(store, steps, self._owner)
 
     def parked(
@@ -283,7 +301,10 @@ class Store(Subscribing):
         tracking: tuple[str, int] | None = None,
         timeout: Duration | None = None,
     ) -> AppendManyResult:
-        """Append to several streams in one transaction. Each stream may appear only once.
+        """Append to several streams in one transaction, in the given order.
+
+        A stream may appear several times. The `expected` of a later part then refers to the version
+        that the stream has after the earlier parts.
 
         Raises the same errors as `append`. If one append is refused, no stream is changed.
         """
@@ -357,15 +378,20 @@ class Store(Subscribing):
         limit: int | None = None,
         backwards: bool = False,
         system: bool = False,
+        hidden: bool = True,
         consistency: Literal["local", "linearizable"] = "local",
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
     ) -> Events:
-        """Read the store's events in order of position, where `after` < position < `before`."""
+        """Read the store's events in order of position, where `after` < position < `before`.
+
+        Deleted, truncated and expired events are included until a scavenge, unless `hidden` is
+        False.
+        """
         if consistency != "local" or at_least is not None or timeout is not None:
             self._wait(consistency, at_least, timeout)
         query = requests.read_all(
-            after, before, as_of, select, limit, backwards=backwards, system=system
+            after, before, as_of, select, limit, backwards=backwards, system=system, hidden=hidden
         )
         return Events(self._store().read(query))
 
@@ -428,9 +454,14 @@ class Store(Subscribing):
         *,
         expected: ExpectedVersion = StreamState.ANY,
         timeout: Duration | None = None,
+        missing_ok: bool = False,
     ) -> StreamInfo:
-        """Hide all events of a stream permanently. Its name can never be used again."""
-        self._submit(requests.delete(stream, expected, tombstone=True), timeout)
+        """Hide all events of a stream permanently. Its name can never be used again.
+
+        With `missing_ok`, this also blocks the name of a stream that never existed.
+        """
+        command = requests.delete(stream, expected, tombstone=True, missing_ok=missing_ok)
+        self._submit(command, timeout)
         return self.stream_info(stream)
 
     def truncate_stream(
@@ -447,15 +478,31 @@ class Store(Subscribing):
         max_age: Duration | None = UNCHANGED,
         max_count: int | None = UNCHANGED,
         custom: Mapping[str, Any] | None = UNCHANGED,
+        before_version: int | None = None,
+        expected_revision: int | None = None,
+        missing_ok: bool = False,
     ) -> StreamInfo:
         """Change the retention and the custom metadata of a stream.
 
         An omitted argument leaves the stored value unchanged, and None clears it. `max_age` is in
         seconds or a timedelta, measured from each event's `created`. `max_count` is a number of
-        events.
+        events. `before_version` truncates the stream in the same transaction.
+
+        With `expected_revision`, the call raises WrongExpectedRevision unless that is the stream's
+        `revision` (0 for a stream that never existed). With `missing_ok`, the stream may be deleted
+        or may never have existed. The metadata then applies to the events that are appended later.
         """
-        self._submit(requests.stream_metadata(stream, max_age, max_count, custom))
-        return self.stream_info(stream)
+        command = requests.stream_metadata(
+            stream,
+            max_age,
+            max_count,
+            custom,
+            before_version=before_version,
+            expected_revision=expected_revision,
+            missing_ok=missing_ok,
+        )
+        outcome = self._submit(command)
+        return requests.revised(self.stream_info(stream), outcome)
 
     def scavenge(
         self,
@@ -583,13 +630,17 @@ class Store(Subscribing):
         *,
         after: int | Cursor | Literal["end"] = 0,
         system: bool = False,
+        hidden: bool = True,
     ) -> Follower:
         """Iterate over the stored events after a position, then over new events as they arrive.
 
         `after` is a position, the `cursor` of an earlier follower, or "end" for new events only.
         Raises HistoryChanged if the cursor belongs to another history or is past the store's end.
+        With `hidden=False`, events that are deleted, truncated or expired when they are fetched are
+        left out.
         """
         selector, system = requests.selected(select), check_bool(system, "system")
+        shown = requests.check_hidden(hidden)
         store = self._store()
         start = requests.position_after(after, store.store_id, store.incarnation)
         head = store.ask(q.Head())
@@ -597,7 +648,7 @@ class Store(Subscribing):
             store.catch_up(store.timeout_s)
             head = store.ask(q.Head())
             check_not_past(after, head, store.store_id)
-        state = Following(store, start, selector, head, system=system)
+        state = Following(store, start, selector, head, system=system, hidden=shown)
         return Follower(store, state, self._database.check, self._owner)
 
     def sql(

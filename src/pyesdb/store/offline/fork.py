@@ -2,8 +2,8 @@
 
 The events up to the position keep their versions, positions, ids and digests. What has no history
 of its own (deleted and truncated streams, their metadata, subscriptions) keeps its present state,
-if it still has events. Tracked positions are removed: they refer to removed events, and an importer
-that relied on them would skip events.
+if it existed at the position. Tracked positions are removed: they refer to removed events, and an
+importer that relied on them would skip events.
 
 Invariants:
 - No event after the position is left, and none up to it is lost.
@@ -17,7 +17,7 @@ from typing import Any
 
 from pyesdb.machine import Tx
 from pyesdb.machine.append import stored_digest
-from pyesdb.machine.state import State, decode_state, encode_state
+from pyesdb.machine.state import DELETED, REVISIONS_SINCE, State, decode_state, encode_state
 from pyesdb.model.commands import encoded_bytes, events_digest
 from pyesdb.model.encoding import decode_json
 from pyesdb.model.events import Record
@@ -118,16 +118,22 @@ def _digest(append: list[Row]) -> bytes:
 def _cut_streams(tx: Tx) -> int:
     """Remove streams that began after the cut, and end the others there; returns how many went."""
     after = removed = 0
+    states = [decode_state(row[0]).streams for row in tx.all("cut_state")]
+    existing = max([tx.all("cut_last_stream")[0][0], *states])
     while rows := tx.all("cut_streams", after, _PAGE):
         for id_, name, state, first, swept, max_age, max_count, touched, last in rows:
-            if last < 0:
+            if id_ > existing:
                 tx.run("cut_stream", id_)
                 removed += 1
+            elif last < 0:  # at the cut, it had only metadata or a tombstone
+                tx.run("set_stream", touched, state or DELETED, 0, 0, max_age, max_count, id_)
             elif first > last + 1:
                 first, swept = last + 1, min(swept, last + 1)
                 tx.run("set_stream", touched, state, first, swept, max_age, max_count, id_)
             tx.run("cut_snapshots", name, last)
         after = rows[-1][0]
+    if tx.meta["machine"] >= REVISIONS_SINCE:
+        tx.run("cut_revisions", existing)
     return removed
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import asdict
 from pyesdb.log.clock import LogClock
 from pyesdb.machine.control import SEALING
 from pyesdb.machine.erased import MARK
-from pyesdb.machine.state import ACTIVE
+from pyesdb.machine.state import ACTIVE, REVISIONS_SINCE
 from pyesdb.model import browsing as b
 from pyesdb.model import queries as q
 from pyesdb.model.durations import to_datetime, to_us
@@ -40,7 +40,12 @@ from pyesdb.store.reading.read import (
     next_page,
     position_at,
 )
-from pyesdb.store.reading.subscriptions import subscription, subscription_row, subscriptions
+from pyesdb.store.reading.subscriptions import (
+    subscription,
+    subscription_row,
+    subscriptions,
+    to_consume,
+)
 from pyesdb.telemetry.log import logger
 
 
@@ -92,12 +97,16 @@ def streams(
 
 def stream_info(reader: Reader, stream: str) -> StreamInfo:
     """The facts about a stream, deleted or not; raises StreamNotFound."""
-    found = reader.all("stream_info", stream) or reader.erased("stream_info", stream)
-    if not found:
-        raise StreamNotFound(f"there is no stream {stream!r}: check the name")
+    with reader.transaction():
+        found = reader.all("stream_info", stream) or reader.erased("stream_info", stream)
+        if not found:
+            raise StreamNotFound(f"there is no stream {stream!r}: check the name")
+        is_counted = machine(reader) >= REVISIONS_SINCE
+        revisions = reader.all("stream_revision", found[0][0]) if is_counted else None
     custom = found[0][8]
     decoded: dict[str, Any] = decode_json(custom, "custom") if custom else {}
     fields = asdict(lists.stream_row(stream, found[0]))
+    fields["revision"] = revisions[0][0] if revisions else 0
     return StreamInfo(**fields, custom=decoded, _custom=unless_equal(custom, decoded))
 
 
@@ -241,7 +250,9 @@ _ANSWERS: dict[type, _Answer] = {
     q.ReadAll: lambda reader, store, _, query: first_page(reader, store, query),
     q.ContinueRead: lambda reader, store, _, query: next_page(reader, store, query),
     q.Examine: lambda reader, store, _, query: examined(reader, store, query),
-    q.EventsAt: lambda reader, store, _, query: events_at(reader, store, query.positions),
+    q.EventsAt: lambda reader, store, _, query: events_at(
+        reader, store, query.positions, hidden=query.hidden is not False
+    ),
     q.StreamDetails: lambda reader, _, __, query: stream_info(reader, query.stream),
     q.StreamNames: lambda reader, _, __, query: streams(
         reader, query.prefix, query.after, query.limit, system=query.system
@@ -258,7 +269,7 @@ _ANSWERS: dict[type, _Answer] = {
     q.Statistics: lambda reader, _, __, ___: stats(reader),
     q.LastChange: lambda reader, _, __, ___: last_touched(reader),
     q.SubscriptionNamed: lambda reader, _, __, query: subscription(reader, query.name),
-    q.SubscriptionToConsume: lambda reader, _, __, query: subscription_row(reader, query.name),
+    q.SubscriptionToConsume: lambda reader, _, __, query: to_consume(reader, query.name),
     q.Subscriptions: lambda reader, _, __, ___: subscriptions(reader),
     q.ParkedEvents: lambda reader, store, _, query: parked_events(
         reader, store, query.name, query.after, query.limit

@@ -8,6 +8,9 @@ Invariant: a poll examines a bounded part of the store.
 
 from typing import Any
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from pyesdb.log.clock import LogClock
 from pyesdb.machine.subscriptions import decode_rules
 from pyesdb.model import queries as q
@@ -16,7 +19,7 @@ from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.subscriptions import Kept
 from pyesdb.store.reader import Reader
 from pyesdb.store.reading.progress import state
-from pyesdb.store.reading.read import AllRead, OneConnection, Source, build
+from pyesdb.store.reading.read import AllRead, OneConnection, Source, build, visible_rows
 
 PIECES = 16
 """Pieces of the store that one poll examines at most. Each is as large as a page can grow."""
@@ -48,7 +51,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.P
         more = False
         if free > 0 and wanted.most > 0 and scanned < last.position:
             most = min(wanted.most, free, CLAIM_EVENTS_MAX)
-            read = q.ReadAll(after=scanned, select=wanted.select)
+            read = q.ReadAll(after=scanned, select=wanted.select, hidden=wanted.hidden)
             here = OneConnection(reader, source.origin, source.names)
             page = AllRead(here, read, page=most)
             events = page.begin()
@@ -65,7 +68,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.P
     if deferred is not None:
         times.append(min(deferred, now + _LONGEST_WAIT_US))
     return q.PollResult(
-        kept=kept,
+        kept=replace(kept, custom=UNSET),
         cursor=cursor,
         scanned=scanned,
         events=events,
@@ -85,6 +88,9 @@ def _may_have(rows: list[Row], wanted: q.Poll, kept: Kept, in_flight: list[Row])
     return any(row[1] not in elsewhere for row in rows)
 
 
-def events_at(reader: Reader, source: Source, positions: list[int]) -> list[RecordedEvent]:
+def events_at(
+    reader: Reader, source: Source, positions: list[int], *, hidden: bool = True
+) -> list[RecordedEvent]:
     """The events at these positions, without those that were removed."""
-    return build(reader, source, reader.find("events_at", positions))
+    rows = reader.find("events_at", positions)
+    return build(reader, source, rows if hidden else visible_rows(reader, rows))

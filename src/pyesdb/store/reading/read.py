@@ -197,6 +197,12 @@ class OneConnection:
         return question(self.reader)
 
 
+def visible_rows(reader: Reader, rows: list[Row]) -> list[Row]:
+    """Leave out the rows of events that their streams hide."""
+    firsts: dict[int, int] = dict(reader.find("first_versions", list({row[1] for row in rows})))  # pyright: ignore[reportArgumentType, reportAssignmentType]
+    return [row for row in rows if row[2] >= firsts.get(row[1], 0)] if firsts else rows
+
+
 def build(
     reader: Reader, source: Source, rows: list[Row], stream: str | None = None
 ) -> list[RecordedEvent]:
@@ -469,7 +475,8 @@ class StreamRead(Read):
         self._version = version_of(-1)
         if not found or found[0][1] != ACTIVE:
             if not self._query.missing_ok:
-                raise missing(self._stream, found[0][1] if found else None)
+                is_unused = not found or found[0][1:3] == (DELETED, 0)  # it has at most metadata
+                raise missing(self._stream, None if is_unused else found[0][1])
             self.over = True
             return
         self._id, _, visible, swept, last, _, _ = found[0]
@@ -524,6 +531,7 @@ class AllRead(Read):
         self._high = 0
         self._hide = False
         self._plan: Plan | None = None
+        self._filtered = query.hidden is False
         self.over = query.limit == 0
         self.reach = 0
         """The last position of the store when the read began, even if the read ends before it."""
@@ -536,7 +544,8 @@ class AllRead(Read):
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
         super()._resume(reader, state)
         self._high = state.high
-        self._hide = self._filtered = state.hide
+        self._hide = state.hide
+        self._filtered = self._filtered or state.hide
         if self._selector is not None:
             self._plan = self._planned(reader, self._selector)
 
@@ -599,6 +608,8 @@ class AllRead(Read):
         else:
             self._low = last
         self.over = (count < wanted and not page.cut) or self._high - self._low <= 1
+        if self._query.hidden is False and isinstance(page, Page):  # never read as columns
+            page.rows = visible_rows(reader, page.rows)
         return page
 
     def _kept(self, events: list[RecordedEvent]) -> list[RecordedEvent]:
@@ -676,7 +687,7 @@ def examined(reader: Reader, source: Source, query: q.Examine) -> q.Examined | q
     """The answer to a follower."""
     before = None if query.select is None else query.after + EXAMINED_MAX + 1
     here = OneConnection(reader, source.origin, source.names)
-    wanted = q.ReadAll(after=query.after, before=before, select=query.select, system=query.system)
+    wanted = q.ReadAll(query.after, before, query.select, system=query.system, hidden=query.hidden)
     read = AllRead(here, wanted, page=query.page)
     read._start(reader)  # pyright: ignore[reportPrivateUsage]
     columns = None
@@ -686,7 +697,8 @@ def examined(reader: Reader, source: Source, query: q.Examine) -> q.Examined | q
             columns, read = joined.columns(reader), joined
     events = [] if columns is not None or read.over else read.piece()
     scanned = max(query.after, read.scanned_to)
-    is_left_out = query.select is not None and not query.after < read._last == scanned  # pyright: ignore[reportPrivateUsage]
+    is_selective = query.select is not None or query.hidden is False
+    is_left_out = is_selective and not query.after < read._last == scanned  # pyright: ignore[reportPrivateUsage]
     found = reader.all("id_at", scanned) if is_left_out else []
     rest = q.Examined(events, scanned, read.reach, read._page, found[0][0] if found else b"")  # pyright: ignore[reportPrivateUsage]
     return rest if columns is None else q.WithColumns(columns, rest)

@@ -2,9 +2,13 @@
 
 from datetime import timedelta
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from pyesdb.machine.subscriptions import decode_clauses, decode_rules
 from pyesdb.model import queries as q
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.encoding import decode_json
 from pyesdb.model.errors import SubscriptionNotFound
 from pyesdb.model.selectors import Selector
 from pyesdb.model.subscriptions import Kept, SubscriptionInfo, SubscriptionSettings
@@ -23,6 +27,12 @@ def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
     number, clauses, settings, cursor = rows[0]
     select = Selector(decode_clauses(clauses))
     return q.SubscriptionRow(number, select, decode_rules(settings), cursor)
+
+
+def to_consume(reader: Reader, name: str) -> q.SubscriptionRow:
+    """A subscription's row without its custom metadata; raises SubscriptionNotFound."""
+    row = subscription_row(reader, name)
+    return row._replace(kept=replace(row.kept, custom=UNSET))
 
 
 def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionInfo:
@@ -47,6 +57,7 @@ def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionI
         oldest_unacked=None if due is None else to_datetime(due - kept.ack_timeout),
         deferred=deferred,
         next_deferred=None if until is None else to_datetime(until),
+        custom=decode_json(kept.custom, "custom") if kept.custom else {},
     )
 
 

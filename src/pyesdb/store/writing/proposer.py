@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from pyesdb.concurrency.threads import run_despite_signals
 from pyesdb.log.contract import Batch, Log, State
 from pyesdb.model import limits
-from pyesdb.model.commands import Barrier, Command, Entry, defers, stamped, with_digest
+from pyesdb.model.commands import Barrier, Command, Entry, needs_version_3, stamped, with_digest
 from pyesdb.model.errors import (
     Corrupt,
     DeadlineExceeded,
@@ -37,7 +37,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.outcomes import Appended, Outcome, Refused
-from pyesdb.model.subscriptions import cannot_defer
+from pyesdb.model.refusals import not_upgraded
 from pyesdb.sqlite.errors import MovedError
 from pyesdb.sqlite.forking import in_sqlite
 from pyesdb.store.writing.applier import Applier, CommitInDoubtError
@@ -212,8 +212,8 @@ class Proposer(WaitingCalls):
 
     def _enqueue(self, call: PendingCall, deadline: float | None = None) -> None:
         """Queue a call. With a deadline it waits for space."""
-        if defers(call.command) and not self._applier.defers:  # it would halt older nodes
-            raise cannot_defer()
+        if not self._applier.defers and (action := needs_version_3(call.command)):
+            raise not_upgraded(action)  # the entry would halt older nodes
         with self._mutex:
             if self._closed is not None:
                 raise self._closed
