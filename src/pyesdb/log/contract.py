@@ -21,6 +21,9 @@ class Batch(msgspec.Struct, frozen=True, eq=False):
     commands: list[Command]
     expires: int
     """The log's time (us) from which the machine refuses all of the commands."""
+    on_current: Callable[[int], None] | None = None
+    """Set if the batch has only barriers. Instead of making an entry, the log may call this with
+    the number of the last delivered entry, if no later one existed when the batch was proposed."""
 
 
 class State(StrEnum):
@@ -56,8 +59,9 @@ class Log(Protocol):
 
         `clock`: the machine's time (us) after entry `applied`, which no earlier entry exceeds.
 
-        `deliver` is never called by two threads at once. It may take long. It gets an empty
-        sequence when the standing has changed, or a batch has expired before it was settled.
+        Entries are never delivered by two threads at once. `deliver` may take long. It gets an
+        empty sequence, on any thread, when the standing has changed, or a batch has expired before
+        it was settled.
         `start` may be called again, also from within `deliver`: to go on after another entry.
         """
         ...
