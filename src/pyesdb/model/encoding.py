@@ -53,10 +53,20 @@ def _check_numbers(value: Any) -> None:
             _check_numbers(item)
 
 
+def _comes_back(value: object, encoded: bytes) -> bool:
+    """Whether decoding returns an equal value. That is faster than the checks of `encode`."""
+    try:
+        return _decoder.decode(encoded) == value
+    except Exception:  # noqa: BLE001  (the `__eq__` of a user's class may raise anything)
+        return False
+
+
 def encode(value: Any, what: str) -> bytes:
     """Encode anything that msgspec or pydantic supports as JSON. Raises InvalidEvent."""
     try:
         encoded = _encoder.encode(value)
+        if value.__class__ is dict and _comes_back(value, encoded):
+            return encoded
         # an object is written as {...}: a dict without a second brace has none with omitted fields
         if value.__class__ is not dict or encoded.find(b"{", 1) > 0:
             given, value = value, with_omitted_fields(value)
