@@ -145,6 +145,6 @@ def _receive_on_the_heap() -> None:
     """Keep glibc from mapping and unmapping the 256 KB buffer that asyncio allocates per message.
 
     glibc stops doing so once a large block has been freed. The mapping accounts for 10 % of the
-    cost of a small call.
+    cost of a small call. The block is larger than a page of events, so that pages benefit too.
     """
-    bytearray(1 << 20)
+    bytearray(8 << 20)
