@@ -15,8 +15,9 @@ import socket
 import ssl
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple, cast
+from typing import TYPE_CHECKING, cast
 
+import msgspec
 from websockets.client import ClientProtocol
 from websockets.protocol import State
 from websockets.uri import parse_uri
@@ -62,7 +63,7 @@ class LostError(Exception):
     """The call was sent but not answered. The link must resend it."""
 
 
-class Value(NamedTuple):
+class Value(msgspec.Struct, frozen=True, gc=False):
     """The encoded answer, and the last log entry that the server has applied."""
 
     body: bytes
@@ -122,12 +123,11 @@ class BlockingConnection:
 
     def _ask(self, sent: OutgoingCall, end: float) -> Value:
         self._n += 1
-        left = max(1, int(sent.timeout_s * 1000))
-        place = sent.kind, sent.store, sent.incarnation, left, sent.body
         self._deadline, self._follows = end + GRACE_S if sent.id else end, sent.follows
-        mark = self._welcome and sent.mark_for(self._welcome)
+        assert self._welcome is not None
+        message = sent.encode(self._n, self._welcome, sent.timeout_s, traceparent(), again=False)
         try:
-            self._send(m.encode(m.Call(self._n, *place, sent.applied, traceparent(), mark=mark)))
+            self._send(message)
             answer = self._answer()
         except HistoryChanged as error:
             if sent.known is not None:
@@ -155,7 +155,7 @@ class BlockingConnection:
         while True:
             for message in m.from_server(self._message()):
                 match message:
-                    case m.Answer(n=self._n):
+                    case m.Answer() if message.n == self._n:
                         parts.append(message.value)
                         if not message.more:
                             return Value(b"".join(parts), message.applied)

@@ -30,11 +30,13 @@ _STEPS = 1_000
 class AwaitedAnswer:
     """The answer to a call that a thread waits for."""
 
+    __slots__ = ("_error", "_steps", "_value", "_waiter", "over")
+    _value: Value
+    _error: PyesdbError | None
+
     def __init__(self) -> None:
         self._waiter = SyncWaiter()
-        self._steps: deque[tuple[int, int]] = deque(maxlen=_STEPS)
-        self._value = Value(b"", 0)
-        self._error: PyesdbError | None = None
+        self._steps: deque[tuple[int, int]] | None = None
         self.over = False
 
     def done(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
@@ -45,6 +47,8 @@ class AwaitedAnswer:
 
     def progressed(self, done: int, total: int) -> None:
         """Record a progress report. Called on the link's thread."""
+        if self._steps is None:
+            self._steps = deque(maxlen=_STEPS)
         self._steps.append((done, total))
         self._waiter.wake()
 
@@ -90,7 +94,7 @@ def call(
             left = began + sent.timeout_s - time.monotonic()
             if again and left <= 0:
                 raise late(sent)
-            sent = sent._replace(timeout_s=max(left, _BRIEF_S))
+            sent = sent.within(max(left, _BRIEF_S))
     reply = AwaitedAnswer()
     report = reply.progressed if on_progress else None
     if ahead is None:
@@ -107,6 +111,17 @@ def call(
         raise
 
 
+def _resolve(
+    future: asyncio.Future[Value], value: bytes, applied: int, error: PyesdbError | None
+) -> None:
+    if future.done():
+        return
+    if error is None:
+        future.set_result(Value(value, applied))
+    else:
+        future.set_exception(error)
+
+
 async def call_async(
     connection: RemoteConnection,
     sent: OutgoingCall,
@@ -117,16 +132,7 @@ async def call_async(
     if on_progress is not None:
         return await connection.loop.run_long(partial(call, connection, sent), on_progress)
     future: asyncio.Future[Value] = connection.loop.check().create_future()
-
-    def done(value: bytes, applied: int, error: PyesdbError | None) -> None:
-        if future.done():
-            return
-        if error is None:
-            future.set_result(Value(value, applied))
-        else:
-            future.set_exception(error)
-
-    cancel = (ahead or connection).call(sent, done)
+    cancel = (ahead or connection).call(sent, partial(_resolve, future))
     try:
         return await future
     except asyncio.CancelledError:

@@ -17,8 +17,10 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol
 from uuid import UUID
+
+import msgspec
 
 from pyesdb.client.moving import Moving
 from pyesdb.client.reconnecting import MakeReconnector, Reconnector
@@ -66,7 +68,7 @@ class History(Protocol):
         ...
 
 
-class OutgoingCall(NamedTuple):
+class OutgoingCall(msgspec.Struct, frozen=True):
     """The content of a call. `id` identifies a command or a request."""
 
     kind: m.Kind
@@ -87,9 +89,20 @@ class OutgoingCall(NamedTuple):
     mark: m.Mark | None = None
     """For a forwarded call: the mark that the original client sent."""
 
-    def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
-        """Return the mark for the server to check. After HistoryChanged, do not send the call."""
-        return self.mark if self.known is None else self.known.mark_for(welcome)
+    def within(self, timeout_s: float) -> OutgoingCall:
+        """Return the same call with another timeout."""
+        return msgspec.structs.replace(self, timeout_s=timeout_s)
+
+    def encode(self, n: int, welcome: m.Welcome, left_s: float, trace: str, again: bool) -> bytes:  # noqa: FBT001
+        """Return the message for a connection. Raises HistoryChanged."""
+        left_ms = int(left_s * 1000) if left_s > 0.001 else 1
+        mark = self.mark if self.known is None else self.known.mark_for(welcome)
+        id_ = self.id if self.kind == "request" else b""
+        call = m.Call(
+            n, self.kind, self.store, self.incarnation, left_ms, self.body, self.applied, trace,
+            id_, again, mark,
+        )  # fmt: skip
+        return m.encode(call)
 
 
 class PendingCall:
@@ -117,7 +130,7 @@ class PendingCall:
         self.on_progress = on_progress
         self.size = len(sent.body)
         self.trace = traceparent()
-        self.parts: list[bytes] = []
+        self.parts: tuple[bytes, ...] = ()
         """The parts of a long answer that have arrived so far."""
         self.n = 0
         """The call's number on the current connection, or 0 if it was not sent there."""
@@ -195,7 +208,7 @@ class Link:
     @property
     def ended(self) -> PyesdbError | None:
         """The error that all calls raise from now on; None while the database is open."""
-        if self.forked:
+        if not self._mark[0]:
             return Forked("this database was opened before a fork. Open it in the child process")
         if self.closed is None and self.loop.is_closed():
             self.closed = DatabaseClosed(
@@ -219,9 +232,8 @@ class Link:
 
     def call(self, call: PendingCall) -> None:
         """Send a call. Any thread may call this."""
-        if call.doubtful and (ended := self.ended) is not None:
-            raise _unknown(call.sent, str(ended))
-        self.check()
+        if (ended := self.ended) is not None:
+            raise _unknown(call.sent, str(ended)) if call.doubtful else ended.with_traceback(None)
         try:
             with self._mutex:
                 if self.closed is not None:  # closed a moment ago, so the call would never be sent
@@ -299,6 +311,7 @@ class Link:
         socket, welcome = self.reconnector.socket, self.welcome
         if socket is None or welcome is None:
             return
+        now = time.monotonic()
         while self._waiting and not self._leaving:
             call = self._waiting[0]
             if call.paused:
@@ -307,21 +320,16 @@ class Link:
             if too_large or len(self._sent) >= welcome.calls_max:
                 break
             self._waiting.popleft()
+            n = self._last + 1
             try:
-                mark = call.sent.mark_for(welcome)
+                message = call.sent.encode(n, welcome, call.end - now, call.trace, call.doubtful)
             except HistoryChanged as error:
                 self._done(call, b"", 0, error)
                 continue
-            self._last += 1
-            call.n = self._last
-            self._sent[call.n] = call
+            self._last, call.n, call.parts = n, n, ()
+            self._sent[n] = call
             self.sent_bytes += call.size
-            sent, call.parts = call.sent, []
-            left = max(1, int((call.end - time.monotonic()) * 1000))
-            place = sent.kind, sent.store, sent.incarnation, left, sent.body
-            request = sent.id if sent.kind == "request" else b""
-            made = m.Call(call.n, *place, sent.applied, call.trace, request, call.doubtful, mark)
-            self._out.append(m.encode(made))
+            self._out.append(message)
         if self._out:
             out, self._out = self._out, []
             socket.send_now(_frames(out))
@@ -410,7 +418,7 @@ class Link:
             match message:
                 case m.Answer() if call := self._sent.get(message.n):
                     if message.more:
-                        call.parts.append(message.value)
+                        call.parts += (message.value,)
                         continue
                     value = b"".join([*call.parts, message.value]) if call.parts else message.value
                     self._done(call, value, message.applied, None)
@@ -533,6 +541,8 @@ def _unknown(sent: OutgoingCall, why: str) -> OutcomeUnknown:
 
 def _frames(messages: list[bytes]) -> list[bytes]:
     """Pack messages into as few frames as their size allows."""
+    if sum(map(len, messages)) <= m.FRAME_BYTES_MAX // 2:
+        return [m.frame(messages)]
     found: list[bytes] = []
     part: list[bytes] = []
     size = 0

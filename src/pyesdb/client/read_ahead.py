@@ -79,7 +79,7 @@ class ReadAhead:
                 give(value, applied, error)
                 return
             try:
-                withdraw = self._connection.call(sent._replace(timeout_s=left), give)
+                withdraw = self._connection.call(sent.within(left), give)
             except PyesdbError as ended:
                 give(b"", 0, ended)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from msgspec.structs import replace
@@ -32,7 +31,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 JOB_S = 30 * 24 * 3600.0
 """The timeout of a job, which is practically unlimited."""
-_position = itemgetter(3)
 _WITH_EVENTS = q.Page, q.Examined, q.PollResult
 _FROM_ANY_COPY = q.ContinueRead, q.Progress, q.Head, q.Examine, q.EventsAt, q.Poll
 """Queries that need not be linearizable.
@@ -150,11 +148,10 @@ class RemoteStore:
     def _outcome(self, command: Command, value: Value) -> Outcome:
         self._saw(value.applied)
         outcome = codec.decode_outcome(value.body)
-        if isinstance(outcome, Refused):
-            raise error_of(outcome)
-        if isinstance(outcome, Appended):  # wakes followers of this process at once
-            self.changes.head.seen(max(map(_position, outcome.results), default=0))
+        if isinstance(outcome, Appended):
             self._saw_appended(command, outcome)
+        elif isinstance(outcome, Refused):
+            raise error_of(outcome)
         else:
             notify_consumers(self.changes.groups, [command])
         return outcome
@@ -167,11 +164,15 @@ class RemoteStore:
         return cast(T, answer)
 
     def _saw_appended(self, command: Command, outcome: Appended) -> None:
-        """Record an append's last event, which lets a server verify this client's history."""
+        """Wake this process's followers, and record the last event for checks of the history."""
+        head = 0
+        for _, _, _, position in outcome.results:
+            head = position if position > head else head  # noqa: FURB136  (faster than max)
+        self.changes.head.seen(head)
         if isinstance(command, AppendEvents) and command.appends and not outcome.duplicate:
             events = command.appends[-1].events
             if events:
-                self.known.saw(_position(outcome.results[-1]), events[-1][1])
+                self.known.saw(outcome.results[-1][3], events[-1][1])
 
     def _saw_read(self, answer: q.Page | q.Examined | q.PollResult) -> None:
         """Record the newest event of an answer, whose events may be in reverse order."""

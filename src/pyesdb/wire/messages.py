@@ -214,7 +214,7 @@ _to_client = msgspec.msgpack.Decoder(list[ToClient])
 
 def frame(messages: list[bytes]) -> bytes:
     """A list of encoded messages as one WebSocket message."""
-    return _encoder.encode([msgspec.Raw(message) for message in messages])
+    return _encoder.encode(list(map(msgspec.Raw, messages)))
 
 
 def from_client(data: bytes) -> list[ToServer]:

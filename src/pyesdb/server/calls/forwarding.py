@@ -504,7 +504,7 @@ class Forwarded:
             self.ask_next()
             return
         self.connection = made.result()
-        sent = self._sent._replace(timeout_s=max(0.001, self._end - self._loop.time()))
+        sent = self._sent.within(max(0.001, self._end - self._loop.time()))
         try:
             self._withdraw = self.connection.call(
                 sent, self._answered, self._on_step, again=self._again
