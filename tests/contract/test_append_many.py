@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any
 from uuid import uuid4
 
@@ -99,6 +100,20 @@ def test_a_stream_that_appears_twice_counts_once_for_the_quota(db: Any) -> None:
     store.append_many([Append("a", constant), Append("a", constant)])
     assert len({e.id for e in store.read("a")}) == 2
     assert store.verify().ok
+
+
+@dataclass
+class Counted:
+    number: int
+
+
+@pytest.mark.slow
+def test_objects_in_two_parts_of_a_stream_get_different_ids(db: Any) -> None:
+    types = pyesdb.EventTypes()
+    types.add(Counted)
+    store = db.store(types=types)
+    store.append_many([Append("a", Counted(1)), Append("a", Counted(2))], command_id=uuid4())
+    assert len({event.id for event in store.read("a")}) == 2
 
 
 def test_the_same_command_again_gets_the_first_results(store: Any) -> None:

@@ -16,6 +16,7 @@ def copy_events(
     after: int = 0,
     before: int | None = None,
     source_id: str | None = None,
+    keep_versions: bool = False,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
@@ -26,6 +27,7 @@ def copy_events(
     A repeated call continues after the stored events. It is tracked like an import of an export
     with the same selection, so either continues where the other one ended. Ids, types, data,
     metadata, tags, content types and times are kept; versions, positions and `created` are new.
+    For `keep_versions`, see `import_events`.
     `on_progress(position, head)` counts positions of `source`.
     Raises RequestError if both are the same store, SourceConflict, TrackingConflict, and the errors
     of read_all and append_many.
@@ -36,7 +38,7 @@ def copy_events(
     if _place(here) == _place(there):
         raise pyesdb.RequestError(f"store {here.store_id!r} cannot be copied into itself")
     supply = StoreSupply(source, select, after, before)
-    return engine.run(target, supply, source_id, batch, on_progress)
+    return engine.run(target, supply, source_id, batch, on_progress, keep_versions=keep_versions)
 
 
 def _place(store: pyesdb.StoreInfo) -> object:

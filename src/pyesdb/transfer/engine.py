@@ -21,11 +21,14 @@ BATCH_BYTES = 1 << 20
 class ImportBatch:
     """Events that one append_many stores in their order, stream by stream.
 
-    A stream appears once in it, with all its events in a row. So a batch ends where a stream occurs
-    again after another one.
+    A stream appears once in it, with all its events in a row, because older servers accept nothing
+    else. So a batch ends where a stream occurs again after another one. With `keep_versions`, it
+    also ends before a gap in a stream's versions, so that the store refuses the next batch.
     """
 
-    def __init__(self, events_max: int, bytes_max: int) -> None:
+    def __init__(self, events_max: int, bytes_max: int, *, keep_versions: bool = False) -> None:
+        self._keep_versions = keep_versions
+        self._first_versions: dict[str | None, int] = {}
         self._events_max = events_max
         self._bytes_max = bytes_max
         self._streams: dict[str | None, list[pyesdb.NewEvent]] = {}
@@ -39,6 +42,9 @@ class ImportBatch:
         if not self.count:
             return True
         known = self._streams.get(arrival.stream)
+        first = self._first_versions.get(arrival.stream)
+        if known and first is not None and arrival.version != first + len(known):
+            return False
         return (
             (known is None or known is self._current)
             and self.count < self._events_max
@@ -50,6 +56,8 @@ class ImportBatch:
         events = self._streams.get(arrival.stream)
         if events is None:
             events = self._streams[arrival.stream] = []
+            if self._keep_versions and arrival.stream and arrival.version is not None:
+                self._first_versions[arrival.stream] = arrival.version
         events.append(arrival.event)
         self._current = events
         self._bytes += arrival.size
@@ -63,7 +71,10 @@ class ImportBatch:
 
     def appends(self) -> list[pyesdb.Append]:
         """The argument of append_many."""
-        return [pyesdb.Append(stream, events) for stream, events in self._streams.items()]
+        return [
+            pyesdb.Append(stream, events, first_version=self._first_versions.get(stream))
+            for stream, events in self._streams.items()
+        ]
 
 
 class Writer:
@@ -123,19 +134,21 @@ def run(
     source: str | None,
     batch_events: int,
     on_progress: Callable[[int, int], None] | None,
+    *,
+    keep_versions: bool = False,
 ) -> ImportResult:
     """Store all events of a source that are not stored yet."""
     limits = store.info().config
     events_max = min(batch_events, limits.max_append_events)
     bytes_max = min(BATCH_BYTES, limits.max_append_bytes)
     writer = Writer(store, supply.names if source is None else (source,), supply.after)
-    batch = ImportBatch(events_max, bytes_max)
+    batch = ImportBatch(events_max, bytes_max, keep_versions=keep_versions)
     arrivals = supply.events(writer.recorded, writer.source)
     try:
         for arrival in _compared(store, writer.source, supply, arrivals):
             if not batch.fits(arrival):
                 writer.store(batch)
-                batch = ImportBatch(events_max, bytes_max)
+                batch = ImportBatch(events_max, bytes_max, keep_versions=keep_versions)
                 if on_progress is not None:
                     on_progress(*supply.progress())
             batch.add(arrival)

@@ -21,6 +21,7 @@ def import_events(
     source_id: str | None = None,
     allow_partial: bool = False,
     encoding: str | None = None,
+    keep_versions: bool = False,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
@@ -34,6 +35,8 @@ def import_events(
     that is not Unicode, like "cp1252". `batch`: events in one transaction at most.
     Ids, types, data, metadata, tags, content types and times are kept; versions, positions and
     `created` are new. `on_progress(done, total)` counts bytes; total is 0 if unknown.
+    With `keep_versions`, the events of an export keep their versions, also in truncated streams. An
+    event that cannot get its version raises WrongExpectedVersion.
     A path to an export is compared with its digest before anything is stored.
     Raises InvalidExport, TruncatedExport (events before the error are stored: call again with the
     corrected file), SourceConflict, TrackingConflict (another import of it is running), and the
@@ -47,8 +50,15 @@ def import_events(
     for thorough in (False, True):
         with Lines(source, encoding) as lines:
             supply = _supply(lines, store, allow_partial=allow_partial, thorough=thorough)
+            if keep_versions and not isinstance(supply, ExportFile):
+                raise pyesdb.RequestError(
+                    "Versions can be kept only for an export of pyesdb. Nothing was stored. Import "
+                    "this file without that option."
+                )
             try:
-                return engine.run(store, supply, source_id, batch, on_progress)
+                return engine.run(
+                    store, supply, source_id, batch, on_progress, keep_versions=keep_versions
+                )
             except Unproven:
                 if again is None:
                     name = source_id or supply.names[0]

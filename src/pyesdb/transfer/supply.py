@@ -26,6 +26,8 @@ class Arrival(NamedTuple):
     stream: str | None
     event: pyesdb.NewEvent
     size: int
+    version: int | None = None
+    """Its version in the store that it comes from."""
 
 
 class Known(NamedTuple):
@@ -115,7 +117,7 @@ class ExportFile:
                 self.skipped += 1
                 self.known = Known(last, stream or export_format.EVENTS, line.id)
                 continue
-            yield Arrival(last, stream, self._event(line, line.id), len(raw))
+            yield Arrival(last, stream, self._event(line, line.id), len(raw), line.version)
 
     def _lines(self) -> Iterator[bytes]:
         """The lines of the events. At the end, the trailer is compared with them."""
@@ -212,7 +214,8 @@ class StoreSupply:
         for event in visible(self._store, found):
             self._done = event.position
             copy = export_format.copy_of(event, event.id)
-            yield Arrival(event.position, export_format.stream_of(event.stream), copy, _size(event))
+            stream = export_format.stream_of(event.stream)
+            yield Arrival(event.position, stream, copy, _size(event), event.version)
 
     def _find_last_stored(self, past: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""

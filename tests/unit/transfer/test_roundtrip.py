@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.transfer import export_events, import_events
+from pyesdb.transfer import copy_events, export_events, import_events
 from tests.support.transfer.fixtures import fill, kept
 
 Two = tuple[pyesdb.Store, pyesdb.Store]
@@ -164,3 +164,28 @@ def test_cloudevents_of_others(two: Two, tmp_path: Path) -> None:
     back = io.BytesIO()
     export_events(b, back, format="cloudevents")
     assert [json.loads(line)["id"] for line in back.getvalue().splitlines()] == ["17", "18"]
+
+
+def test_a_truncated_stream_keeps_its_versions_if_asked(tmp_path: Any) -> None:
+    with pyesdb.open(":memory:") as db:
+        source, file = db.store(), tmp_path / "export.jsonl"
+        for stream, kind in ("s", "A"), ("s", "A"), (None, "A"), ("s", "B"), ("s", "A"):
+            source.append(stream, pyesdb.NewEvent(kind))
+        source.truncate_stream("s", before_version=1)
+        export_events(source, file)
+        target = db.create_store("target")
+        import_events(target, file, keep_versions=True)
+        source.append("s", pyesdb.NewEvent("A"))
+        copy_events(source, target, keep_versions=True)
+        assert [event.version for event in target.read("s")] == [1, 2, 3, 4]
+
+        gaps, only = (
+            db.create_store("gaps"),
+            pyesdb.select.event_type("A") & pyesdb.select.stream("s"),
+        )
+        with pytest.raises(pyesdb.WrongExpectedVersion):
+            copy_events(source, gaps, select=only, keep_versions=True)
+        assert [event.version for event in gaps.read("s")] == [1]
+        file.write_text('{"stream": "t", "type": "A"}\n')
+        with pytest.raises(pyesdb.RequestError, match="only for an export"):
+            import_events(gaps, file, keep_versions=True)

@@ -99,12 +99,18 @@ def export(
 @click.option("--source", metavar="NAME", help="The name under which the store tracks this import.")
 @click.option("--create", is_flag=True, help="Create the database and the store if missing.")
 @click.option("--allow-partial", is_flag=True, help="Accept a truncated export.")
+@click.option("--keep-versions", is_flag=True, help="Give the events of an export their versions.")
 @click.option(
     "--encoding", metavar="NAME", help="The encoding of a file that is not Unicode, such as cp1252."
 )
 @common_options
 def import_(
-    file: str, source: str | None, create: bool, allow_partial: bool, encoding: str | None
+    file: str,
+    source: str | None,
+    create: bool,
+    allow_partial: bool,
+    keep_versions: bool,
+    encoding: str | None,
 ) -> None:
     """Store the events of FILE, in order; - is stdin.
 
@@ -131,6 +137,7 @@ def import_(
             source_id=source,
             allow_partial=allow_partial,
             encoding=encoding,
+            keep_versions=keep_versions,
             on_progress=bar.at,
         )
     known = f", {done.skipped:,} were there already" if done.skipped else ""
