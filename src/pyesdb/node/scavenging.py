@@ -25,6 +25,7 @@ from pyesdb.node.locking import while_quiet
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import drafts
 from pyesdb.node.recovery.reconcile import hook
+from pyesdb.node.recovery.redacting import clean_catalog_copy
 from pyesdb.sqlite import files
 from pyesdb.sqlite.compacting import Compacting
 from pyesdb.sqlite.errors import typed_errors
@@ -108,23 +109,31 @@ _clean_at: WeakKeyDictionary[StoreRuntime, int] = WeakKeyDictionary()
 
 
 def clean_copies(node: Node) -> None:
-    """Remove from this node's copies what a scavenge on another node has removed from its own.
+    """Remove from this node's open copies, and from its catalog, what other nodes have erased."""
+    for runtime in node.runtimes():
+        try:
+            clean_copy(node, runtime)
+        except PyesdbError as error:  # the next run tries again
+            logger.warning("store %s still has erased events: %s", runtime.store_id, error)
+    clean_catalog_copy(node)
+
+
+def clean_copy(node: Node, runtime: StoreRuntime) -> bool:
+    """Remove from a copy what a scavenge on another node has removed; returns whether it is clean.
 
     The entries of a scavenge reach every copy, the rewriting of the file does not. A file beside
     the store says how far that was done here.
     """
-    for runtime in node.runtimes():
-        entry = runtime.applier.newest
-        if entry == _clean_at.get(runtime):  # so an idle store stays closed
-            continue
-        try:
-            cleaned = runtime.peek(leftovers.cleaned)
-            if cleaned == cleaned_here(runtime.path):
-                _clean_at[runtime] = entry
-            elif runtime.ended is None:
-                _Emptying(node, runtime, lambda: None, rewrite=True).run(cleaned)
-        except PyesdbError as error:  # the next run tries again
-            logger.warning("store %s still has erased events: %s", runtime.store_id, error)
+    entry = runtime.applier.newest
+    if entry == _clean_at.get(runtime):  # so an idle store stays closed
+        return True
+    cleaned = runtime.peek(leftovers.cleaned)
+    if cleaned == cleaned_here(runtime.path):
+        _clean_at[runtime] = entry
+        return True
+    if runtime.ended is None:
+        _Emptying(node, runtime, lambda: None, rewrite=True).run(cleaned)
+    return cleaned == cleaned_here(runtime.path)
 
 
 class _Emptying:

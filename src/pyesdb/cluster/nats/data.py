@@ -111,7 +111,7 @@ class ServerData:
             )
         kept.is_alone = is_alone
         self.generation = kept.generation = max(kept.generation, self.generation)
-        streams, name = self._streams(self.generation), ""
+        streams, name = self.streams, ""
         if (streams / "jetstream").is_dir():
             with suppress(FileNotFoundError):
                 name = (streams / "server_name").read_text("utf-8")
@@ -129,6 +129,11 @@ class ServerData:
     def _save(self, kept: Kept) -> None:
         write_private(self._folder / "server.json", msgspec.json.encode(kept).decode())
 
+    @property
+    def streams(self) -> Path:
+        """The folder of JetStream's data."""
+        return self._streams(self.generation)
+
     def _streams(self, generation: int) -> Path:
         return self._folder / ("streams" if generation == 1 else f"streams-{generation}")
 
@@ -139,7 +144,7 @@ class ServerData:
             if former.exists():
                 shutil.rmtree(former.resolve())
         free = shutil.disk_usage(self._folder).free
-        used = sum(map(size_of, self._streams(self.generation).rglob("*")))
+        used = sum(map(size_of, self.streams.rglob("*")))
         kept.max_file = max(kept.max_file, MAX_FILE_MIN, used + free // 4 * 3)
 
     def configure(self, program: Path, kept: Kept, *, save: bool = True) -> str:
@@ -149,7 +154,7 @@ class ServerData:
         """
         if save:
             self._save(kept)
-        cluster, streams = self._cluster, self._streams(self.generation)
+        cluster, streams = self._cluster, self.streams
         if self.certificate is not None:
             cluster = cluster._replace(tls=self.certificate.tls)
         write_private(self.file, configuration(cluster, kept, self._folder, streams))

@@ -186,6 +186,10 @@ class Fold:
         self.zones: dict[str, ZoneRecord] = {}
         self.texts: dict[int, int] = {}
         """Events with a description or tags: their position, and the store's incarnation."""
+        self.described: set[int] = set()
+        """The incarnations that have had a description or tags."""
+        self.last_text_erasure = 0
+        """The position of the last StoreErased of one of these."""
         self.existing = 0
 
     def add(self, event: RecordedEvent) -> None:
@@ -196,8 +200,7 @@ class Fold:
             record = self._following(store_id, before, event)
             if record is not None:
                 self.records[store_id] = record
-                if any(name in event.data for name in _QUOTED) and with_texts(event.json()):
-                    self.texts[event.position] = record.incarnation
+                self._note_texts(record, event)
                 self.existing += record.exists - (before is not None and before.exists)
         elif event.stream.startswith(TEMPLATE_PREFIX):
             name = event.stream.removeprefix(TEMPLATE_PREFIX)
@@ -215,6 +218,12 @@ class Fold:
         elif event.stream.startswith(ZONE_PREFIX):
             name = event.stream.removeprefix(ZONE_PREFIX)
             self.zones[name] = ZoneRecord(event.version, event.json()["zone"])
+
+    def _note_texts(self, record: Record, event: RecordedEvent) -> None:
+        if any(name in event.data for name in _QUOTED) and with_texts(event.json()):
+            self.texts[event.position] = record.incarnation
+        if event.position in self.texts or event.data.endswith(b" "):  # redaction pads with spaces
+            self.described.add(record.incarnation)
 
     def placement(self) -> PlacementRules:
         """What decides where the stores of a cluster are."""
@@ -253,6 +262,8 @@ class Fold:
         if event.type == ERASED:
             change["kept_by_cluster"] = data.get("kept_by_cluster", False)
             self.erased.add(incarnation)
+            if incarnation in self.described:
+                self.last_text_erasure = event.position
             # Earlier releases record a purge only in StoreRemoved.
             if data.get("purged") or (record.purge and record.incarnation == incarnation):
                 self.purged.add(incarnation)
@@ -467,6 +478,20 @@ class Catalog:
                 if incarnation in self._fold.purged:
                     found[store_id] = (*found.get(store_id, ()), incarnation)
         return found
+
+    def erased_under(self, store_id: str) -> dict[int, bool]:
+        """The erased incarnations that have had an id, and whether each had descriptive texts."""
+        return self._read(
+            lambda fold: {
+                incarnation: incarnation in fold.described
+                for id_, incarnation in fold.departed
+                if id_ == store_id and incarnation in fold.erased
+            }
+        )
+
+    def last_text_erasure(self) -> int:
+        """The position at which a store with a description or tags was last erased; 0: never."""
+        return self._read(lambda fold: fold.last_text_erasure)
 
     def texts_of_erased(self) -> list[RecordedEvent]:
         """Events that may have descriptions or tags of erased stores."""

@@ -21,6 +21,7 @@ from pyesdb.node.context import Context
 from pyesdb.node.locking import while_quiet
 from pyesdb.node.recovery import drafts
 from pyesdb.sqlite.compacting import Compacting
+from pyesdb.sqlite.errors import typed_errors
 from pyesdb.telemetry.log import logger
 
 _TIMEOUT_S = 15.0
@@ -44,6 +45,24 @@ def redact(node: Context) -> None:
         logger.warning("the catalog still has descriptions of erased stores: %s", error)
 
 
+def clean_catalog_copy(node: Context) -> bool:
+    """Erase the texts from this node's copy of a cluster's catalog; returns whether none is left.
+
+    Another node may have redacted the events before this node read them, so `redact` has nothing to
+    do here although the write-ahead log has the texts. A file records up to which erasure the copy
+    was rewritten.
+    """
+    position, mark = node.catalog.last_text_erasure(), node.system.path.with_name("redacted")
+    with typed_errors(mark):
+        if not position or (mark.exists() and mark.read_bytes() == b"%d" % position):
+            return True
+        redact(node)
+        if node.catalog.texts_of_erased() or not _emptied(node, rewrite=True):
+            return False
+        mark.write_bytes(b"%d" % position)
+    return True
+
+
 def _without_texts(event: RecordedEvent) -> tuple[int, bytes] | None:
     """An event's position and its data without the tenant's texts, padded to the same length."""
     data: dict[str, Any] = event.json()
@@ -54,7 +73,7 @@ def _without_texts(event: RecordedEvent) -> tuple[int, bytes] | None:
     return None if encoded == event.data else (event.position, encoded)
 
 
-def _emptied(node: Context) -> bool:
+def _emptied(node: Context, *, rewrite: bool = False) -> bool:
     """Erase the old texts from the log, and from free pages of a file that was never rewritten.
 
     Returns False if a reader in any process still needs the log.
@@ -63,7 +82,7 @@ def _emptied(node: Context) -> bool:
     deadline = time.monotonic() + _TIMEOUT_S
 
     with closing(Compacting(system.path, node.keys.of(SYSTEM))) as file:
-        if not file.gives_back:
+        if rewrite or not file.gives_back:
             with drafts.new_draft(node) as draft:
                 while_quiet(node, system, deadline, lambda: file.rewrite(draft.file))
         return while_quiet(node, system, deadline, file.empty_log)
