@@ -255,13 +255,13 @@ def _earlier(tx: Tx, part: StreamAppend, stream: Stream, start: int) -> list[Res
     if [row[1] for row in rows] != [event[1] for event in part.events]:
         return None
     stored = tx.all("stored_content", stream.id, start, start + count - 1)
-    if any(_content(event) != row for event, row in zip(part.events, stored, strict=True)):
+    if any(_content(event) != row[1:] for event, row in zip(part.events, stored, strict=True)):
         return None
     return [(stream.id, count, rows[-1][0], rows[-1][2])]
 
 
 def _content(event: Record) -> tuple[object, ...]:
-    """The columns of `stored_content` for an event."""
+    """The columns of `stored_content` for an event, without the version."""
     kind, _, time, content_type, data, metadata, tags = event
     return kind, time, content_type, data, metadata, encode_tags(tags)
 

@@ -74,6 +74,8 @@ def add(tx: Tx, known: Known, command: Command, outcome: Outcome) -> bytes:
 
 def prune(tx: Tx) -> None:
     """Examine the next 2000 records in order of id, and delete the old ones."""
+    if tx.has_recent and tx.all("any_recent_record"):  # else the layout would decide what is kept
+        tx.index_recent()
     cursor = tx.meta.get("prune_after", b"")
     last = tx.all("later_record", cursor, _PRUNE_ROWS - 1)
     oldest = tx.now - tx.settings.dedup_window

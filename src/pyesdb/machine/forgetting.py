@@ -28,6 +28,7 @@ _GONE = ("stream_deleted", "stream_tombstoned")
 def forget(tx: Tx, command: Forget) -> Done:
     """Erase unused names and texts. The outcome is how many."""
     tx.flush()
+    tx.index_recent()
     count = sum(_stream(tx, id_, command.id) for id_ in command.streams)
     count += sum(_name(tx, _TYPE, id_, tx.types) for id_ in command.types)
     count += sum(_name(tx, _TAG, id_, tx.tags) for id_ in command.tags)

@@ -25,6 +25,7 @@ _ROWS = 16
 def step(tx: Tx, command: Scavenge) -> Done:
     """Reclaim up to `limit` events. The outcome: events, bytes, id to continue after or None."""
     tx.flush()
+    tx.index_recent()
     streams = tx.all("streams_to_sweep", command.after, _STREAMS)
     tx.load_streams([name for _, name in streams])
     needed = NeededEvents(tx.all)

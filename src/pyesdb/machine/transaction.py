@@ -3,6 +3,10 @@
 New rows are buffered and written in few multi-row statements. Streams, names and the state are
 cached between entries and change with the commands. A rollback clears the cache and reads the file
 again. So only committed data stays in the cache for longer than an entry.
+
+In a file of format 3, events are usually written as *recent*: they enter one small index instead of
+the large ones, so a commit changes few pages. An *index run* moves them on. Statements find both
+kinds through views (sqlite/formats.sql), so no outcome depends on which events are recent.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,20 +25,31 @@ from pyesdb.machine.state import (
     newest_state,
 )
 from pyesdb.model.errors import NewerFormat
+from pyesdb.sqlite import formats
 from pyesdb.sqlite.statements import ROWS, rows, statement
 
 CACHE_MAX = 100_000
 TIDY = "tidy "
 """The beginning of the keys in `meta` that say what is left to do (`machine.tidy`)."""
 EVENT_COLUMNS = 13
+RUN = 1024
+"""An index run is due at each multiple of this position. It is small, because an entry waits for
+the run, and because searches by type and for a recorded outcome scan all recent events."""
+FEW = 4
+"""Up to this many events are recent whatever their streams, and carry their entry's records."""
+_RECENT_BYTES = 1024
+"""Larger events are indexed at once, because an index run writes each event again."""
+_RECENT_TAGS = 8
+"""Events with more tags are indexed at once, so that an index run stays short."""
+_KEY_BYTES = 32
+"""The id and the digest of a record, as the view `recent_records` expects them."""
 _BUFFERED = (
     ("add_streams", 7),
     ("add_types", 2),
     ("add_tags", 2),
-    ("add_event_tags", 2),
     ("add_event_payloads", 3),
 )
-"""The statements for buffered rows other than events, with their numbers of columns."""
+"""The statements for the other buffered rows, with their numbers of columns."""
 
 
 def newer_machine(version: int) -> NewerFormat:
@@ -49,6 +64,7 @@ class Tx:
     """One store's file as the machine sees it. `new_...`: buffered rows, flat in one list each."""
 
     def __init__(self, connection: apsw.Connection) -> None:
+        self._connection = connection
         self._execute = connection.cursor().execute
         self.streams: dict[str, Stream] = {}
         self.types: dict[str, int] = {}
@@ -59,6 +75,8 @@ class Tx:
         Outcomes depend on it, so it must be exact (`forget_newest`).
         """
         self.now = 0
+        self.has_recent = True
+        """Whether the file has the format with recent events."""
         self.reload()
 
     # -- statements
@@ -106,6 +124,12 @@ class Tx:
             raise newer_machine(self.meta["machine"])
         self._read_settings()
         self.state = newest_state(self.all)
+        had_recent, self.has_recent = self.has_recent, self.meta.get("format") == formats.FORMAT
+        if not (had_recent and self.has_recent):
+            formats.adapt(self._connection)
+        self._flushed_bytes = self.state.bytes
+        self._cold = self._begun_at = 0
+        """How many streams this entry has read or created, and the position before it."""
         self.ids = list(self.all("dictionary_ids")[0])
         self.newest_record: bytes = self.all("newest_record")[0][0] or b""
         self._clear_buffers()
@@ -151,7 +175,6 @@ class Tx:
             self.new_streams,
             self.new_types,
             self.new_tags,
-            self.new_event_tags,
             self.new_payloads,
         )
 
@@ -166,6 +189,7 @@ class Tx:
         if seq != self.state.seq + 1:
             raise ValueError(f"entry {seq} does not follow {self.state.seq}")
         self.state.seq = seq
+        self._cold, self._begun_at = 0, self.state.position
         self.now = self.state.clock = max(time, self.state.clock)
 
     # -- names
@@ -175,6 +199,7 @@ class Tx:
         missing = {name: name for name in names if name not in self.streams}
         if not missing:
             return
+        self._cold += len(missing)
         self._load_streams(missing)
         if KEY in self.meta:
             hidden = {
@@ -254,10 +279,11 @@ class Tx:
 
     # -- rows
 
-    def flush(self) -> None:
+    def flush(self, *, with_records: bool = False) -> None:
         """Write the buffered rows: before a query about events, and at the end of an entry."""
         if self.new_events:
-            self.insert("add_events", EVENT_COLUMNS, self.new_events)
+            self._write_events(with_records=with_records)
+        self._flushed_bytes = self.state.bytes
         if any(self._buffers):
             for (name, columns), values in zip(_BUFFERED, self._buffers, strict=True):
                 if values:
@@ -276,6 +302,71 @@ class Tx:
                 )
             self.dirty.clear()
 
+    def _write_events(self, *, with_records: bool) -> None:
+        events, recent = self.new_events, self.has_recent and self._pays_to_defer()
+        if not recent:
+            self.insert("add_events", EVENT_COLUMNS, events)
+        elif with_records and (carrying := self._carrying_records()):
+            self.insert("add_recent_events_with_records", EVENT_COLUMNS + 1, carrying)
+            events.clear()
+            self.new_records.clear()
+        else:
+            self.insert("add_recent_events", EVENT_COLUMNS, events)
+        if self.new_event_tags:
+            self.insert("add_recent_tags" if recent else "add_event_tags", 2, self.new_event_tags)
+
+    def _pays_to_defer(self) -> bool:
+        """Whether the buffered events cost less as recent events.
+
+        Many events of one stream, or of new streams, share their index pages anyway. A stream that
+        was not cached is unlikely to get another event before the run, so nothing would be saved.
+        """
+        events = self.new_events
+        count = len(events) // EVENT_COLUMNS
+        return (
+            self.state.bytes - self._flushed_bytes <= count * _RECENT_BYTES
+            and len(self.new_event_tags) <= 2 * count * _RECENT_TAGS
+            and not self._run_is_due()
+            and (count <= FEW or count <= 2 * (len(set(events[1::EVENT_COLUMNS])) - self._cold))
+        )
+
+    def _run_is_due(self) -> bool:
+        return self._begun_at // RUN != self.state.position // RUN
+
+    def _carrying_records(self) -> list[Any] | None:
+        """The buffered events, each with one buffered record; None if that does not work out."""
+        events, records = self.new_events, self.new_records
+        if len(records) // 4 > len(events) // EVENT_COLUMNS:
+            return None
+        values: list[Any] = []
+        at = 0
+        for start in range(0, len(events), EVENT_COLUMNS):
+            values += events[start : start + EVENT_COLUMNS]
+            if at < len(records):
+                key = records[at] + records[at + 1]
+                if len(key) != _KEY_BYTES:
+                    return None
+                values.append(key + records[at + 3])
+                at += 4
+            else:
+                values.append(None)
+        return values
+
+    def index_recent(self) -> None:
+        """Do an index run, so that no written event is recent.
+
+        Call it before deleting events, tags or records, and before changing records.
+        """
+        if self.has_recent:
+            self.run("index_recent")
+
+    def migrate(self) -> None:
+        """Give the file the newest format, if it has an older one."""
+        if not self.has_recent:
+            formats.migrate(self._connection)
+            self.set_meta("format", formats.FORMAT)
+            self.has_recent = True
+
     def set_meta(self, key: str, value: Any) -> None:
         """Change a row of `meta`, effective from the next command on."""
         self.run("set_meta", key, value)
@@ -288,16 +379,22 @@ class Tx:
         del self.meta[key]
         self._read_settings()
 
-    def finish(self) -> None:
-        """Write the remaining rows, and the state: into the last event, else into its own row."""
+    def finish(self, *, new_appends: bool = False) -> None:
+        """Write the remaining rows, and the state: into the last event, else into its own row.
+
+        `new_appends`: the entry has only a few appends, none of which was recorded before. No such
+        record replaces another one or is ever replaced, so recent events may carry them.
+        """
         encoded = encode_state(self.state)
         if self.new_events:
             self.new_events[-1] = encoded
-            self.flush()
+            self.flush(with_records=new_appends)
         else:
             self.flush()
             self.run("set_state", encoded, self.state.position)
         if self.new_records:
             self.insert("add_records", 4, self.new_records)
+        if self._run_is_due():
+            self.index_recent()
         if self.state.seq % 1000 == 0:
             self.run("add_mark", self.state.seq, self.state.chain)

@@ -19,7 +19,7 @@ from typing import Any, BinaryIO
 import msgspec
 
 from pyesdb.model.errors import Corrupt, NewerFormat, RequestError
-from pyesdb.sqlite import files
+from pyesdb.sqlite import formats
 from pyesdb.sqlite.backup import Steps
 from pyesdb.sqlite.cipher import KeyCheck
 from pyesdb.sqlite.connection import is_open
@@ -153,10 +153,10 @@ def _read(file: BinaryIO, path: Path) -> Manifest:
         manifest = msgspec.json.decode(encoded, type=Manifest)
     except msgspec.MsgspecError as error:
         raise _damaged(path, f"its manifest ({error})") from None
-    if manifest.format > files.FORMAT:
+    if manifest.format > formats.FORMAT:
         raise NewerFormat(
             f"{path} has format {manifest.format}, but this pyesdb supports format "
-            f"{files.FORMAT}: upgrade pyesdb"
+            f"{formats.FORMAT}: upgrade pyesdb"
         )
     if manifest.bytes != start:
         raise _damaged(

@@ -35,13 +35,12 @@ ORDER BY position;
 SELECT id, name FROM type WHERE name >= ? ORDER BY name LIMIT ?;
 
 -- name: count_of_type
-SELECT count(*) FROM event WHERE type = ? AND position > ? AND position <= ?;
+SELECT count(*) FROM by_type WHERE type = ? AND position > ? AND position <= ?;
 
 -- name: streams_from
 SELECT s.name, s.state, s.first, s.swept, s.created, s.touched, s.max_age, s.max_count, NULL,
     e.version, e.created
-FROM stream s LEFT JOIN event e ON e.stream = s.id
-    AND e.version = (SELECT max(version) FROM event WHERE stream = s.id)
+FROM stream_heads s LEFT JOIN event e ON e.position = s.head
 WHERE s.name >= ? AND s.name < ? ORDER BY s.name;
 
 -- name: snapshots_after

@@ -15,7 +15,7 @@ from typing import Any, Self
 import apsw
 
 from pyesdb.model.errors import Forked
-from pyesdb.sqlite import descriptor_locks, forking
+from pyesdb.sqlite import descriptor_locks, forking, formats
 from pyesdb.sqlite.forking import in_sqlite
 
 BUSY_MS = 5000
@@ -40,7 +40,20 @@ def is_open(path: Path) -> bool:
     return descriptor_locks.in_use((found.st_dev, found.st_ino))
 
 
-class Cursor(apsw.Cursor):
+class AdaptingCursor(apsw.Cursor):
+    """A cursor for a file that had format 1, and that any process may migrate at any moment."""
+
+    def execute(self, *args: Any, **named: Any) -> apsw.Cursor:
+        """Try again if the statement did not compile because the views do not fit the format."""
+        try:
+            return super().execute(*args, **named)
+        except apsw.SQLError:
+            if not formats.adapt(self.connection):
+                raise
+        return super().execute(*args, **named)
+
+
+class Cursor(AdaptingCursor):
     """A cursor that holds the thread's lock only during a call."""
 
     def execute(self, *args: Any, **named: Any) -> apsw.Cursor:
@@ -109,6 +122,8 @@ class Connection(apsw.Connection):
 
     def __init__(self, *args: Any, **named: Any) -> None:
         self._left = False
+        self.may_migrate = True
+        """False if the file is known to have the newest format."""
         self.rollback_is_silent = False
         """Whether a rollback writes to no file, because there is no journal."""
         with in_sqlite():
@@ -132,9 +147,12 @@ class Connection(apsw.Connection):
             "statement on it at the time of the fork. Fork again, or start a new process"
         )
 
-    def held(self) -> None:
-        """Leave it to the caller to be `in_sqlite`, so that cursors need not take the lock."""
-        self.cursor_factory = apsw.Cursor
+    def held(self, *, adapting: bool = False) -> None:
+        """Leave it to the caller to be `in_sqlite`, so that cursors need not take the lock.
+
+        Without `adapting`, the caller also calls `formats.adapt` when the format may have changed.
+        """
+        self.cursor_factory = AdaptingCursor if adapting and self.may_migrate else apsw.Cursor
         self.set_progress_handler(forking.pause_for_fork, _SELDOM)
 
     def impatient(self, value_bytes: int) -> int:

@@ -10,12 +10,13 @@ FROM event e JOIN type t ON t.id = e.type WHERE e.position > ? ORDER BY e.positi
 SELECT stream, version, digest FROM event WHERE position = ?;
 
 -- name: cut_whole_before
-SELECT max(version) FROM event WHERE stream = ? AND version < ? AND digest IS NOT NULL;
+SELECT (SELECT version FROM by_stream WHERE stream = ? AND version < ? AND digest IS NOT NULL
+    ORDER BY version DESC LIMIT 1);
 
 -- name: cut_open_append
 SELECT e.position, t.name, e.id, e.time, e.content_type, e.data, e.metadata, e.tags, e.digest,
     e.created, e.stream, e.version
-FROM event e JOIN type t ON t.id = e.type
+FROM by_stream e JOIN type t ON t.id = e.type
 WHERE e.stream = ? AND e.version > ? AND e.version <= ? ORDER BY e.version;
 
 -- name: cut_digest
@@ -45,7 +46,7 @@ DELETE FROM pruned WHERE position > ?;
 
 -- name: cut_streams
 SELECT s.id, s.name, s.state, s.first, s.swept, s.max_age, s.max_count, s.touched,
-    max(coalesce((SELECT max(version) FROM event WHERE stream = s.id), -1),
+    max(coalesce((SELECT version FROM by_stream WHERE stream = s.id ORDER BY version DESC LIMIT 1), -1),
         coalesce((SELECT max(last) FROM pruned WHERE stream = s.id), -1))
 FROM stream s WHERE s.id > ? ORDER BY s.id LIMIT ?;
 
@@ -62,7 +63,7 @@ DELETE FROM stream_revision WHERE stream > ?;
 DELETE FROM snapshot WHERE stream = ? AND version > ?;
 
 -- name: cut_types
-DELETE FROM type WHERE NOT EXISTS (SELECT 1 FROM event WHERE event.type = type.id);
+DELETE FROM type WHERE NOT EXISTS (SELECT 1 FROM by_type e WHERE e.type = type.id);
 
 -- name: cut_tags
 DELETE FROM tag WHERE NOT EXISTS (SELECT 1 FROM event_tag WHERE event_tag.tag = tag.id);

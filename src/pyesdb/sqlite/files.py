@@ -28,16 +28,14 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.keys import Key
 from pyesdb.model.mutexes import new_lock
-from pyesdb.sqlite import cipher
+from pyesdb.sqlite import cipher, formats
 from pyesdb.sqlite.connection import BUSY_MS, Connection
 from pyesdb.sqlite.errors import index_is_not_ready, typed_errors
 from pyesdb.sqlite.flushing import flush
 from pyesdb.sqlite.forking import in_sqlite
+from pyesdb.sqlite.formats import FIRST_FORMAT, FORMAT
 from pyesdb.sqlite.statements import statement
 from pyesdb.telemetry.log import logger
-
-FORMAT = 1
-"""The format of files that this code writes. It migrates older ones and refuses newer ones."""
 
 MACHINE = 2
 """The machine version that a new file begins with, and to which an older file is raised at once.
@@ -245,6 +243,8 @@ def _reader(path: Path, key: Key | None, mode: str, *, checked: bool = True) -> 
             check_format(connection, path)
             if key is None and checked:
                 _require_checksums(connection, path)
+            if connection.may_migrate:
+                formats.adapt(connection)
         return connection
 
 
@@ -261,7 +261,8 @@ def empty_log_at_the_end(connection: Connection) -> None:
 def check_format(connection: Connection, path: Path) -> None:
     """Refuse a file of a newer format, or one that is no store."""
     found = connection.execute("PRAGMA user_version").get
-    if found == FORMAT:
+    if found in (FIRST_FORMAT, FORMAT):
+        connection.may_migrate = found != FORMAT
         return
     if isinstance(found, int) and found > FORMAT:
         raise NewerFormat(
@@ -311,7 +312,7 @@ def open_raw(path: Path) -> Connection:
 
 def _make_tables(connection: Connection) -> None:
     connection.execute(f"BEGIN; {statement('schema')}; COMMIT").fetchall()
-    connection.execute(f"PRAGMA user_version={FORMAT}").fetchall()
+    connection.execute(f"PRAGMA user_version={FIRST_FORMAT}").fetchall()
 
 
 def create(path: Path, identity: Mapping[str, int | str], key: Key | None = None) -> None:
@@ -356,7 +357,7 @@ def draft(
         if key is None:  # small content is written in place; `finish_draft` adds the log
             connection.execute("PRAGMA journal_mode=MEMORY").fetchall()
         with connection:
-            for name, value in {"format": FORMAT, "machine": MACHINE, **identity}.items():
+            for name, value in {"format": FIRST_FORMAT, "machine": MACHINE, **identity}.items():
                 connection.execute(statement("set_meta"), (name, value)).fetchall()
         return connection
 

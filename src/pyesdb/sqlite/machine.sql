@@ -30,19 +30,18 @@ SELECT coalesce((SELECT max(id) FROM stream), 0), coalesce((SELECT max(id) FROM 
 
 -- name: streams_by_name
 SELECT s.name, s.id, s.state, s.first, s.swept, s.max_age, s.max_count, e.version, e.id, e.position
-FROM stream s LEFT JOIN event e ON e.stream = s.id
-    AND e.version = (SELECT max(version) FROM event WHERE stream = s.id)
+FROM stream_heads s LEFT JOIN event e ON e.position = s.head
 WHERE s.name IN (?);
 
 -- name: types_by_name
 SELECT name, id FROM type WHERE name IN (?);
 
 -- name: tags_by_name
-SELECT t.name, t.id, (SELECT max(position) FROM event_tag WHERE tag = t.id) FROM tag t
-WHERE t.name IN (?);
+SELECT t.name, t.id, (SELECT position FROM by_tag WHERE tag = t.id ORDER BY position DESC LIMIT 1)
+FROM tag t WHERE t.name IN (?);
 
 -- name: newest_of_tag
-SELECT max(position) FROM event_tag WHERE tag = ?;
+SELECT (SELECT position FROM by_tag WHERE tag = ? ORDER BY position DESC LIMIT 1);
 
 -- name: add_streams
 INSERT OR FAIL INTO stream (id, name, created, touched, state, first, swept) VALUES (?, ?, ?, ?, ?, ?, ?);
@@ -61,17 +60,39 @@ VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?);
 -- name: add_event_tags
 INSERT OR FAIL INTO event_tag (tag, position) VALUES (?, ?);
 
+-- name: add_recent_events
+INSERT OR FAIL INTO event (position, stream, version, type, id, created, time, content_type, data, metadata,
+    tags, digest, entry, recent)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 1);
+
+-- name: add_recent_events_with_records
+INSERT OR FAIL INTO event (position, stream, version, type, id, created, time, content_type, data, metadata,
+    tags, digest, entry, recent, record)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 1, ?);
+
+-- name: add_recent_tags
+INSERT OR FAIL INTO recent_tag (tag, position) VALUES (?, ?);
+
+-- name: index_recent
+INSERT OR FAIL INTO command SELECT * FROM recent_records ORDER BY id;
+UPDATE OR FAIL event INDEXED BY event_recent SET recent = NULL, record = NULL WHERE recent = 1;
+INSERT OR FAIL INTO event_tag SELECT tag, position FROM recent_tag;
+DELETE FROM recent_tag;
+
+-- name: any_recent_record
+SELECT 1 FROM recent_records LIMIT 1;
+
 -- name: add_event_payloads
 INSERT OR IGNORE INTO event_payload (path, value, position) VALUES (?, ?, ?);
 
 -- name: records
-SELECT id, digest, outcome FROM command WHERE id IN (?);
+SELECT id, digest, outcome FROM records WHERE id IN (?);
 
 -- name: add_records
 INSERT OR REPLACE INTO command (id, digest, time, outcome) VALUES (?, ?, ?, ?);
 
 -- name: newest_record
-SELECT max(id) FROM command;
+SELECT (SELECT id FROM records ORDER BY id DESC LIMIT 1);
 
 -- name: later_record
 SELECT id, digest FROM command WHERE id > ? ORDER BY id, digest LIMIT 1 OFFSET ?;
@@ -83,33 +104,33 @@ DELETE FROM command WHERE id = ? AND digest = ?;
 DELETE FROM command WHERE id > ? AND (id, digest) <= (?, ?) AND time < ?;
 
 -- name: stored_ids
-SELECT version, id, position FROM event WHERE stream = ? AND version BETWEEN ? AND ? ORDER BY version;
+SELECT version, id, position FROM by_stream WHERE stream = ? AND version BETWEEN ? AND ? ORDER BY version;
 
 -- name: stored_content
-SELECT t.name, e.time, e.content_type, e.data, e.metadata, e.tags
-FROM event e JOIN type t ON t.id = e.type
+SELECT e.version, t.name, e.time, e.content_type, e.data, e.metadata, e.tags
+FROM by_stream e JOIN type t ON t.id = e.type
 WHERE e.stream = ? AND e.version BETWEEN ? AND ? ORDER BY e.version;
 
 -- name: type_after
-SELECT position FROM event WHERE type = ? AND position > ? ORDER BY position LIMIT 1;
+SELECT position FROM by_type WHERE type = ? AND position > ? ORDER BY position LIMIT 1;
 
 -- name: event_after
 SELECT position FROM event WHERE position > ? ORDER BY position LIMIT 1;
 
 -- name: count_tag
-SELECT count(*) FROM (SELECT 1 FROM event_tag WHERE tag = ? AND position > ? LIMIT ?);
+SELECT count(*) FROM (SELECT 1 FROM by_tag WHERE tag = ? AND position > ? LIMIT ?);
 
 -- name: tag_positions
-SELECT position FROM event_tag WHERE tag = ? AND position > ? ORDER BY position LIMIT ?;
+SELECT position FROM by_tag WHERE tag = ? AND position > ? ORDER BY position LIMIT ?;
 
 -- name: has_tag
-SELECT 1 FROM event_tag WHERE tag = ? AND position = ?;
+SELECT 1 FROM by_tag WHERE tag = ? AND position = ?;
 
 -- name: event_kind
 SELECT type, stream FROM event WHERE position = ?;
 
 -- name: stream_positions
-SELECT version, position, type FROM event
+SELECT version, position, type FROM by_stream
 WHERE stream = ? AND version < ? AND position > ? ORDER BY version DESC LIMIT ?;
 
 -- name: tracked
@@ -147,19 +168,19 @@ SELECT id, name FROM stream WHERE id > ? AND max_age IS NOT NULL ORDER BY id LIM
 SELECT id, name FROM stream WHERE id > ? ORDER BY id LIMIT ?;
 
 -- name: event_created
-SELECT created, version FROM event WHERE stream = ? AND version >= ? ORDER BY version LIMIT 1;
+SELECT created, version FROM by_stream WHERE stream = ? AND version >= ? ORDER BY version LIMIT 1;
 
 -- name: streams_to_sweep
 SELECT id, name FROM stream WHERE first > swept AND id > ? ORDER BY id LIMIT ?;
 
 -- name: places_to_sweep
-SELECT version, position, digest FROM event
+SELECT version, position, digest FROM by_stream
 WHERE stream = ? AND version >= ? ORDER BY version LIMIT ?;
 
 -- name: events_to_sweep
 SELECT e.version, e.position, e.digest, t.name, e.id, e.time, e.content_type, e.data, e.metadata,
     e.tags, e.created
-FROM event e JOIN type t ON t.id = e.type
+FROM by_stream e JOIN type t ON t.id = e.type
 WHERE e.stream = ? AND e.version >= ? ORDER BY e.version LIMIT ?;
 
 -- name: drop_event
@@ -186,7 +207,7 @@ INSERT OR REPLACE INTO pruned (position, stream, first, last, digest, kept) VALU
 
 -- name: stream_left
 -- The name stays while the stream has events, or has custom metadata for its first event.
-SELECT s.name, s.state, EXISTS (SELECT 1 FROM event WHERE stream = s.id)
+SELECT s.name, s.state, EXISTS (SELECT 1 FROM by_stream WHERE stream = s.id)
     OR (s.state = 1 AND s.first = 0 AND s.custom <> x'')
 FROM stream s WHERE s.id = ?;
 
@@ -201,7 +222,7 @@ UPDATE stream SET name = ?, state = max(state, ?), custom = NULL WHERE id = ?;
 
 -- name: unused_type
 SELECT t.name, t.id = (SELECT max(id) FROM type) FROM type t
-WHERE t.id = ? AND NOT EXISTS (SELECT 1 FROM event WHERE type = t.id);
+WHERE t.id = ? AND NOT EXISTS (SELECT 1 FROM by_type WHERE type = t.id);
 
 -- name: rename_type
 UPDATE type SET name = ? WHERE id = ?;
@@ -211,7 +232,7 @@ DELETE FROM type WHERE id = ?;
 
 -- name: unused_tag
 SELECT t.name, t.id = (SELECT max(id) FROM tag) FROM tag t
-WHERE t.id = ? AND NOT EXISTS (SELECT 1 FROM event_tag WHERE tag = t.id);
+WHERE t.id = ? AND NOT EXISTS (SELECT 1 FROM by_tag WHERE tag = t.id);
 
 -- name: rename_tag
 UPDATE tag SET name = ? WHERE id = ?;

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 import apsw
 
-from pyesdb.sqlite import cipher, pages
+from pyesdb.sqlite import cipher, formats, pages
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.sqlite.files import CHECKSUM_BYTES, VFS, Connection, load_vfs
 from pyesdb.sqlite.forking import below, in_sqlite
@@ -132,6 +132,8 @@ def same_schema(connection: Connection) -> bool:
     """
     with in_sqlite(), closing(apsw.Connection(":memory:")) as made:
         made.execute(statement("schema")).fetchall()
+        if formats.format_of(connection) == formats.FORMAT:
+            formats.migrate(made)
         wanted = _schema(made)
     found = _schema(connection)
     return wanted <= found and not any(kind == "trigger" for kind, _, _ in found)

@@ -28,15 +28,14 @@ SELECT id, name FROM type;
 -- name: stream_at
 SELECT s.id, s.state, s.first, s.swept, e.version, e.position,
     max(coalesce((SELECT max(position) FROM event), 0), coalesce((SELECT head FROM state), 0))
-FROM stream s LEFT JOIN event e ON e.stream = s.id
-    AND e.version = (SELECT max(version) FROM event WHERE stream = s.id)
+FROM stream_heads s LEFT JOIN event e ON e.position = s.head
 WHERE s.name = ?;
 
 -- name: stream_from
 SELECT e.position, (SELECT max(coalesce((SELECT max(position) FROM event), 0),
         coalesce((SELECT head FROM state), 0))),
     e.version, e.type, e.id, e.created, e.time, e.content_type, e.data, e.metadata, e.tags
-FROM stream s CROSS JOIN event e
+FROM stream s CROSS JOIN by_stream e
 WHERE s.name = ? AND s.state = 0 AND e.stream = s.id AND e.version >= max(s.first, ?)
 ORDER BY e.version LIMIT ?;
 
@@ -44,18 +43,18 @@ ORDER BY e.version LIMIT ?;
 SELECT e.position, (SELECT max(coalesce((SELECT max(position) FROM event), 0),
         coalesce((SELECT head FROM state), 0))),
     e.version, e.type, e.id, e.created, e.time, e.content_type, e.data, e.metadata, e.tags
-FROM stream s CROSS JOIN event e
+FROM stream s CROSS JOIN by_stream e
 WHERE s.name = ? AND s.state = 0 AND e.stream = s.id AND e.version >= max(s.first, ?)
 ORDER BY e.version DESC LIMIT ?;
 
 -- name: stream_forwards
 SELECT position, stream, version, type, id, created, time, content_type, data, metadata, tags
-FROM event WHERE stream = ? AND version BETWEEN ? AND ? AND position <= ?
+FROM by_stream WHERE stream = ? AND version BETWEEN ? AND ? AND position <= ?
 ORDER BY version LIMIT ?;
 
 -- name: stream_backwards
 SELECT position, stream, version, type, id, created, time, content_type, data, metadata, tags
-FROM event WHERE stream = ? AND version BETWEEN ? AND ? AND position <= ?
+FROM by_stream WHERE stream = ? AND version BETWEEN ? AND ? AND position <= ?
 ORDER BY version DESC LIMIT ?;
 
 -- name: all_forwards
@@ -77,10 +76,10 @@ SELECT id FROM event WHERE position = ?;
 SELECT position, created FROM event WHERE position <= ? ORDER BY position DESC LIMIT 1;
 
 -- name: last_version
-SELECT max(version) FROM event WHERE stream = ?;
+SELECT (SELECT version FROM by_stream WHERE stream = ? ORDER BY version DESC LIMIT 1);
 
 -- name: version_behind
-SELECT version, position FROM event WHERE stream = ? AND version >= ? ORDER BY version LIMIT 1;
+SELECT version, position FROM by_stream WHERE stream = ? AND version >= ? ORDER BY version LIMIT 1;
 
 -- name: streams_listed
 SELECT name FROM stream WHERE name > ? AND name >= ? AND name < ? AND state = 0 ORDER BY name LIMIT ?;
@@ -88,8 +87,7 @@ SELECT name FROM stream WHERE name > ? AND name >= ? AND name < ? AND state = 0 
 -- name: stream_info
 SELECT s.id, s.state, s.first, s.swept, s.created, s.touched, s.max_age, s.max_count, s.custom,
     e.version, e.created
-FROM stream s LEFT JOIN event e ON e.stream = s.id
-    AND e.version = (SELECT max(version) FROM event WHERE stream = s.id)
+FROM stream_heads s LEFT JOIN event e ON e.position = s.head
 WHERE s.name = ?;
 
 -- name: visible_from
@@ -116,7 +114,7 @@ UNION ALL SELECT 1, id, name FROM type WHERE name IN (SELECT value FROM json_eac
 UNION ALL SELECT 2, id, name FROM tag WHERE name IN (SELECT value FROM json_each(?3));
 
 -- name: outcome
-SELECT outcome FROM command WHERE id = ? ORDER BY digest;
+SELECT outcome, digest FROM records WHERE id = ? ORDER BY digest;
 
 -- name: snapshot_at
 SELECT source, stream, version, data, metadata, created FROM snapshot
@@ -132,24 +130,24 @@ WHERE (?1 IS NULL OR stream = ?1) AND (?2 IS NULL OR source = ?2)
 ORDER BY stream, source, version;
 
 -- name: pick_tag
-SELECT d.position FROM event_tag d WHERE d.tag = ? AND d.position > ? AND d.position < ?
+SELECT d.position FROM by_tag d WHERE d.tag = ? AND d.position > ? AND d.position < ?
 
 -- name: pick_payload
 SELECT d.position FROM event_payload d
 WHERE d.path = ? AND d.value = ? AND d.position > ? AND d.position < ?
 
 -- name: pick_type
-SELECT d.position FROM event d WHERE d.type = ? AND d.position > ? AND d.position < ?
+SELECT d.position FROM by_type d WHERE d.type = ? AND d.position > ? AND d.position < ?
 
 -- name: pick_stream
-SELECT d.position FROM event d
+SELECT d.position, d.version FROM by_stream d
 WHERE d.stream = ? AND d.version >= ? AND d.version <= ? AND d.position > ? AND d.position < ?
 
 -- name: pick_any
 SELECT d.position FROM event d WHERE d.position > ? AND d.position < ?
 
 -- name: and_tag
-AND EXISTS (SELECT 1 FROM event_tag x WHERE x.tag = ? AND x.position = d.position)
+AND EXISTS (SELECT 1 FROM by_tag x WHERE x.tag = ? AND x.position = d.position)
 
 -- name: and_payload
 AND EXISTS (SELECT 1 FROM event_payload x WHERE x.path = ? AND x.value = ? AND x.position = d.position)
@@ -174,15 +172,15 @@ SELECT coalesce(sum(first - swept), 0) FROM stream WHERE first > swept;
 -- name: unused_streams
 SELECT s.id FROM stream s WHERE s.id > ? AND s.state <> 0 AND s.name >= ' '
     AND NOT (s.state = 1 AND s.first = 0 AND coalesce(s.custom, x'') <> x'')
-    AND NOT EXISTS (SELECT 1 FROM event WHERE stream = s.id) ORDER BY s.id LIMIT ?;
+    AND NOT EXISTS (SELECT 1 FROM by_stream WHERE stream = s.id) ORDER BY s.id LIMIT ?;
 
 -- name: unused_types
 SELECT t.id FROM type t WHERE t.id > ? AND NOT (t.name < ' ' AND t.id = (SELECT max(id) FROM type))
-    AND NOT EXISTS (SELECT 1 FROM event WHERE type = t.id) ORDER BY t.id LIMIT ?;
+    AND NOT EXISTS (SELECT 1 FROM by_type WHERE type = t.id) ORDER BY t.id LIMIT ?;
 
 -- name: unused_tags
 SELECT t.id FROM tag t WHERE t.id > ? AND NOT (t.name < ' ' AND t.id = (SELECT max(id) FROM tag))
-    AND NOT EXISTS (SELECT 1 FROM event_tag WHERE tag = t.id) ORDER BY t.id LIMIT ?;
+    AND NOT EXISTS (SELECT 1 FROM by_tag WHERE tag = t.id) ORDER BY t.id LIMIT ?;
 
 -- name: reclaimed
 SELECT coalesce(sum(swept), 0) FROM stream;
@@ -190,12 +188,12 @@ SELECT coalesce(sum(swept), 0) FROM stream;
 -- name: has_expired
 SELECT EXISTS (
     SELECT 1 FROM stream WHERE max_age IS NOT NULL AND state = 0 AND ?1 - max_age > (
-        SELECT created FROM event WHERE event.stream = stream.id AND version >= stream.first
-        ORDER BY version LIMIT 1))
+        SELECT created FROM (SELECT created, version FROM by_stream e
+            WHERE e.stream = stream.id AND version >= stream.first ORDER BY version LIMIT 1)))
     OR ?2 IS NOT NULL AND EXISTS (
     SELECT 1 FROM stream WHERE max_age IS NULL AND state = 0 AND ?1 - ?2 > (
-        SELECT created FROM event WHERE event.stream = stream.id AND version >= stream.first
-        ORDER BY version LIMIT 1));
+        SELECT created FROM (SELECT created, version FROM by_stream e
+            WHERE e.stream = stream.id AND version >= stream.first ORDER BY version LIMIT 1)));
 
 -- name: has_retention
 SELECT EXISTS (SELECT 1 FROM stream WHERE max_age IS NOT NULL);

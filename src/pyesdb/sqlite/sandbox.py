@@ -22,7 +22,7 @@ from pyesdb.model import limits
 from pyesdb.model.errors import InvalidSql, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.model.sql import VIEWS, Parameters, SqlResult
-from pyesdb.sqlite import files
+from pyesdb.sqlite import files, formats
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.sqlite.statements import statement
 
@@ -181,7 +181,10 @@ def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
         connection.execute("PRAGMA query_only=0")  # for temporary tables; the file stays read-only
         connection.execute("BEGIN")
         definition = str(connection.execute(statement("sandbox_events")).get)
-        connection.execute(statement("sandbox_views"))
+        views = statement("sandbox_views")
+        if formats.format_of(connection) == formats.FIRST_FORMAT:
+            views = views.replace("e.recent", "NULL")
+        connection.execute(views)
         connection.execute(definition.replace("CREATE VIEW", "CREATE TEMP VIEW", 1))
         if not request.identity.items() <= files.identity_of(connection).items():
             raise _changed(path)

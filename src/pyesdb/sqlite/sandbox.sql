@@ -16,13 +16,15 @@ SELECT e.position, e.stream, CAST(e.version AS INTEGER) AS version, e.type,
     iif(e.version >= s.first, e.content_type, NULL) AS content_type,
     iif(e.version >= s.first, e.data, NULL) AS data,
     iif(e.version >= s.first, e.metadata, NULL) AS metadata,
-    iif(e.version >= s.first, e.tags, NULL) AS tags
+    iif(e.version >= s.first, e.tags, NULL) AS tags,
+    e.recent AS recent
 FROM main.event e JOIN main.stream s ON s.id = e.stream
 WHERE e.version >= s.first;
 -- For the same reason, the names of types without a visible event are not there at all.
 CREATE TEMP TABLE type (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE);
 INSERT INTO type
-SELECT id, name FROM main.type t WHERE EXISTS (SELECT 1 FROM event e WHERE e.type = t.id);
+SELECT id, name FROM main.type t WHERE EXISTS (
+    SELECT 1 FROM event e WHERE e.type = t.id AND (e.recent IS NULL OR e.recent = 1));
 -- An erased name is a digest that begins with a control character.
 CREATE TEMP VIEW stream AS SELECT id, name FROM main.stream WHERE name >= ' ';
 CREATE TEMP VIEW streams AS SELECT * FROM main.streams WHERE stream >= ' ';

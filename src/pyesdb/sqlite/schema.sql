@@ -1,5 +1,6 @@
--- The file of one store, format 1. Tables have singular names and are internal; the views `events`
--- and `streams` are a stable interface for people and tools. Times are microseconds since 1970 UTC.
+-- The file of one store, format 1; formats.sql has the changes of format 3. Tables have singular names
+-- and are internal; the views `events` and `streams` are a stable interface for people and tools.
+-- Times are microseconds since 1970 UTC.
 
 -- name: schema
 CREATE TABLE meta (

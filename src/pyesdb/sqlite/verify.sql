@@ -10,20 +10,21 @@ WHERE e.position > ? AND e.position <= ? ORDER BY e.position;
 -- name: verify_streams_of
 SELECT e.position, e.stream, e.version, s.name, s.swept, p.position
 FROM event e LEFT JOIN stream s ON s.id = e.stream
-    LEFT JOIN event p INDEXED BY event_by_stream ON p.stream = e.stream AND p.version = e.version - 1
+    LEFT JOIN event p
+    ON p.position = (SELECT position FROM by_stream WHERE stream = e.stream AND version = e.version - 1)
 WHERE e.position > ? AND e.position <= ? AND (s.id IS NULL OR e.version < s.swept
     OR (p.position IS NULL AND e.version <> s.swept) OR p.position > e.position)
 LIMIT 1000;
 
 -- name: verify_not_by_stream
 SELECT e.position FROM event e WHERE e.position > ? AND e.position <= ? AND NOT EXISTS (
-    SELECT 1 FROM event i INDEXED BY event_by_stream
+    SELECT 1 FROM by_stream i
     WHERE i.stream = e.stream AND i.version = e.version AND i.position = e.position)
 LIMIT 1000;
 
 -- name: verify_not_by_type
 SELECT e.position FROM event e WHERE e.position > ? AND e.position <= ? AND NOT EXISTS (
-    SELECT 1 FROM event i INDEXED BY event_by_type
+    SELECT 1 FROM by_type i
     WHERE i.type = e.type AND i.position = e.position)
 LIMIT 1000;
 
@@ -31,8 +32,8 @@ LIMIT 1000;
 SELECT e.position, j.value FROM event e, json_each(
         iif(json_valid(CAST(e.tags AS TEXT)), CAST(e.tags AS TEXT), '[]')) j
     LEFT JOIN tag t ON t.name = j.value
-    LEFT JOIN event_tag x ON x.tag = t.id AND x.position = e.position
-WHERE e.position > ? AND e.position <= ? AND e.tags <> x'' AND x.tag IS NULL
+WHERE e.position > ? AND e.position <= ? AND e.tags <> x''
+    AND NOT EXISTS (SELECT 1 FROM by_tag x WHERE x.tag = t.id AND x.position = e.position)
 LIMIT 1000;
 
 -- name: verify_payload_row
@@ -59,14 +60,14 @@ WHERE p.position > ? AND p.position <= ? ORDER BY p.position LIMIT ?;
 
 -- name: verify_by_stream
 SELECT i.stream, i.version, i.position, e.position
-FROM event i INDEXED BY event_by_stream LEFT JOIN event e NOT INDEXED
+FROM by_stream i LEFT JOIN event e NOT INDEXED
     ON e.position = i.position AND e.stream = i.stream AND e.version = i.version
 WHERE (i.stream, i.version) > (?, ?) AND i.position <= ?
 ORDER BY i.stream, i.version LIMIT ?;
 
 -- name: verify_by_type
 SELECT i.type, i.position, e.position
-FROM event i INDEXED BY event_by_type LEFT JOIN event e NOT INDEXED
+FROM by_type i LEFT JOIN event e NOT INDEXED
     ON e.position = i.position AND e.type = i.type
 WHERE (i.type, i.position) > (?, ?) AND i.position <= ?
 ORDER BY i.type, i.position LIMIT ?;
@@ -76,7 +77,7 @@ SELECT x.tag, x.position, EXISTS (
     SELECT 1 FROM event e, json_each(
         iif(json_valid(CAST(e.tags AS TEXT)), CAST(e.tags AS TEXT), '[]')) j
     WHERE e.position = x.position AND e.tags <> x'' AND j.value = t.name)
-FROM event_tag x LEFT JOIN tag t ON t.id = x.tag
+FROM by_tag x LEFT JOIN tag t ON t.id = x.tag
 WHERE (x.tag, x.position) > (?, ?) AND x.position <= ?
 ORDER BY x.tag, x.position LIMIT ?;
 
@@ -88,7 +89,7 @@ ORDER BY x.path, x.value, x.position;
 
 -- name: verify_streams
 SELECT s.id, s.name, s.created, s.touched, s.state, s.first, s.swept,
-    (SELECT max(e.version) FROM event e WHERE e.stream = s.id)
+    (SELECT version FROM by_stream WHERE stream = s.id ORDER BY version DESC LIMIT 1)
 FROM stream s WHERE s.id > ? AND s.id <= ? ORDER BY s.id LIMIT ?;
 
 -- name: verify_marks
@@ -96,7 +97,8 @@ SELECT seq, chain FROM mark WHERE seq > ? ORDER BY seq LIMIT ?;
 
 -- name: verify_snapshots
 SELECT n.rowid, n.source, n.stream, n.version, n.metadata, s.state,
-    coalesce((SELECT max(e.version) FROM event e WHERE e.stream = s.id), s.swept - 1)
+    coalesce((SELECT version FROM by_stream WHERE stream = s.id ORDER BY version DESC LIMIT 1),
+        s.swept - 1)
 FROM snapshot n LEFT JOIN stream s ON s.name = n.stream
 WHERE n.rowid > ? ORDER BY n.rowid LIMIT ?;
 
@@ -112,7 +114,7 @@ WHERE (d.subscription, d.position) > (?, ?)
 ORDER BY d.subscription, d.position LIMIT ?;
 
 -- name: verify_commands
-SELECT id, digest, time, outcome FROM command WHERE (id, digest) > (?, ?) ORDER BY id, digest LIMIT ?;
+SELECT id, digest, time, outcome FROM records WHERE (id, digest) > (?, ?) ORDER BY id, digest LIMIT ?;
 
 -- name: state_row
 SELECT value, head FROM state;

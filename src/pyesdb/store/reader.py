@@ -35,7 +35,7 @@ class Reader:
         self.read_only = read_only
         self.connection = connection or files.open_reader(path, read_only=read_only, keys=keys)
         if held:
-            self.connection.held()
+            self.connection.held(adapting=True)
         self.execute = self.connection.cursor().execute
         self._texts = texts()
         self.inode: tuple[int, int] | None = None

@@ -11,14 +11,17 @@ def tables(connection: Any) -> list[str]:
         "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite_%' "
         "ORDER BY name"
     ).fetchall()
-    return [name for (name,) in found]
+    return [name for (name,) in found if name != "recent_tag"]
 
 
 def rows(connection: Any, table: str) -> list[tuple[Any, ...]]:
-    """All rows of a table, in an order that no page or index decides."""
-    columns = connection.execute(f"PRAGMA table_info({table})").fetchall()
-    order = ", ".join(str(n + 1) for n in range(len(columns)))
-    return connection.execute(f"SELECT * FROM {table} ORDER BY {order}").fetchall()
+    """All rows of a table, whichever events are recent, in an order that no page decides."""
+    described = connection.execute(f"PRAGMA table_info({table})").fetchall()
+    columns = ", ".join(row[1] for row in described if row[1] not in ("recent", "record"))
+    source = table
+    if connection.execute("PRAGMA user_version").get == 3:
+        source = {"event_tag": "by_tag", "command": "records"}.get(table, table)
+    return connection.execute(f"SELECT {columns} FROM {source} ORDER BY {columns}").fetchall()
 
 
 def dump(connection: Any) -> list[str]:

@@ -3,9 +3,9 @@
     python tests/support/machine/replay.py FOLDER
 
 Run by tests/support/machine/plugin.py in a process with another PYTHONHASHSEED. Here files have
-other page sizes and a tiny page cache, statements other numbers of rows, and every few entries
-everything that the machine remembers is dropped. Commands of the public classes must be admitted,
-too.
+other page sizes and a tiny page cache, statements other numbers of rows, index runs come every few
+events, and every few entries everything that the machine remembers is dropped. Commands of the
+public classes must be admitted, too.
 
 Exit code 1 names the first entry of each run that differs.
 """
@@ -34,6 +34,7 @@ from tests.support.machine.digest import dump, logical_digest
 PAGE_SIZES = (1024, 16384)
 FORGET_EVERY = 3
 ROWS = 5
+RUN = 7
 
 
 def empty_file(page_size: int) -> bytes:
@@ -45,7 +46,7 @@ def empty_file(page_size: int) -> bytes:
         connection.reserve_bytes(reserve=files.CHECKSUM_BYTES)
         connection.execute("PRAGMA journal_mode=WAL").fetchall()
         connection.execute(f"BEGIN; {statements.statement('schema')}; COMMIT").fetchall()
-        connection.execute(f"PRAGMA user_version={files.FORMAT}").fetchall()
+        connection.execute(f"PRAGMA user_version={files.FIRST_FORMAT}").fetchall()
         connection.close()
         return path.read_bytes()
 
@@ -69,6 +70,7 @@ def otherwise() -> dict[int, bytes]:
     files.sync = lambda path: None  # type: ignore[assignment]
     for module in (statements, transaction, connections):
         module.ROWS = ROWS  # type: ignore[attr-defined]
+    transaction.RUN = RUN
     return made
 
 

@@ -49,7 +49,7 @@ def test_a_whole_store_verifies(filled: Shell) -> None:
 
 def test_damage_is_told_and_the_exit_code_is_one(filled: Shell) -> None:
     path = file_of(filled, "acme")
-    change(path, "DELETE FROM event_tag")
+    change(path, "DELETE FROM recent_tag")
     said = filled("store", "verify", "acme", code=1).out
     assert said.startswith("acme: 1 problems (2 events")
     assert f"{path}: position 1, index event_tag: the event is not found by its tag 'eu'" in said

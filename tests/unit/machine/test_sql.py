@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -20,12 +21,16 @@ LARGE = {"event", "event_tag", "event_payload", "command", "stream", "tag", "pru
 PARTS = ("and_", "pick_", "join_")
 """Statements that are pieces of a larger one (store.reading.plan); planned through it, below."""
 
+ONLY_3 = r"\b(recent|recent_tag|recent_records|stream_revision)\b"
+"""Columns, tables and views that format 1 does not have."""
+
 ONCE = "cut_"
 """Statements that run once in a draft, on whole tables (store.offline.fork)."""
 
 WALKS = {
     # meant to walk in order of the key, a page at a time: "SCAN" without a bound, with a LIMIT
     "last_event_state": "the last row of the table",
+    "newest_record": "the last row of the table",
     "head": "the last row of the table",
     "dictionary_ids": "the last rows of the tables",
     "hidden_events": "the partial index of streams to sweep",
@@ -49,12 +54,25 @@ WALKS = {
 
 @pytest.fixture(scope="module")
 def planned(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    lab = Lab(tmp_path_factory.mktemp("plans") / "store.db")
-    lab.do(RaiseMachine, 3)
+    """The plans of a statement in format 3, followed by format 1 if it has the statement."""
+    folder = tmp_path_factory.mktemp("plans")
+    old, new = _filled(folder / "1.db", 2), _filled(folder / "3.db", 3)
+
+    def plans(text: str) -> list[str]:
+        found = _plan(new, text)
+        return found if re.search(ONLY_3, text) else found + _plan(old, text)
+
+    yield plans
+    old.close()
+    new.close()
+
+
+def _filled(path: Path, machine: int) -> Lab:
+    lab = Lab(path)
+    lab.do(RaiseMachine, machine)
     for number in range(50):
         lab.append(f"s{number}", [event(f"T{number % 3}", tags=["a", f"b{number}"])] * 2, ANY)
-    yield lambda text: _plan(lab, text)
-    lab.close()
+    return lab
 
 
 def _plan(lab: Lab, text: str) -> list[str]:
@@ -66,6 +84,20 @@ def _plan(lab: Lab, text: str) -> list[str]:
             cursor = lab.applier._connection.cursor()
             cursor.execute(f"EXPLAIN QUERY PLAN {part}", (None,) * holes)
             found += [row[3] for row in cursor.fetchall()]
+    return _without_recent(found)
+
+
+def _without_recent(plan: list[str]) -> list[str]:
+    """A plan without the scan and the sorting of all recent events, whose number is bounded."""
+    found: list[str] = []
+    all_recent = False
+    for line in plan:
+        if line.endswith("event_recent (recent=?)"):
+            all_recent = True
+        elif all_recent and "TEMP B-TREE" in line:
+            all_recent = False
+        else:
+            found.append(line.replace(" main.", " "))
     return found
 
 
@@ -83,7 +115,7 @@ ALIASES = {"e": "event", "s": "stream", "d": "event", "t": "type", "x": "event_t
 
 
 def complete(name: str) -> bool:
-    return name != "schema" and not name.startswith((*PARTS, ONCE))
+    return name != "schema" and not name.startswith((*PARTS, ONCE, "format_"))
 
 
 @pytest.mark.parametrize("name", [name for name in texts() if complete(name)])
@@ -146,7 +178,7 @@ INDEXES = {
     "streams_matching": "sqlite_autoindex_stream_1",
     "stream_at_offset": "COVERING INDEX sqlite_autoindex_stream_1",
     "system_streams": "sqlite_autoindex_stream_1",
-    "count_of_type": "COVERING INDEX event_by_type (type=? AND rowid>? AND rowid<?)",
+    "count_of_type": "INDEX event_by_type (type=? AND rowid>? AND rowid<?)",
     "streams_from": "sqlite_autoindex_stream_1 (name>? AND name<?)",
     "snapshots_after": "sqlite_autoindex_snapshot_1 ((stream,source,version)>(?,?,?) AND stream<?)",
     "parked_after": "delivery_parked (subscription=? AND position>?)",
@@ -183,7 +215,7 @@ def test_each_of_several_rows_is_looked_up(planned: Any, name: str) -> None:
 
 def test_the_queue_of_a_stream_is_three_look_ups(planned: Any) -> None:
     wanted = "COVERING INDEX delivery_behind (subscription=? AND stream=? AND state=?)"
-    assert sum(wanted in line for line in planned(statement("stream_queue"))) == 3
+    assert sum(wanted in line for line in planned(statement("stream_queue"))) == 2 * 3
 
 
 ORDERED = [

@@ -233,7 +233,7 @@ def _manifest(
         name: found.pop("replicas") for name, found in layers.items() if "replicas" in found
     }
     return archive.Manifest(
-        format=files.FORMAT,
+        format=int(moment.identity["format"]),
         store_id=store_id,
         incarnation=record.incarnation,
         database=node.database,

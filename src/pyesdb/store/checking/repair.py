@@ -38,7 +38,7 @@ from pyesdb.telemetry.log import logger
 T = TypeVar("T")
 Stamp = tuple[int, ...]
 
-_PROVEN = ("event", "event_by_stream", "event_by_type", "state")
+_PROVEN = ("event", "event_by_stream", "event_by_type", "event_recent", "state")
 """Tables and indexes that every entry writes to, and whose content can be proven."""
 _NEVER_UPDATED = ("command", "snapshot", "mark")
 """Tables whose rows are only inserted and deleted, so that no single byte of a page changes."""
@@ -208,7 +208,9 @@ class _Proof:
             ("subscription", tables.subscriptions),
             ("delivery", tables.subscriptions),
             ("command", tables.commands),
+            ("event", tables.commands),
             ("event_tag", tables.tags),
+            ("recent_tag", tables.tags),
             ("event_payload", tables.payloads),
         ):
             own = f"{table}_", f"sqlite_autoindex_{table}_"

@@ -18,7 +18,7 @@ from pathlib import Path
 from pyesdb.machine.state import State
 from pyesdb.model.errors import Corrupt, DiskFull, StoreFailed
 from pyesdb.model.results import VerifyResult
-from pyesdb.sqlite import files, pages, tail
+from pyesdb.sqlite import formats, pages, tail
 from pyesdb.sqlite.cipher import Keys
 from pyesdb.sqlite.errors import FAILURES, translate
 from pyesdb.sqlite.files import closed_on_error
@@ -173,7 +173,7 @@ def _pages(
 def _identity(reader: Reader, identity: Mapping[str, int | str], found: Findings) -> int:
     """Check the identity in the file; returns the position after which it begins (mostly 0)."""
     meta = dict(ask(reader, found, "meta"))
-    wanted = {"format": files.FORMAT, **identity} if meta else {}
+    wanted = {"format": formats.format_of(reader.connection), **identity} if meta else {}
     for key, value in wanted.items():
         if meta.get(key) != value:
             what = f"its {key} is {meta.get(key)!r}, and must be {value!r}"

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from msgspec.structs import astuple, replace
 
+from pyesdb.machine import Tx
 from pyesdb.model import queries as q
 from pyesdb.model.commands import (
     Command,
@@ -33,7 +34,6 @@ from pyesdb.sqlite import files
 from pyesdb.sqlite.cipher import Keys
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.sqlite.forking import in_sqlite
-from pyesdb.sqlite.statements import statement
 from pyesdb.store.reader import Reader
 from pyesdb.store.reading.read import AllRead, OneConnection
 from pyesdb.store.writing.applier import Applier
@@ -76,7 +76,9 @@ def _forget_commands(path: Path, keys: Keys | None) -> None:
         typed_errors(path),
         closing(files.open_writer(path, durability="os", keys=keys)) as connection,
     ):
-        connection.execute(statement("forget_commands")).fetchall()
+        tx = Tx(connection)
+        tx.index_recent()
+        tx.run("forget_commands")
 
 
 class _Builder:

@@ -51,6 +51,7 @@ def cut(path: Path, position: int, keys: Keys | None = None) -> None:
 
 
 def _cut(tx: Tx, position: int) -> None:
+    tx.index_recent()
     begun = _begun(tx, position)
     size = _tail_bytes(tx, begun, position)
     split = tx.all("cut_pruned", position)

@@ -1,0 +1,61 @@
+"""The formats of a store's file, and the views that let the same statements read both.
+
+Format 1 is what directories of formats 1 and 2 contain; no file has format 2. Format 3 has recent
+events, which enter the large indexes later (`machine.transaction`).
+
+Invariant: a view of format 1 never answers from a file of format 3, where it would miss rows.
+"""
+
+from typing import Any
+
+import apsw
+
+from pyesdb.sqlite.forking import in_sqlite
+from pyesdb.sqlite.statements import statement
+
+FIRST_FORMAT = 1
+"""The format that every new file begins with, so that nodes of two releases make the same file."""
+FORMAT = 3
+"""The newest format. A file gets it together with machine version 3."""
+
+
+def format_of(connection: apsw.Connection) -> int:
+    """The format of a connection's file."""
+    return _number(connection, "PRAGMA user_version")
+
+
+def migrate(connection: apsw.Connection) -> None:
+    """Change a file from format 1 to format 3 in the open transaction. It reads no event."""
+    try:
+        _run(connection, statement("format_1_views_dropped"))
+        _run(connection, statement("format_3"))
+    except BaseException:
+        _run(connection, "PRAGMA writable_schema=RESET")
+        raise
+
+
+def adapt(connection: apsw.Connection) -> bool:
+    """Create or drop the temporary views of format 1, as the file needs; returns whether it did."""
+    needed = format_of(connection) == FIRST_FORMAT
+    if needed == bool(_number(connection, statement("format_1_views_exist"))):
+        return False
+    query_only = _number(connection, "PRAGMA query_only")
+    _run(connection, "PRAGMA query_only=0")
+    try:
+        _run(connection, statement("format_1_views_dropped"))
+        if needed:
+            _run(connection, statement("format_1_views"))
+    finally:
+        _run(connection, f"PRAGMA query_only={query_only}")
+    return True
+
+
+def _run(connection: apsw.Connection, text: str) -> list[tuple[Any, ...]]:
+    """Execute statements with a plain cursor, because the connection's cursors call `adapt`."""
+    with in_sqlite():
+        return apsw.Cursor(connection).execute(text, can_cache=False).fetchall()
+
+
+def _number(connection: apsw.Connection, text: str) -> int:
+    found = _run(connection, text)[0][0]
+    return found if isinstance(found, int) else 0
