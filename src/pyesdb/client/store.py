@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from msgspec.structs import replace
@@ -40,8 +41,6 @@ order, however far their node lags.
 """
 _FOLLOWING = frozenset((q.Examine, q.EventsAt, q.Poll))
 """Queries that followers and consumers retry until answered; see `OutgoingCall.follows`."""
-_IN_COLUMNS = frozenset((q.ContinueRead, q.Examine))
-"""Queries whose events a server may send as columns."""
 
 
 class RemoteStore:
@@ -98,8 +97,6 @@ class RemoteStore:
         latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_COPY)
         latest = latest and not q.accepts_lag.get()
         applied = m.LATEST if latest else self.known.seen.entry
-        if type(query) in _IN_COLUMNS:
-            query = replace(query, columns=True)
         body, follows = codec.encode_query(query), type(query) in _FOLLOWING
         return OutgoingCall(
             "query",
@@ -116,7 +113,8 @@ class RemoteStore:
 
     def read_ahead(self, read: q.ReadStream | q.ReadAll) -> ReadAhead:
         """Create the prefetcher for a long read."""
-        return ReadAhead(self.connection, lambda at: self._query(q.ContinueRead(read, at), None))
+        following = partial(q.ContinueRead, read, columns=True)
+        return ReadAhead(self.connection, lambda at: self._query(following(at), None))
 
     def _job(self, job: Job[Any]) -> OutgoingCall:
         if job.CHANGES:
@@ -245,7 +243,7 @@ class _Position(Generic[R]):
     def _next(self) -> q.Query[q.Page]:
         if self._page is None or self._page.following is None:
             return self._query
-        return q.ContinueRead(self._query, self._page.following)
+        return q.ContinueRead(self._query, self._page.following, columns=True)
 
     def _take(self, page: q.Page) -> list[RecordedEvent]:
         self._page, self.over = page, page.following is None

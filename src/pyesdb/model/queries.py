@@ -137,7 +137,7 @@ class ContinueRead(Query[Page], frozen=True):
     read: ReadStream | ReadAll
     state: ReadState
     columns: bool = False
-    """Whether the answer may be a `WithColumns`. An older server ignores this field."""
+    """Whether the answer may be a `ColumnPage`. An older server ignores this field."""
 
 
 class Examined(msgspec.Struct, frozen=True):
@@ -166,8 +166,6 @@ class Examine(Query[Examined], frozen=True):
     system: bool
     page: int
     hidden: bool | UnsetType = UNSET
-    columns: bool = False
-    """As in `ContinueRead`."""
 
 
 class Columns(msgspec.Struct, frozen=True):
@@ -197,11 +195,13 @@ class Columns(msgspec.Struct, frozen=True):
     """A JSON object by position, for the events whose data is not JSON."""
 
 
-class WithColumns(msgspec.Struct, frozen=True):
-    """An answer for another process, whose decoder creates the events of `rest` from `columns`."""
+class ColumnPage(msgspec.Struct, frozen=True, array_like=True):
+    """A `Page` for another process, whose decoder creates the events."""
 
-    columns: Columns
-    rest: Page | Examined
+    events: Columns
+    version: StreamVersion
+    head: int
+    following: ReadState | None
 
 
 class EventsAt(Query[list[RecordedEvent]], frozen=True):

@@ -21,3 +21,7 @@ FROM page;
 SELECT e.position, e.stream, e.version, e.type, e.id, e.created, e.time, e.content_type, e.data,
     e.metadata, e.tags
 FROM json_each(?) j CROSS JOIN event e ON e.position = j.value;
+
+-- name: events_between
+SELECT position, stream, version, type, id, created, time, content_type, data, metadata, tags
+FROM event WHERE position > ? AND position <= ?;

@@ -62,7 +62,7 @@ _page_ends = msgspec.msgpack.Decoder(_PageEnd)
 
 
 class _Examined(msgspec.Struct, array_like=True):
-    events: list[EventRow] | q.Columns
+    events: list[EventRow]
     scanned: int
     position: int
     page: int
@@ -238,7 +238,6 @@ _PACK: dict[Any, Callable[[Any], Any]] = {
     q.Page: lambda page: _Page(_rows(page.events), page.version, page.head, page.following),
     q.Examined: lambda f: _Examined(_rows(f.events), f.scanned, f.position, f.page, f.scanned_id),
     q.PollResult: lambda f: _Polled(_rows(f.events), replace(f, events=[])),
-    q.WithColumns: lambda f: replace(_PACK[type(f.rest)](f.rest), events=f.columns),
 }
 _UNPACK: dict[Any, tuple[Any, Callable[[Any, Origin], Any]]] = {
     q.Page: (

@@ -71,7 +71,7 @@ def opened(path: Any) -> Any:
 def ask(store: Any, query: Any, joined: list[Any]) -> Any:
     """The answer as a client gets it. Answers with columns are added to `joined`."""
     answer = store.ask(codec.decode_query(codec.encode_query(query)))
-    if isinstance(answer, q.WithColumns):
+    if isinstance(answer, q.ColumnPage):
         joined.append(answer)
     data = codec.encode_answer(answer)
     assert len(data) <= ANSWER_BYTES + 1000
@@ -114,19 +114,28 @@ def test_columns_have_the_same_events_as_rows(database: Any, backwards: bool) ->
         assert joined, query
 
 
-def test_a_selector_that_examines_data_gets_rows(database: Any) -> None:
-    store, query = database.find("default", None, None), q.ReadAll(select=select.payload({"n": 1}))
+@pytest.mark.parametrize(
+    "query", [q.ReadAll(select=select.payload({"n": 1})), q.ReadAll(hidden=False)]
+)
+def test_a_read_that_examines_events_gets_rows(database: Any, query: Any) -> None:
+    store = database.find("default", None, None)
     assert read(store, query, []) == read(store, query, None)
 
 
-@pytest.mark.parametrize("selector", [None, select.tags("t"), select.event_type("Gone")])
-def test_a_follower_gets_the_same_events(database: Any, selector: Any) -> None:
-    store, joined = database.find("default", None, None), []
-    for after in (0, 400, store.ask(q.Head()) - 100, store.ask(q.Head())):
-        query = q.Examine(after, selector, system=False, page=300)
-        found, rows = ask(store, replace(query, columns=True), joined), ask(store, query, joined)
-        assert replace(found, page=0) == replace(rows, page=0)
-    assert len(joined) == (0 if selector == select.event_type("Gone") else 3)
+@pytest.mark.slow
+def test_a_long_gap_is_passed_in_one_page(data_dir: Any) -> None:
+    with pyesdb.open(data_dir, durability="os") as db:
+        for stream in ("kept", *["gone"] * 20, "kept"):
+            db.store().append(stream, [NewEvent("E", b"") for _ in range(1000)])
+        db.store().delete_stream("gone")
+        db.store().scavenge()
+    database, joined = opened(data_dir), []
+    try:
+        store = database.find("default", None, None)
+        assert read(store, q.ReadAll(), joined) == read(store, q.ReadAll(), None)
+    finally:
+        database.close()
+    assert 0 < len(joined) <= 3
 
 
 def test_rows_are_sent_if_sqlite_joins_in_another_order(
@@ -160,9 +169,9 @@ def test_large_events_after_small_ones(data_dir: Any, sizes: list[int]) -> None:
 
 
 def test_a_malformed_page_raises_a_typed_error(database: Any) -> None:
-    store, joined, query = database.find("default", None, None), [], q.Examine(0, None, False, 64)
-    ask(store, replace(query, columns=True), joined)
-    good = joined[0].columns
+    store, joined, query = database.find("default", None, None), [], q.ReadAll(limit=128)
+    read(store, query, joined)
+    good = joined[0].events
     for name, value in msgspec.structs.asdict(good).items():
         wrong: list[Any] = [{}, "text"]
         if isinstance(value, bytes):
@@ -170,7 +179,7 @@ def test_a_malformed_page_raises_a_typed_error(database: Any) -> None:
         if name.endswith("_sizes"):
             wrong += [b"0x" + value, b"9" * 30 + value, b"-" + value, value.replace(b",", b"", 1)]
         for bad in wrong:
-            data = codec.encode_answer(replace(joined[0], columns=replace(good, **{name: bad})))
+            data = codec.encode_answer(replace(joined[0], events=replace(good, **{name: bad})))
             with pytest.raises(RequestError, match="malformed"):
                 codec.decode_answer(query, data, Origin("default", 1))
 
@@ -185,8 +194,4 @@ def test_a_client_asks_for_columns(data_dir: Any, monkeypatch: pytest.MonkeyPatc
         wanted = local.store().read_all().to_list()
         with serving(local, open_to_all=True) as server, pyesdb.open(server.url()) as db:
             assert db.store().read_all().to_list() == wanted
-            assert len(pages) >= 3
-            pages.clear()
-            with db.store().follow() as follower:
-                assert [follower.get(60) for _ in wanted] == wanted
             assert len(pages) >= 3

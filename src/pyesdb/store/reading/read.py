@@ -12,7 +12,6 @@ Invariants:
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from copy import copy
 from itertools import islice
 from operator import itemgetter
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
@@ -159,7 +158,7 @@ class Repeatable:
 
 
 _FIRST, _MOST = 64, 1024
-_MOST_JOINED, _JOINED_BYTES = 2048, 1 << 20
+_MOST_JOINED, _JOINED_BYTES = 4096, 1 << 20
 """The most rows of a page of columns, and the size that it aims at."""
 SPAN = 200_000
 """The most positions that one statement scans when it may find nothing there. A statement cannot be
@@ -593,7 +592,13 @@ class AllRead(Read):
         return found, low + 1 if self._backwards else high - 1
 
     def _rows(self, reader: Reader, wanted: int, get: Fetcher[P]) -> P:
-        if self._plan is None:
+        if self._plan is None and get is _COLUMNS and not self._backwards:
+            # without a LIMIT, SQLite joins the values in place instead of copying each row first
+            last, count = min(self._low + wanted, self._high - 1), wanted
+            page = get.page(reader, "events_between", self._low, last)
+            if page.count * 4 < last - self._low:  # rows pass a gap in one step
+                raise NoColumnsError
+        elif self._plan is None:
             name = "all_backwards" if self._backwards else "all_forwards"
             page = get.page(reader, name, self._low, self._high, wanted)
             count, last = page.count, page.last[0]
@@ -647,7 +652,7 @@ def first_page(reader: Reader, source: Source, query: q.ReadStream | q.ReadAll) 
     return _bounded(lambda: read_of(here, query), lambda read: read.begin())
 
 
-def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page | q.WithColumns:
+def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page | q.ColumnPage:
     """The answer to a read that goes on."""
     here = OneConnection(reader, source.origin, source.names)
 
@@ -660,7 +665,7 @@ def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page |
     if query.columns and (read := resumed()).suits_columns():
         with suppress(NoColumnsError):
             columns = read.columns(reader)
-            return q.WithColumns(columns, q.Page([], read.version, read.head, read.next_state()))
+            return q.ColumnPage(columns, read.version, read.head, read.next_state())
     return _bounded(resumed, lambda read: read.piece())
 
 
@@ -683,22 +688,15 @@ EXAMINED_MAX = 50_000
 read cannot be stopped, and while it runs the write-ahead log cannot be reset."""
 
 
-def examined(reader: Reader, source: Source, query: q.Examine) -> q.Examined | q.WithColumns:
+def examined(reader: Reader, source: Source, query: q.Examine) -> q.Examined:
     """The answer to a follower."""
     before = None if query.select is None else query.after + EXAMINED_MAX + 1
     here = OneConnection(reader, source.origin, source.names)
     wanted = q.ReadAll(query.after, before, query.select, system=query.system, hidden=query.hidden)
     read = AllRead(here, wanted, page=query.page)
-    read._start(reader)  # pyright: ignore[reportPrivateUsage]
-    columns = None
-    if query.columns and read.suits_columns():
-        with suppress(NoColumnsError):
-            joined = copy(read)
-            columns, read = joined.columns(reader), joined
-    events = [] if columns is not None or read.over else read.piece()
+    events = read.begin()
     scanned = max(query.after, read.scanned_to)
     is_selective = query.select is not None or query.hidden is False
-    is_left_out = is_selective and not query.after < read._last == scanned  # pyright: ignore[reportPrivateUsage]
+    is_left_out = is_selective and not (events and events[-1].position == scanned)
     found = reader.all("id_at", scanned) if is_left_out else []
-    rest = q.Examined(events, scanned, read.reach, read._page, found[0][0] if found else b"")  # pyright: ignore[reportPrivateUsage]
-    return rest if columns is None else q.WithColumns(columns, rest)
+    return q.Examined(events, scanned, read.reach, read._page, found[0][0] if found else b"")  # pyright: ignore[reportPrivateUsage]
