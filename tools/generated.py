@@ -17,7 +17,7 @@ import click
 ROOT = Path(__file__).parents[1]
 sys.path.insert(0, str(ROOT))
 
-from tools import http_reference  # noqa: E402  (needs the path above)
+from tools import http_reference, kurrent_messages  # noqa: E402  (needs the path above)
 
 
 def _bytes(value: float) -> str:
@@ -311,6 +311,8 @@ GENERATED = {
     "docs/reference/settings.md": settings_page,
     "docs/reference/http.md": http_reference.page,
     "docs/reference/openapi.json": http_reference.openapi_file,
+    f"{kurrent_messages.PACKAGE}/messages.py": kurrent_messages.module,
+    f"{kurrent_messages.PACKAGE}/messages.pyi": kurrent_messages.stub,
 }
 
 

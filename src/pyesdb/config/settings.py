@@ -82,6 +82,14 @@ def _scavenge_every(value: object) -> float:
     return seconds(value, "scavenge_every")
 
 
+def _kurrent(value: object) -> str:
+    if isinstance(value, bool):  # as people write it in a TOML file
+        return "on" if value else "off"
+    if value not in ("on", "off"):
+        raise InvalidConfig(f'kurrent must be "on" or "off", not {value!r:.60}')
+    return str(value)
+
+
 def _directory(value: object) -> str:
     if not isinstance(value, str) or not value or "\0" in value:
         raise InvalidConfig(f"backup_to must be the path of a directory, not {value!r:.60}")
@@ -240,6 +248,12 @@ SERVER = (
         _number("keep_free_bytes", 0, _MANY),
         None,
         "disk space that backups of clients never use; by default 1 GiB, or 5% of a smaller disk",
+    ),
+    Setting(
+        "kurrent",
+        _kurrent,
+        "off",
+        '"on": also serve the clients of KurrentDB, like `pyesdb serve --kurrent`',
     ),
 )
 """The settings of `pyesdb serve`. Other programs ignore them."""

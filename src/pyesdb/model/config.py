@@ -43,7 +43,8 @@ class ServerSettings(StoreSettings, total=False):
 
     `max_stores`: stores in the directory at most; `max_open_stores`: stores kept open at most.
     `file_system`: "any" also accepts a directory on a network or shared file system.
-    `backup_...`, `scavenge_every`, `max_transfer_bytes` and `keep_free_bytes` are for servers.
+    `backup_...`, `scavenge_every`, `max_transfer_bytes`, `keep_free_bytes` and `kurrent` are for
+    servers.
     """
 
     max_stores: int
@@ -55,6 +56,7 @@ class ServerSettings(StoreSettings, total=False):
     scavenge_every: float | timedelta
     max_transfer_bytes: int
     keep_free_bytes: int
+    kurrent: Literal["on", "off"]
 
 
 class StoreConfig(msgspec.Struct, frozen=True):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import cached_property
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Unpack
@@ -22,6 +23,7 @@ from pyesdb.server.web.exchange import Exchange
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
     from pyesdb.server.site import Site
+    from pyesdb.server.web.handles import Handles
 
 _NO_LIBRARIES = (
     b"The HTTP API and the console need Starlette and Jinja2. Install them on the server with: "
@@ -48,6 +50,13 @@ class App:
         self._site: Site | None = None
         self.service = Service(backend, options)
         self._health = Health(self.service.shared)
+
+    @cached_property
+    def handles(self) -> Handles:
+        """The database handles of the HTTP API, the console and KurrentDB's clients."""
+        from pyesdb.server.web.handles import Handles
+
+        return Handles(self.service)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
@@ -87,7 +96,7 @@ class App:
         await asyncio.to_thread(import_module, "pyesdb.server.site")
         from pyesdb.server.site import Site
 
-        self._site = self._site or Site(self.service, self._origins)
+        self._site = self._site or Site(self.handles, self._origins)
         return self._site
 
     async def _metrics(self, scope: Scope, send: Send) -> None:

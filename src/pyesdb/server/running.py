@@ -10,7 +10,7 @@ import signal
 import socket
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import uvicorn
 
@@ -24,6 +24,7 @@ from pyesdb.wire.messages import FRAME_BYTES_MAX
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
     from pyesdb.cluster.join import Joined
+    from pyesdb.server.kurrent.service import KurrentService
     from pyesdb.server.tls import Certificate
 
 
@@ -35,7 +36,10 @@ WARN_EVERY_S = 86_400.0
 
 
 class Server:
-    """Serves a database on the port of `listener`. `joined` is set on a cluster node."""
+    """Serves a database on the port of `listener`. `joined` is set on a cluster node.
+
+    If `kurrent` is True, the port also serves the clients of KurrentDB.
+    """
 
     def __init__(
         self,
@@ -44,6 +48,8 @@ class Server:
         options: ServiceOptions,
         certificate: Certificate | None,
         joined: Joined | None,
+        *,
+        kurrent: bool = False,
     ) -> None:
         options = options._replace(
             certificate=certificate.state if certificate else lambda: None,
@@ -55,6 +61,13 @@ class Server:
         self._application = App(database, options)
         self._listener, self._certificate = listener, certificate
         listener.strangers_max = max(1, min(listener.strangers_max, options.connections_max // 4))
+        self._kurrent: KurrentService | None = None
+        if kurrent:
+            from pyesdb.server.kurrent import service
+
+            self._kurrent = service.KurrentService(self._application.handles)
+            if certificate is not None:
+                certificate.offer(service.ALPN_PROTOCOLS)
         if joined is not None:
             joined.overview.own_certificate = options.certificate
             joined.heartbeats.report_to(self._application.service.report_unreachable)
@@ -69,7 +82,9 @@ class Server:
         before = signal.signal(signal.SIGTERM, signal.default_int_handler)
         try:
             with contextlib.suppress(KeyboardInterrupt):
-                server = _Uvicorn(config, self._application, on_ready, self._certificate)
+                server = _Uvicorn(
+                    config, self._application, on_ready, self._certificate, self._kurrent
+                )
                 server.run(sockets=[self._listener])
         finally:
             signal.signal(signal.SIGTERM, before)
@@ -88,8 +103,10 @@ class _Uvicorn(uvicorn.Server):
         application: App,
         on_ready: Callable[[], None],
         certificate: Certificate | None,
+        kurrent: KurrentService | None,
     ) -> None:
         super().__init__(config)
+        self._kurrent = kurrent
         self._application = application
         self._on_ready = on_ready
         self._certificate = certificate
@@ -101,13 +118,20 @@ class _Uvicorn(uvicorn.Server):
             self._warn(self._certificate)
         if self._certificate is not None or not sys.stdin.isatty():  # else SIGHUP is a hangup
             asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._reload)
+        if self._kurrent is not None:
+            cast(ServerLoop, asyncio.get_running_loop()).first_protocol = self._kurrent.protocol
         await super().startup(sockets)
         if self.started:
             self._on_ready()
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         """Answer the calls in flight, then close all connections."""
+        if self._kurrent is not None:
+            self._kurrent.stop()
         await self._application.service.drain(lambda: self.force_exit)
+        if self._kurrent is not None:
+            cast(ServerLoop, asyncio.get_running_loop()).first_protocol = None
+            await self._kurrent.close()
         await super().shutdown(sockets)
 
     def _warn(self, certificate: Certificate) -> None:

@@ -7,18 +7,17 @@ from typing import TYPE_CHECKING
 from pyesdb.server.console.app import Console
 from pyesdb.server.http.application import Api
 from pyesdb.server.web.cors import allowing
-from pyesdb.server.web.handles import Handles
 
 if TYPE_CHECKING:
     from pyesdb.server.asgi import Receive, Scope, Send
-    from pyesdb.server.calls.service import Service
+    from pyesdb.server.web.handles import Handles
 
 
 class Site:
     """The ASGI application for all HTTP requests except health checks and metrics."""
 
-    def __init__(self, service: Service, origins: frozenset[str]) -> None:
-        self.handles = Handles(service)
+    def __init__(self, handles: Handles, origins: frozenset[str]) -> None:
+        self.handles = handles
         self._api = allowing(origins, Api(self.handles))
         self._console = Console(self.handles)
 

@@ -1,7 +1,7 @@
 """Holds the TLS certificate of a running server, and reloads it on SIGHUP."""
 
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from pyesdb.model.errors import RequestError
@@ -18,9 +18,12 @@ class _Switch(ssl.SSLContext):
     """
 
     current: ssl.SSLContext
+    protocols: Sequence[str] = ()
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
         """Wrap a new asyncio connection with the current context."""
+        if self.protocols:
+            self.current.set_alpn_protocols(self.protocols)
         return self.current.wrap_bio(*args, **kwargs)
 
 
@@ -36,6 +39,10 @@ class Certificate:
         self._refused = ""
         self.context = _Switch(ssl.PROTOCOL_TLS_SERVER)
         self.context.current = self._checked.context
+
+    def offer(self, protocols: Sequence[str]) -> None:
+        """Offer these protocols in each handshake (ALPN), the preferred one first."""
+        self.context.protocols = protocols
 
     def state(self) -> CertificateState:
         """Return the expiry, and the error of the last reload."""

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from pyesdb.cluster.join import Joined
     from pyesdb.cluster.members import Cluster
     from pyesdb.operations.backup_schedule import BackupSchedule
+    from pyesdb.server.access.login_link import LoginLink
     from pyesdb.server.access.tokens import Access
     from pyesdb.server.monitoring.logs import Form
     from pyesdb.server.tls import Certificate
@@ -61,6 +62,11 @@ if TYPE_CHECKING:
     "full access, except in a cluster.",
 )
 @click.option(
+    "--kurrent",
+    is_flag=True,
+    help="Also serve the clients of KurrentDB (EventStoreDB) on the port. They expect port 2113.",
+)
+@click.option(
     "--log",
     "form",
     type=click.Choice(["text", "json"]),
@@ -78,6 +84,7 @@ def serve(
     names: tuple[str, ...],
     origins: tuple[str, ...],
     insecure: bool,
+    kurrent: bool,
     form: "Form",
 ) -> int:
     """Serve a directory to other processes and machines.
@@ -100,6 +107,7 @@ def serve(
     from pyesdb.server.systemd import notify
 
     settings = load(current().config, os.environ)
+    kurrent = _wants_kurrent(settings, flag=kurrent)
     allowed = checked_origins(origins)
     cluster = cluster_given(tls_cert, tls_key)
     host, port = _place(cluster, host, port)
@@ -115,6 +123,8 @@ def serve(
                 f"{host} can be reached from other machines, and there is no access token yet. Add "
                 "one first: pyesdb access add NAME --store 'PATTERN' --may read,write"
             )
+        if kurrent and certificate is None:
+            _check_kurrent_without_tls(unguarded=unguarded, insecure=insecure)
         listener = stack.enter_context(listen(host, port))
         address, port = listener.getsockname()[:2]
         local = _local_token(stack, address, port) if here and not insecure else ""
@@ -135,19 +145,13 @@ def serve(
             title=title_of(directory_here()) if cluster is None else cluster.name,
             login_link=link,
         )
-        server = stack.enter_context(closing(Server(db, listener, options, certificate, joined)))
+        server = Server(db, listener, options, certificate, joined, kurrent=kurrent)
+        stack.enter_context(closing(server))
 
         def ready() -> None:
-            url = f"pyesdb://[{address}]:{port}" if ":" in address else f"pyesdb://{address}:{port}"
-            if form == "json":  # it may go to the same place as stdout
-                logger.info("serving", extra={"url": url})
-            else:
-                # scripts add a store or options to the address, so it has none and comes last
-                tls = "" if certificate is None else " with TLS (add ?tls=on to the address)"
-                show.say(f"serving {db}{tls} at {url}", Serving(url=url))
-            if link is not None:
-                page = url.replace("pyesdb", "http" if certificate is None else "https", 1)
-                click.echo(f"console (one login, within 5 minutes): {link.issue(page + '/')}")
+            tls = certificate is not None
+            example = _kurrent_url(is_open=access["open_to_all"], tls=tls) if kurrent else None
+            _announce(db, address, port, form, link, example, tls=tls)
             notify("READY=1")
 
         if schedule is not None:
@@ -156,6 +160,68 @@ def serve(
         server.run(ready)
         logger.info("stopped")
     return exits.OK
+
+
+def _announce(
+    db: pyesdb.Database,
+    address: str,
+    port: int,
+    form: "Form",
+    link: "LoginLink | None",
+    kurrent_url: str | None,
+    *,
+    tls: bool,
+) -> None:
+    """Print where clients connect."""
+    place = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+    url = f"pyesdb://{place}"
+    if form == "json":  # it may go to the same place as stdout
+        logger.info("serving", extra={"url": url})
+    else:
+        # scripts add a store or options to the address, so it has none and comes last
+        hint = " with TLS (add ?tls=on to the address)" if tls else ""
+        show.say(f"serving {db}{hint} at {url}", Serving(url=url))
+    if kurrent_url is not None:
+        logger.info("clients of KurrentDB connect to %s", kurrent_url.format(place))
+    if link is not None:
+        page = f"{'https' if tls else 'http'}://{place}/"
+        click.echo(f"console (one login, within 5 minutes): {link.issue(page)}")
+
+
+def _wants_kurrent(settings: Loaded, *, flag: bool) -> bool:
+    """True if the option or the setting asks for KurrentDB's protocol, and it is installed."""
+    is_wanted = flag or settings.process("kurrent") == "on"
+    if is_wanted and not all(map(_is_installed, ("h2", "google.protobuf", "re2"))):
+        raise click.UsageError('--kurrent needs more packages: pip install "pyesdb[kurrent]"')
+    return is_wanted
+
+
+def _is_installed(module: str) -> bool:
+    try:
+        return find_spec(module) is not None
+    except ModuleNotFoundError:  # its parent package is missing
+        return False
+
+
+def _check_kurrent_without_tls(*, unguarded: bool, insecure: bool) -> None:
+    if unguarded and not insecure:
+        raise click.UsageError(
+            "The clients of KurrentDB cannot use the local token, and send an access token only "
+            "with TLS. Add --insecure to let everybody in, or specify --tls-cert and add a token: "
+            "pyesdb access add NAME --store 'PATTERN' --may read,write"
+        )
+    if not unguarded:
+        logger.warning(
+            "The clients of KurrentDB send their token only with TLS. They need a proxy that "
+            "terminates TLS and passes on HTTP/2, or a server with --tls-cert."
+        )
+
+
+def _kurrent_url(*, is_open: bool, tls: bool) -> str:
+    """Return an example of a connection string, with {} for the server's address."""
+    if tls:
+        return "kurrentdb://STORE:TOKEN@{}"
+    return "kurrentdb://{}?tls=false" if is_open else "kurrentdb://STORE:TOKEN@PROXY:PORT"
 
 
 def _may_print_link(form: "Form") -> bool:

@@ -47,6 +47,9 @@ LINGER_S = 1.0
 class ServerLoop(StandbyLoop):
     """The event loop of a server. Other loops would also bypass `Listener.accept`."""
 
+    first_protocol: Callable[[HttpConnection, asyncio.Protocol], asyncio.Protocol] | None = None
+    """If set, it gets each new connection and uvicorn's protocol, and returns the one to use."""
+
     async def create_server(  # pyright: ignore[reportIncompatibleMethodOverride]
         self, protocol_factory: Callable[[], asyncio.Protocol], *, sock: Listener, **options: Any
     ) -> asyncio.Server:
@@ -54,7 +57,10 @@ class ServerLoop(StandbyLoop):
         buffer, strangers = memoryview(bytearray(READ_BYTES)), asyncio.Lock()
 
         def connection() -> HttpConnection:
-            return HttpConnection(protocol_factory(), sock, buffer, strangers)
+            found = HttpConnection(protocol_factory(), sock, buffer, strangers)
+            if self.first_protocol is not None:
+                found.protocol = self.first_protocol(found, found.protocol)
+            return found
 
         return await super().create_server(connection, sock=sock, **options)
 
@@ -65,7 +71,7 @@ class HttpConnection(asyncio.BufferedProtocol):
     def __init__(
         self, http: asyncio.Protocol, listener: Listener, buffer: memoryview, turns: asyncio.Lock
     ) -> None:
-        self._http, self._listener = http, listener
+        self.protocol, self._listener = http, listener
         self._buffer = buffer
         """The receive buffer of all connections of the listener."""
         self._strangers = turns
@@ -88,9 +94,20 @@ class HttpConnection(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the first request."""
-        self._http.connection_made(transport)
+        self.protocol.connection_made(transport)
         self._wire = cast("asyncio.Transport", transport)
         self._abort_after(HEAD_S)
+
+    def continue_with(self, protocol: asyncio.Protocol, received: bytes) -> None:
+        """Replace the protocol, and give the new one the bytes that have arrived so far."""
+        self.protocol = protocol
+        protocol.connection_made(self._wire)
+        protocol.data_received(received)
+
+    def keep_open(self) -> None:
+        """Stop waiting for a request, because the protocol ends an unused connection itself."""
+        if self._timer is not None:
+            self._timer.cancel()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next read."""
@@ -103,7 +120,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         if not self._is_discarding:
             # The tasks of requests inherit this. Tasks that outlive them must not keep this object.
             CONNECTION.set(weakref.ref(self))
-            self._http.data_received(bytes(self._buffer[:nbytes]))
+            self.protocol.data_received(bytes(self._buffer[:nbytes]))
         if self._is_websocket():
             self._release()
         elif nbytes == READ_BYTES:
@@ -130,20 +147,20 @@ class HttpConnection(asyncio.BufferedProtocol):
     def pause_writing(self) -> None:
         """Note that the send buffer is full."""
         self.is_writable = False
-        self._http.pause_writing()
+        self.protocol.pause_writing()
 
     def resume_writing(self) -> None:
         """Note that the send buffer has room."""
         self.is_writable = True
-        self._http.resume_writing()
+        self.protocol.resume_writing()
 
     def eof_received(self) -> bool | None:
         """Pass on the end of the client's data."""
-        return self._http.eof_received()
+        return self.protocol.eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the request, and stop counting the connection in its token's share."""
-        self._http.connection_lost(exc)
+        self.protocol.connection_lost(exc)
         if self._exchange is not None:
             self._exchange.cancel()
         self._release()

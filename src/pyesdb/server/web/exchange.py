@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
@@ -21,9 +22,10 @@ if TYPE_CHECKING:
 
 CONNECTION: ContextVar[Callable[[], Connection | None]] = ContextVar("pyesdb.connection")
 """A weak reference to the connection of this request. Only `pyesdb serve` sets it."""
-EXCHANGE: ContextVar[Callable[[], Exchange | None]] = ContextVar("pyesdb.exchange")
+EXCHANGE: ContextVar[Callable[[], BaseExchange | None]] = ContextVar("pyesdb.exchange")
 """A weak reference to the request of this task. Timers keep a context after its request."""
-_KEY = "pyesdb.exchange"
+SCOPE_KEY = "pyesdb.exchange"
+"""The key under which the scope of a request has its exchange."""
 PART_BYTES = 64 << 10
 """A response is sent in parts of this size. A client must read one in `CLIENT_READ_MAX_S`."""
 BACKLOG_BYTES_MAX = 128 << 10
@@ -47,65 +49,29 @@ class Connection(Protocol):
 
 def exchange_of(scope: Scope) -> Exchange:
     """Return the exchange of a request."""
-    return scope[_KEY]
+    return scope[SCOPE_KEY]
 
 
-class Exchange:
-    """One request and its response."""
+class BaseExchange(ABC):
+    """An HTTP request or a gRPC call, as its token and its handle count it."""
 
-    def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        self._scope, self._receive, self._send = scope, receive, send
-        offered = CONNECTION.get(None)
-        self._connection: Connection | None = offered and offered()
+    def __init__(self) -> None:
         self.at_end: list[Callable[[], object]] = []
         """Callbacks that run after the response has ended."""
         self.traffic: Traffic | None = None
         """The traffic of the client's token, once the token is accepted."""
-        self.body: bytes | None = None
-        """The whole body, once `bodies.read_body` has read it."""
         self._held = 0
-        self._polled = 0
-        """The part of `_held` that the last poll has added."""
-        self._is_sending = False
+        self._is_over = False
         self._loop = asyncio.get_running_loop()
         self._limit = asyncio.timeout(None)
-        self._has_unread_body = any(
-            name == b"transfer-encoding" or (name == b"content-length" and value != b"0")
-            for name, value in scope["headers"]
-        )
-        self._lingers = self._is_over = False
-        self._stalled: asyncio.TimerHandle | None = None
 
-    async def run(self, application: Application) -> None:
-        """Let an application answer the request."""
-        EXCHANGE.set(ref(self))
-        if self._connection is not None:
-            self._connection.request_began(self)
-            self._connection.backlog -= _head_size(self._scope)
-            self.at_end.append(partial(self._connection.request_ended, self))
-        try:
-            async with self._limit:
-                await application({**self._scope, _KEY: self}, self.receive, self._send_message)
-        except TimeoutError:
-            if not self._limit.expired():
-                raise
-            if self._connection is not None:
-                await self._connection.abort()
-        finally:
-            self._is_over = True
-            self._release(0)
-            while self.at_end:
-                self.at_end.pop()()
-
+    @abstractmethod
     def admit(self, traffic: Traffic) -> None:
-        """Count the request's connection for a token. Raises Unavailable if it has too many."""
-        if self._connection is not None:
-            self._connection.admit(traffic)
-        else:  # other ASGI servers do not reveal their connections
-            traffic.join()
-            self.at_end.append(traffic.leave)
-            self._listen()
-        self.traffic = traffic
+        """Count the request for a token, and set `traffic`."""
+
+    @abstractmethod
+    def hold_answer(self, size: int, *, is_poll: bool) -> None:
+        """Count the answer of a query that the request has asked for. Raises RateLimited."""
 
     def hold(self, size: int) -> None:
         """Count memory of this request in the token's share. Raises RateLimited.
@@ -124,6 +90,76 @@ class Exchange:
         self._held += size
         share.taken += size
 
+    def release(self, size: int) -> None:
+        """Stop counting memory of this request. The end of the request releases the rest."""
+        size = min(size, self._held)
+        if self.traffic is not None and size > 0:
+            self.traffic.share.taken -= size
+            self._held -= size
+
+    def cancel(self, delay_s: float = 0) -> None:
+        """Cancel the request's task, unless the response ends within the delay."""
+        when, before = self._loop.time() + delay_s, self._limit.when()
+        if not self._is_over and not self._limit.expired() and (before is None or when < before):
+            self._limit.reschedule(when)
+
+    def _end(self) -> None:
+        self._is_over = True
+        self.release(self._held)
+        while self.at_end:
+            self.at_end.pop()()
+
+
+class Exchange(BaseExchange):
+    """One HTTP request and its response."""
+
+    def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        super().__init__()
+        self._scope, self._receive, self._send = scope, receive, send
+        offered = CONNECTION.get(None)
+        self._connection: Connection | None = offered and offered()
+        self.body: bytes | None = None
+        """The whole body, once `bodies.read_body` has read it."""
+        self._polled = 0
+        """The part of `_held` that the last poll has added."""
+        self._is_sending = False
+        self._has_unread_body = any(
+            name == b"transfer-encoding" or (name == b"content-length" and value != b"0")
+            for name, value in scope["headers"]
+        )
+        self._lingers = False
+        self._stalled: asyncio.TimerHandle | None = None
+
+    async def run(self, application: Application) -> None:
+        """Let an application answer the request."""
+        EXCHANGE.set(ref(self))
+        if self._connection is not None:
+            self._connection.request_began(self)
+            self._connection.backlog -= _head_size(self._scope)
+            self.at_end.append(partial(self._connection.request_ended, self))
+        try:
+            async with self._limit:
+                await application(
+                    {**self._scope, SCOPE_KEY: self}, self.receive, self._send_message
+                )
+        except TimeoutError:
+            if not self._limit.expired():
+                raise
+            if self._connection is not None:
+                await self._connection.abort()
+        finally:
+            self._end()
+
+    def admit(self, traffic: Traffic) -> None:
+        """Count the request's connection for a token. Raises Unavailable if it has too many."""
+        if self._connection is not None:
+            self._connection.admit(traffic)
+        else:  # other ASGI servers do not reveal their connections
+            traffic.join()
+            self.at_end.append(traffic.leave)
+            self._listen()
+        self.traffic = traffic
+
     def hold_answer(self, size: int, *, is_poll: bool) -> None:
         """Count the answer of a query until the request sends something. Raises RateLimited.
 
@@ -132,22 +168,11 @@ class Exchange:
         if self._is_over or (is_poll and self._is_sending):  # see `_send_message`
             return
         if is_poll:
-            self._release(self._held - self._polled)
+            self.release(self._polled)
             self._polled = 0
         if size > SMALL_BYTES:
             self.hold(2 * size)  # the decoded answer, and its text in the response
             self._polled += 2 * size if is_poll else 0
-
-    def _release(self, kept: int) -> None:
-        if self.traffic is not None and self._held > kept:
-            self.traffic.share.taken -= self._held - kept
-            self._held = kept
-
-    def cancel(self, delay_s: float = 0) -> None:
-        """Cancel the request's task, unless the response ends within the delay."""
-        when, before = self._loop.time() + delay_s, self._limit.when()
-        if not self._is_over and not self._limit.expired() and (before is None or when < before):
-            self._limit.reschedule(when)
 
     async def receive(self) -> Message:
         """Return the next part of the request's body. A disconnect cancels the request instead."""
@@ -182,7 +207,7 @@ class Exchange:
         ends = is_last and not self._lingers
         # A streamed response also keeps its page of events while it waits for the client.
         size = len(body) + (0 if is_last else ANSWER_BYTES)
-        self._release(len(self.body or b""))
+        self.release(self._held - len(self.body or b""))
         if traffic is not None:
             traffic.unsent += size
         try:

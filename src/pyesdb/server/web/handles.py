@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from pyesdb.api.aio.database import AsyncDatabase
+from pyesdb.model.access import ANYBODY
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreRemoved
+from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.native.session import Session
 from pyesdb.server.web import pipe
-from pyesdb.server.web.exchange import Exchange, exchange_of
+from pyesdb.server.web.exchange import SCOPE_KEY, BaseExchange
 from pyesdb.server.web.steps import run_in_steps
 from pyesdb.server.web.traffic import Traffic
 
@@ -25,7 +28,6 @@ if TYPE_CHECKING:
     from pyesdb.model.commands import Command
     from pyesdb.model.outcomes import Outcome
     from pyesdb.model.queries import Query
-    from pyesdb.server.access.rights import Identity
     from pyesdb.server.asgi import Scope
     from pyesdb.server.calls.service import Service
 
@@ -52,7 +54,7 @@ class Handle:
         self._client = session.caller.client
         self.is_cluster = self._client.shared.options.overview is not None
         self._traffic = traffic
-        self.exchanges: set[Exchange] = set()
+        self.exchanges: set[BaseExchange] = set()
         """The requests that use this handle."""
         self.ended: asyncio.Future[PyesdbError] = asyncio.get_running_loop().create_future()
         """Completes with an error when the token is removed or the server stops. Calls raise it.
@@ -117,21 +119,31 @@ class Handle:
         """Send an administrative request that has no public method."""
         return await self._backend.administer(request, on_progress)
 
-    async def give_way(self) -> None:
-        """Yield to other clients. Call this between steps of about 100 events."""
+    async def give_way(self, spent_s: float = 0.0) -> None:
+        """Yield to other clients. Call this between steps of about 100 events.
+
+        `spent_s` is the time of work that the token's calls and their sizes do not show.
+        """
+        if spent_s:
+            self._traffic.share.add_cost(time.monotonic(), spent_s)
         await self._traffic.step()
 
     async def decode(self, body: bytes, decode: Callable[[bytes], T]) -> T:
         """Return `decode(body)`. A large body is decoded on a thread of the token's share."""
-        if len(body) <= SMALL_BYTES and body.count(b"{") <= OBJECTS_ON_LOOP:
-            return decode(body)
+        objects = body.count(b"{") if len(body) <= SMALL_BYTES else 0
+        return await self.work(partial(decode, body), len(body), objects)
+
+    async def work(self, decode: Callable[[], T], size: int, objects: int) -> T:
+        """Like `decode`, for a function that decodes `objects` objects from `size` bytes."""
+        if size <= SMALL_BYTES and objects <= OBJECTS_ON_LOOP:
+            return decode()
         future: Future[T] = Future()
         share = self._traffic.share
 
         def work() -> None:
             if future.set_running_or_notify_cancel():
                 try:
-                    future.set_result(run_in_steps(share, partial(decode, body)))
+                    future.set_result(run_in_steps(share, decode))
                 except Exception as error:  # noqa: BLE001  (the request raises it)
                     future.set_exception(error)
 
@@ -157,13 +169,19 @@ class Handles:
         self._idle: dict[Handle, asyncio.TimerHandle] = {}
         """The handles without a request, the oldest first, and the timers that close them."""
 
+    @property
+    def is_open_to_all(self) -> bool:
+        """True if clients needed no token when the tokens were last read."""
+        return self._service.tokens.accepts(Identity(ANYBODY))
+
     async def identify(self, scope: Scope, digest: bytes | None = None) -> Identity:
         """Return the sender of a request. Raises Unauthenticated, AccessDenied or Unavailable.
 
         `digest` replaces the token of the Authorization header; b"" stands for no token.
         """
         identity = await self._service.identify_request(scope, digest)
-        exchange, traffic = exchange_of(scope), self._traffic_of(identity)
+        exchange: BaseExchange = scope[SCOPE_KEY]
+        traffic = self._traffic_of(identity)
         if exchange.traffic is None:
             exchange.admit(traffic)
             await traffic.start()
@@ -188,7 +206,8 @@ class Handles:
         If `linearizable` is False, a node answers reads from its own replica, which may lag.
         Raises Unavailable if the server is stopping, or the token has too many connections.
         """
-        exchange, handle = exchange_of(scope), self._handle(identity, linearizable=linearizable)
+        exchange: BaseExchange = scope[SCOPE_KEY]
+        handle = self._handle(identity, linearizable=linearizable)
         if exchange not in handle.exchanges:
             handle.exchanges.add(exchange)
             exchange.at_end.append(partial(self._release, handle, exchange))
@@ -210,7 +229,7 @@ class Handles:
         if self._open.get(key) is handle:
             del self._open[key]
 
-    def _release(self, handle: Handle, exchange: Exchange) -> None:
+    def _release(self, handle: Handle, exchange: BaseExchange) -> None:
         handle.exchanges.remove(exchange)
         if not handle.exchanges:
             self._idle[handle] = asyncio.get_running_loop().call_later(IDLE_S, self._close, handle)

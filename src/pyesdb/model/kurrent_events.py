@@ -1,0 +1,69 @@
+"""How the events of KurrentDB are stored, so that its clients read back the bytes that they wrote.
+
+The server's protocol and the import both use it. KurrentDB checks neither an event's data nor its
+metadata, but a store requires declared JSON to be valid, and metadata to be a JSON object.
+"""
+
+from binascii import a2b_base64, b2a_base64
+from datetime import datetime
+from uuid import UUID
+
+from pyesdb.model import encoding, limits
+from pyesdb.model.encoding import JSON, OCTETS
+from pyesdb.model.errors import InvalidEvent
+from pyesdb.model.events import NewEvent, with_metadata
+from pyesdb.model.refusals import over_limit
+
+LINK = "$>"
+"""The type of an event whose data, REVISION@STREAM, points to another event."""
+DECLARED_JSON = f"{OCTETS}; declared=json"
+"""The stored content type of data that was declared as JSON, but is not JSON."""
+_WRAP_START, _WRAP_END = b'{"$bytes":"', b'"}'
+_NESTED_MAX = 200
+"""Deeper metadata is wrapped, because a reader with a deep call stack could not decode it."""
+
+
+def new_event(
+    id_: UUID,
+    type_: str,
+    data: bytes,
+    metadata: bytes,
+    *,
+    is_json: bool,
+    time: datetime | None = None,
+) -> NewEvent:
+    """Convert an event of KurrentDB. Raises InvalidEvent or LimitExceeded."""
+    if (size := len(data) + len(metadata)) > limits.EVENT_BYTES_MAX:
+        raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, size)
+    content_type = OCTETS if not is_json else DECLARED_JSON if encoding.not_json(data) else JSON
+    event = NewEvent(type_, data, id=id_, time=time, content_type=content_type)
+    if not metadata:
+        return event
+    if metadata.startswith(_WRAP_START) or not _is_json_object(metadata):
+        metadata = _WRAP_START + b2a_base64(metadata, newline=False) + _WRAP_END
+    return with_metadata(event, metadata)
+
+
+def _is_json_object(metadata: bytes) -> bool:
+    brackets = metadata.count(b"{") + metadata.count(b"[")
+    if brackets > _NESTED_MAX and encoding.deeper_than(metadata, _NESTED_MAX):
+        return False
+    try:  # `not_json` would accept {"a": 1e999}, which readers cannot decode
+        return isinstance(encoding.decode_json(metadata, "metadata"), dict)
+    except InvalidEvent:
+        return False
+
+
+def original_metadata(stored: bytes) -> bytes:
+    """Return the metadata that a client of KurrentDB reads."""
+    if stored.startswith(_WRAP_START) and stored.endswith(_WRAP_END):
+        try:
+            return a2b_base64(stored[len(_WRAP_START) : -len(_WRAP_END)], strict_mode=True)
+        except ValueError:  # another client has used the key for something else
+            pass
+    return stored
+
+
+def original_content_type(stored: str) -> str:
+    """Return the content type that a client of KurrentDB reads. It knows only two."""
+    return JSON if stored == DECLARED_JSON or encoding.is_json(stored) else OCTETS

@@ -1,0 +1,249 @@
+"""Appends to one stream: the methods Append and BatchAppend."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from pyesdb.model import errors as e
+from pyesdb.model import limits
+from pyesdb.model.appends import Append
+from pyesdb.model.encoding import JSON
+from pyesdb.model.kurrent_events import new_event
+from pyesdb.model.refusals import over_limit
+from pyesdb.model.states import StreamState
+from pyesdb.server.kurrent import messages as m
+from pyesdb.server.kurrent.metadata import METADATA_PREFIX, write_metadata
+from pyesdb.server.kurrent.request import now
+from pyesdb.server.kurrent.status import Code, Failure, detail, failure_of, stream_deleted
+from pyesdb.server.kurrent.writing import (
+    MESSAGE_BYTES_MAX,
+    Proposed,
+    check_parseable,
+    check_writable,
+    expected_of,
+    store_once,
+    uuid_of,
+)
+
+if TYPE_CHECKING:
+    from pyesdb.model.events import NewEvent
+    from pyesdb.server.kurrent.request import Request
+
+OPEN_BATCHES_MAX = 64
+"""How many batches of one call may wait for their last message."""
+BATCHES_IN_FLIGHT_MAX = 256
+"""How many batches of one call are stored at once. Further messages wait."""
+_BATCH_BYTES = 4 << 10
+"""The memory that a batch counts besides its events."""
+_HEAD_BYTES_MAX = 2 << 10
+"""A batch keeps its correlation id and its target, so their size is limited."""
+
+
+def _event_of(encoded: bytes) -> NewEvent:
+    check_parseable(encoded)
+    given = m.ProposedEvent.FromString(encoded)
+    type_, content_type = given.system.get("type"), given.system.get("content-type")
+    if type_ is None or content_type is None:
+        raise Failure(
+            Code.INVALID_ARGUMENT,
+            "Required Metadata Property Missing: an event needs a type and a content-type.",
+            exception="missing-required-metadata-property",
+            required_metadata_properties="type,content-type",
+        )
+    is_json = content_type == JSON
+    return new_event(uuid_of(given.id), type_, given.data, given.metadata, is_json=is_json)
+
+
+async def _store(request: Request, target: m.Target, events: list[NewEvent]) -> m.Appended:
+    """Append events, or set metadata. Raises WrongExpectedVersion at a conflict."""
+    stream, expected = target.stream.name, expected_of(target)
+    try:
+        if stream.startswith(METADATA_PREFIX):
+            revision, position = await write_metadata(request, stream, expected, events), None
+        else:
+            check_writable(stream)
+            parts = [Append(stream, events, expected=expected)]
+            [(revision, position)] = await store_once(request, parts)
+    except (e.StreamTombstoned, e.StreamDeleted):
+        raise stream_deleted(stream) from None
+    if position is None or not events:
+        position = await request.head()
+    place = m.Position(commit=position, prepare=position)
+    if revision is None:
+        return m.Appended(no_stream={}, position=place)
+    return m.Appended(revision=revision, position=place)
+
+
+def _conflict_fields(error: e.WrongExpectedVersion) -> dict[str, object]:
+    actual = {"actual": error.actual} if isinstance(error.actual, int) else {"missing": m.Flag()}
+    if isinstance(error.expected, int):
+        return {**actual, "expected": error.expected}
+    return {**actual, "exists" if error.expected is StreamState.EXISTS else "no_stream": m.Flag()}
+
+
+async def append(request: Request) -> None:
+    """Answer the method Append, whose first message names the stream."""
+    target, proposed = (await request.receive(m.AppendRequest)).target, Proposed(request)
+    while (data := await request.call.receive(MESSAGE_BYTES_MAX)) is not None:
+        check_parseable(data)
+        proposed.add([m.AppendRequest.FromString(data).event])
+    events = await proposed.decode(_event_of)
+    try:
+        success = await request.handle.run(lambda: _store(request, target, events))
+    except e.WrongExpectedVersion as error:
+        fields = _conflict_fields(error)
+        old = {f"old_{name}": value for name, value in fields.items()}
+        if old.pop("old_no_stream", None) is not None:
+            old["old_expected"] = 2**64 - 1
+        await request.send(m.AppendResponse(wrong=fields | old))
+    else:
+        await request.send(m.AppendResponse(success=success))
+
+
+class _Batch:
+    """One append of a BatchAppend call. It may arrive in several messages."""
+
+    def __init__(self, request: Request, first: m.BatchRequest | m.BatchHead) -> None:
+        if first.correlation.ByteSize() + first.target.ByteSize() > _HEAD_BYTES_MAX:
+            name = m.StreamName(name=first.target.stream.name[: limits.STREAM_NAME_BYTES_MAX + 1])
+            first = m.BatchHead(correlation={"text": str(uuid_of(first.correlation))})
+            first.target.stream.CopyFrom(name)  # the store refuses the name, and says why
+        request.call.hold(_BATCH_BYTES)
+        self._request = request
+        # A copy, because a part of a message keeps the whole message in memory.
+        self._head = m.BatchHead(correlation=first.correlation, target=first.target)
+        self._timeout_s = _timeout_s(first.target)
+        self._proposed = Proposed(request)
+        self._events: list[NewEvent] = []
+        self._error: Exception | None = None
+
+    def add(self, message: m.BatchRequest | m.BatchHead, size: int) -> None:
+        """Add the events of a message. An error ends only this batch, at its last message."""
+        try:
+            if isinstance(message, m.BatchHead):
+                raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, size)
+            if self._error is None:
+                self._proposed.add(message.events)
+        except e.PyesdbError as error:
+            self._error = self._error or error.with_traceback(None)
+            self._proposed.release()
+
+    async def prepare(self) -> None:
+        """Do all work that may wait, so that batches reach the store in their order."""
+        request = self._request
+        try:
+            if self._error is None:
+                self._events = await self._proposed.decode(_event_of)
+                await request.handle.run(lambda: request.handle.backend(request.store_id))
+        except Exception as error:  # noqa: BLE001  (the response has it)
+            self._error = error
+
+    async def answer(self) -> None:
+        """Store the batch, and send its response."""
+        request, target = self._request, self._head.target
+        response = m.BatchResponse(correlation=self._head.correlation, stream=target.stream)
+        try:
+            if self._error is not None:
+                raise self._error
+            response.success.CopyFrom(await self._store_in_time())
+        except Exception as error:  # noqa: BLE001  (the response has it)
+            if not request.handle.is_open:  # the status of the call has the reason
+                return
+            response.error.CopyFrom(_status_of(error, target.stream))
+        finally:
+            self._events = []
+            self._proposed.release()
+        await request.send(response)
+        request.call.release(_BATCH_BYTES)
+
+    async def _store_in_time(self) -> m.Appended:
+        if self._timeout_s is not None and self._timeout_s <= 0:
+            raise e.DeadlineExceeded
+        request, target = self._request, self._head.target
+        async with asyncio.timeout(self._timeout_s):
+            return await request.handle.run(lambda: _store(request, target, self._events))
+
+
+def _timeout_s(target: m.Target) -> float | None:
+    """Return the time that a batch may take, if that is less than any store's timeout."""
+    if target.HasField("within"):
+        left_s = target.within.seconds + target.within.nanos / 1e9
+    elif target.HasField("until"):
+        moment, until = now(), target.until
+        left_s = until.seconds - moment["seconds"] + (until.nanos - moment["nanos"]) / 1e9
+    else:
+        return None
+    return left_s if left_s < limits.TIMEOUT_MAX_S else None
+
+
+async def batch_append(request: Request) -> None:
+    """Answer the method BatchAppend. Some clients send all their appends through one call."""
+    open_batches: dict[bytes, _Batch] = {}
+    in_flight: set[asyncio.Task[None]] = set()
+
+    def finished(task: asyncio.Task[None]) -> None:
+        in_flight.discard(task)
+        if not task.cancelled() and (error := task.exception()):
+            request.call.fail(failure_of(error))
+
+    try:
+        while (received := await _receive_batch(request, open_batches)) is not None:
+            await received.prepare()
+            in_flight.add(task := asyncio.create_task(received.answer()))
+            task.add_done_callback(finished)
+            if len(in_flight) >= BATCHES_IN_FLIGHT_MAX:
+                await asyncio.wait(in_flight, return_when=asyncio.FIRST_COMPLETED)
+        for task in list(in_flight):
+            await task
+    finally:
+        for task in in_flight:
+            task.cancel()
+    if not request.handle.is_open:
+        await asyncio.wait([request.handle.ended])
+        raise failure_of(request.handle.ended.result())
+
+
+async def _receive_batch(request: Request, open_batches: dict[bytes, _Batch]) -> _Batch | None:
+    """Receive messages until a batch is complete. Returns None at the end of the request."""
+    while (data := await request.call.receive(MESSAGE_BYTES_MAX)) is not None:
+        kind = m.BatchRequest if len(data) <= limits.COMMAND_BYTES_MAX else m.BatchHead
+        message = kind.FromString(data)
+        key = uuid_of(message.correlation).bytes
+        batch = open_batches.pop(key, None) or _Batch(request, message)
+        batch.add(message, len(data))
+        if message.is_final:
+            return batch
+        if len(open_batches) >= OPEN_BATCHES_MAX:
+            text = (
+                f"A call may have {OPEN_BATCHES_MAX} unfinished batches. None of them was stored."
+            )
+            raise Failure(Code.RESOURCE_EXHAUSTED, text)
+        open_batches[key] = batch
+    return None
+
+
+def _status_of(error: Exception, stream: m.StreamName) -> m.Status:
+    """Return the error of one batch. Clients need exactly one detail, and know only these."""
+    if isinstance(error, e.WrongExpectedVersion):
+        code, text, name = Code.ALREADY_EXISTS, "WrongExpectedVersion", "WrongExpectedVersion"
+        found = m.BatchWrongRevision(**_conflict_fields(error))
+    elif isinstance(error, TimeoutError):
+        code, text, name, found = Code.DEADLINE_EXCEEDED, "Timeout", "Timeout", m.Flag()
+    else:
+        failure = failure_of(error)
+        code, text, name, found = (
+            failure.code,
+            failure.text,
+            "BadRequest",
+            m.Text(text=failure.text),
+        )
+        if failure.trailers.get("exception") == "stream-deleted":
+            code, name, found = Code.NOT_FOUND, "StreamDeleted", m.NamedStream(stream=stream)
+        elif limit := failure.trailers.get("maximum_append_size"):
+            name, found = "MaximumAppendSizeExceeded", m.SizeLimit(limit=limit)
+        elif code == Code.PERMISSION_DENIED:
+            name, found = "AccessDenied", m.Flag()
+        elif code in (Code.ABORTED, Code.UNAVAILABLE):  # the same append may succeed later
+            code, name, found = Code.DEADLINE_EXCEEDED, "Timeout", m.Flag()
+    return m.Status(code=code, message=text, details=[detail(f"event_store.client.{name}", found)])

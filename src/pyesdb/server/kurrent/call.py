@@ -1,0 +1,296 @@
+"""One gRPC call on an HTTP/2 stream: its messages, its deadline, its status and its memory."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import zlib
+from base64 import b64encode
+from typing import TYPE_CHECKING, Protocol
+from urllib.parse import quote
+from weakref import ref
+
+from pyesdb.model.errors import RateLimited
+from pyesdb.server.calls.shares import SMALL_BYTES
+from pyesdb.server.kurrent.status import Code, Failure, failure_of
+from pyesdb.server.web.exchange import EXCHANGE, STALLED_S, BaseExchange
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from pyesdb.model.errors import PyesdbError
+    from pyesdb.server.web.traffic import Traffic
+
+Headers = list[tuple[bytes, bytes]]
+
+REQUEST_BYTES_MAX = 64 << 10
+"""The largest message without events."""
+WINDOW_BYTES = 1 << 20
+"""How much a client may send on one call before the handler asks for it."""
+CALL_BYTES = 16 << 10
+"""The memory that an open call counts in its token's share. It bounds the number of calls."""
+_PREFIX_BYTES = 5
+"""A message begins with a flag for compression, and four bytes for its length."""
+_RECEIVES_PER_TURN = 100
+_LAST_WORDS_S = 0.1
+"""How long a handler may continue after its handle has ended. It only has to send its answers."""
+_TRAILER_CHARACTERS_MAX = 1600
+"""Clients refuse trailers above 8 KiB."""
+_TIMEOUT = re.compile(rb"([0-9]{1,9})([HMSmun])")
+_UNITS_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_WINDOW_BITS = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
+_PRINTABLE = bytes(range(32, 127)).replace(b"%", b"")
+_HEAD: Headers = [(b":status", b"200"), (b"content-type", b"application/grpc")]
+_TOO_SLOW = (
+    "Consumer too slow: the clients of this token have too many unread events. Read or subscribe "
+    "again after the last event received."
+)
+_OK: Headers = [(b"grpc-status", b"0")]
+
+
+class Connection(Protocol):
+    """The connection of a call. `Http2Connection` documents these members."""
+
+    client: tuple[str, int]
+    is_tls: bool
+
+    def admit(self, traffic: Traffic) -> None: ...  # noqa: D102
+    def open_window(self, call: Call, size: int) -> None: ...  # noqa: D102
+    def forgive(self, sent: int) -> None: ...  # noqa: D102
+    def send_headers(self, call: Call, headers: Headers) -> None: ...  # noqa: D102
+    def send_data(self, call: Call, data: memoryview) -> int: ...  # noqa: D102
+    def end_call(self, call: Call, trailers: Headers) -> None: ...  # noqa: D102
+
+
+def framed(message: bytes) -> bytes:
+    """Return a message with its prefix."""
+    return len(message).to_bytes(_PREFIX_BYTES) + message
+
+
+class Call(BaseExchange):
+    """One call. Its handler runs on a task, which is cancelled when the client is gone."""
+
+    def __init__(self, connection: Connection, stream_id: int, headers: dict[bytes, bytes]) -> None:
+        super().__init__()
+        self.connection, self.stream_id, self.headers = connection, stream_id, headers
+        self.has_sent = False
+        """True once the response has begun."""
+        self.has_received_all = False
+        """True once the client has ended its side of the call."""
+        self.handle_ended: asyncio.Future[PyesdbError] | None = None
+        """`Handle.ended` of the handle that the call uses."""
+        self._received = bytearray()
+        self._window_used = self._receives = self._answer_bytes = 0
+        self._arrived, self._has_room = asyncio.Event(), asyncio.Event()
+        self._sending = asyncio.Lock()
+        self._failure: Failure | None = None
+
+    async def run(self, handler: Callable[[Call], Awaitable[None]]) -> None:
+        """Run the handler, then send the status."""
+        EXCHANGE.set(ref(self))
+        failure = None
+        try:
+            async with self._limit:
+                if timeout := self.headers.get(b"grpc-timeout"):
+                    super().cancel(_seconds_of(timeout))
+                await handler(self)
+        except Exception as error:  # noqa: BLE001  (the status has it)
+            failure = self._why_cancelled() if self._limit.expired() else failure_of(error)
+        finally:
+            self._end()
+        trailers = _OK if failure is None else _trailers_of(failure)
+        self.connection.end_call(self, trailers if self.has_sent else _HEAD + trailers)
+
+    def _why_cancelled(self) -> Failure:
+        if self._failure is not None:
+            return self._failure
+        if self.handle_ended is not None and self.handle_ended.done():
+            return failure_of(self.handle_ended.result())
+        return Failure(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
+
+    def cancel(self, delay_s: float = 0) -> None:
+        """End the call soon, because its handle has ended."""
+        super().cancel(min(delay_s, _LAST_WORDS_S))
+
+    def fail(self, failure: Failure) -> None:
+        """From another task: cancel the handler, and end the call with this status."""
+        self._failure = self._failure or failure
+        self.cancel()
+
+    def admit(self, traffic: Traffic) -> None:
+        """Count the call and its connection for a token. Raises Unavailable or RateLimited."""
+        self.connection.admit(traffic)
+        self.traffic = traffic
+        self.hold(CALL_BYTES + len(self._received))
+
+    def hold_answer(self, size: int, *, is_poll: bool) -> None:
+        """Count the answer of a query instead of the previous answer. Raises RateLimited."""
+        if not self._is_over and size > SMALL_BYTES:
+            self.release_answer()
+            self.hold(2 * size)  # the decoded page, and the page that is read ahead
+            self._answer_bytes = 2 * size
+
+    def release_answer(self) -> None:
+        """Stop counting the last answer, because all its events have been sent."""
+        self.release(self._answer_bytes)
+        self._answer_bytes = 0
+
+    # -- receiving
+
+    def data_received(self, data: bytes, window_used: int) -> None:
+        """Buffer a part of the request. Padding makes `window_used` larger than the data."""
+        if self._failure is not None or self._is_over:
+            return
+        try:
+            self.hold(len(data))
+        except RateLimited as error:
+            self.fail(failure_of(error))
+            return
+        self._received += data
+        self._window_used += window_used
+        self._arrived.set()
+
+    def end_received(self) -> None:
+        """Note that the client sends nothing more."""
+        self.has_received_all = True
+        self._arrived.set()
+
+    async def receive(self, bytes_max: int = REQUEST_BYTES_MAX) -> bytes | None:
+        """Return the next message, or None at the end of the request.
+
+        The message no longer counts in the token's share. Use `hold` to keep it for long.
+        """
+        self._receives += 1
+        if self.traffic is not None and not self._receives % _RECEIVES_PER_TURN:
+            await self.traffic.step()
+        received = self._received
+        if not await self._fill(_PREFIX_BYTES):
+            return None
+        size, flag = int.from_bytes(received[1:_PREFIX_BYTES]), received[0]
+        if size > bytes_max:
+            raise _too_large(bytes_max)
+        end = _PREFIX_BYTES + size
+        await self._fill(end)
+        message = bytes(received[_PREFIX_BYTES:end])
+        del received[:end]
+        self.release(end)
+        return await self._decompress(message, flag, bytes_max) if flag else message
+
+    async def _fill(self, size: int) -> bool:
+        """Wait for `size` buffered bytes. Returns False if the request ends between messages."""
+        while len(self._received) < size:
+            if self._failure is not None:
+                raise self._failure
+            if self.has_received_all:
+                if self._received:
+                    raise Failure(Code.INTERNAL, "The request ends inside a message.")
+                return False
+            if self._window_used > WINDOW_BYTES // 2:
+                self.connection.open_window(self, self._window_used)
+                self._window_used = 0
+            self._arrived.clear()
+            await self._arrived.wait()
+        return True
+
+    async def _decompress(self, message: bytes, flag: int, bytes_max: int) -> bytes:
+        window_bits = _WINDOW_BITS.get(self.headers.get(b"grpc-encoding", b""))
+        if flag != 1 or window_bits is None:
+            raise Failure(
+                Code.UNIMPLEMENTED,
+                "This compression is not supported. Use gzip, deflate or none.",
+                grpc_accept_encoding="identity,deflate,gzip",
+            )
+        decompressor, parts, size = zlib.decompressobj(window_bits), list[bytes](), 0
+        try:
+            while not decompressor.eof and size <= bytes_max:
+                if parts and self.traffic is not None:
+                    await self.traffic.step()
+                try:
+                    part = decompressor.decompress(message, WINDOW_BYTES)
+                except zlib.error:
+                    part = b""
+                if not (part or decompressor.eof):
+                    raise Failure(Code.INTERNAL, "The message cannot be decompressed.")
+                self.hold(len(part))
+                parts.append(part)
+                message, size = decompressor.unconsumed_tail, size + len(part)
+        finally:
+            self.release(size)
+        if size > bytes_max:
+            raise _too_large(bytes_max)
+        return b"".join(parts)
+
+    # -- sending
+
+    async def send(self, *messages: bytes) -> None:
+        """Send encoded messages, and wait while the client does not read.
+
+        Several tasks may send at once. Cancel a send only to end the call, because a part of a
+        message may have been sent.
+        """
+        data = memoryview(b"".join(map(framed, messages)))
+        async with self._sending:
+            if not self.has_sent:
+                self.has_sent = True
+                self.connection.send_headers(self, _HEAD)
+            sent = self.connection.send_data(self, data)
+            if sent < len(data):
+                await self._send_slowly(data[sent:])
+            self.connection.forgive(len(data))
+
+    async def _send_slowly(self, data: memoryview) -> None:
+        """Wait for the client as long as its token has room for the bytes that wait.
+
+        A subscriber may work for minutes on the events in its buffers, so time alone is no limit.
+        """
+        traffic, size = self.traffic, len(data) + self._held
+        check_at = self._loop.time() + STALLED_S
+        if traffic is not None:
+            traffic.unsent += size
+        try:
+            while data:
+                self._has_room.clear()
+                timer = self._loop.call_at(check_at, self._has_room.set)
+                try:
+                    await self._has_room.wait()
+                finally:
+                    timer.cancel()
+                data = data[self.connection.send_data(self, data) :]
+                if data and self._loop.time() >= check_at:
+                    check_at = self._loop.time() + STALLED_S
+                    if traffic is not None and traffic.is_full:
+                        raise Failure(Code.ABORTED, _TOO_SLOW)
+        finally:
+            if traffic is not None:
+                traffic.unsent -= size
+
+    def wake_sender(self) -> None:
+        """Let a blocked send try again."""
+        self._has_room.set()
+
+
+def _seconds_of(timeout: bytes) -> float:
+    found = _TIMEOUT.fullmatch(timeout)
+    if found is None:
+        raise Failure(Code.INVALID_ARGUMENT, "The header grpc-timeout is malformed.")
+    return int(found[1]) * _UNITS_S[found[2]]
+
+
+def _too_large(bytes_max: int) -> Failure:
+    text = f"A message of this method may have {bytes_max:,} bytes. Nothing was stored."
+    return Failure(Code.RESOURCE_EXHAUSTED, text)
+
+
+def _trailers_of(failure: Failure) -> Headers:
+    fields = {"grpc_status": int(failure.code), "grpc_message": failure.text, **failure.trailers}
+    return [(name.replace("_", "-").encode(), _escaped(value)) for name, value in fields.items()]
+
+
+def _escaped(value: str | int | bytes) -> bytes:
+    """Encode the value of a trailer. It must be printable ASCII without spaces at its ends."""
+    if isinstance(value, bytes):
+        return b64encode(value)
+    text = quote(str(value), _PRINTABLE, errors="replace")
+    if len(text) > _TRAILER_CHARACTERS_MAX:
+        text = re.sub(r"(%[0-9A-F]{0,2})+$", "", text[:_TRAILER_CHARACTERS_MAX])
+    return re.sub(r"^ | $", "%20", text).encode()

@@ -1,0 +1,326 @@
+"""The HTTP/2 connection of a gRPC client: frames, flow control, pings and limits against floods.
+
+It runs inside an `HttpConnection`, which parses in small reads and counts it for its token.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from typing import TYPE_CHECKING, cast
+
+from h2 import events
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.errors import ErrorCodes
+from h2.settings import SettingCodes, Settings
+
+from pyesdb.model import limits
+from pyesdb.server.kurrent.call import WINDOW_BYTES, Call, Headers
+from pyesdb.server.web.connection import HEAD_S, KEEP_ALIVE_S
+from pyesdb.server.web.exchange import PART_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from pyesdb.server.web.connection import HttpConnection
+    from pyesdb.server.web.traffic import Traffic
+
+PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+HEADER_BYTES_MAX = 16 << 10
+"""The decoded headers of one call."""
+UNPARSED_BYTES_MAX = 48 << 10
+"""How much a client may send without an effect. h2 would buffer a frame of 16 MiB, and a header
+block of 1 MiB, before it refuses them."""
+UNSENT_BYTES_MAX = 2 << 20
+"""Trailers and the answers to pings have no flow control, so this limits them."""
+IDLE_FRAMES_MAX, IDLE_FRAMES_UNAUTHENTICATED_MAX = 4 * limits.CLIENT_CALLS_MAX, 100
+"""How many frames a client may send that carry no message, beyond those that its calls need."""
+IDLE_FRAMES_PER_CHECK = 100
+"""How many of these frames are forgiven at each check of the connection."""
+CHECK_S, PING_S = 5.0, 20.0
+"""The interval between checks, and the silence after which the client gets a ping."""
+_MESSAGE_BYTES_MIN = 16
+"""A DATA frame with fewer bytes counts as a frame without a message."""
+_STEP_BYTES = 1 << 10
+"""How much of an unauthenticated connection is parsed before its frames are counted."""
+_GOAWAY = struct.Struct(">3sBB4xII")
+_CONFIGURATION = H2Configuration(
+    client_side=False,
+    # Headers are only looked up by name, never passed on, and `call` escapes those that are sent.
+    validate_inbound_headers=False,
+    normalize_inbound_headers=False,
+    validate_outbound_headers=False,
+    normalize_outbound_headers=False,
+)
+
+
+class _H2(H2Connection):
+    MAX_CLOSED_STREAMS = 2 * limits.CLIENT_CALLS_MAX  # the default would take megabytes
+
+
+class Http2Connection(asyncio.Protocol):
+    """A new connection. If it does not begin as HTTP/2, the protocol `http1` takes its place."""
+
+    def __init__(
+        self,
+        outer: HttpConnection,
+        http1: asyncio.Protocol,
+        handler: Callable[[Call], Awaitable[None]],
+        connections: set[Http2Connection],
+    ) -> None:
+        self._outer, self._http1, self._handler = outer, http1, handler
+        self._connections = connections
+        self._loop = asyncio.get_running_loop()
+        self._opening: bytes | None = b""
+        """The bytes so far, until they show the version of HTTP."""
+        self.calls: dict[int, tuple[Call, asyncio.Task[None]]] = {}
+        self._is_admitted = self._is_flush_due = False
+        self._last_stream_id: int | None = None
+        """Set once the client was told to use another connection for further calls."""
+        self._idle_frames = self._unparsed = self._unflushed = self._window_used = 0
+        self._heard_at = self._used_at = self._loop.time()
+        self._paused_at: float | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Wait for the first bytes."""
+        self._transport = cast("asyncio.Transport", transport)
+        self._connections.add(self)
+
+    def _begin(self) -> None:
+        self._opening = None
+        self._outer.keep_open()
+        self.is_tls = self._transport.get_extra_info("ssl_object") is not None
+        self.client: tuple[str, int] = (self._transport.get_extra_info("peername") or ("", 0))[:2]
+        self._h2 = _H2(_CONFIGURATION)
+        settings = {
+            SettingCodes.MAX_CONCURRENT_STREAMS: limits.CLIENT_CALLS_MAX,
+            SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_BYTES,
+            SettingCodes.MAX_HEADER_LIST_SIZE: HEADER_BYTES_MAX,
+        }
+        self._h2.local_settings = Settings(client=False, initial_values=settings)
+        self._h2.decoder.max_header_list_size = HEADER_BYTES_MAX
+        self._h2.initiate_connection()
+        self._timer = self._loop.call_later(CHECK_S, self._check)
+
+    def admit(self, traffic: Traffic) -> None:
+        """Count the connection for a token. Raises Unavailable if the token has too many.
+
+        Until then the client may send only the 64 KiB with which every connection starts.
+        """
+        self._outer.admit(traffic)
+        if not self._is_admitted and not self._transport.is_closing():
+            self._is_admitted = True
+            self._h2.increment_flow_control_window(4 * WINDOW_BYTES + self._window_used)
+            self._window_used = 0
+            self._flush_soon()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Cancel all calls."""
+        self._connections.discard(self)
+        if self._timer is not None:
+            self._timer.cancel()
+        for stream_id in list(self.calls):
+            self._cancel(stream_id)
+
+    # -- receiving
+
+    def data_received(self, data: bytes) -> None:
+        """Parse the bytes that have arrived."""
+        if self._opening is not None:
+            data = self._opening = self._opening + data
+            if not PREFACE.startswith(data[: len(PREFACE)]):
+                self._connections.discard(self)
+                self._outer.continue_with(self._http1, data)
+                return
+            if len(data) < len(PREFACE):
+                return
+            self._begin()
+        self._heard_at = self._loop.time()
+        step = len(data) if self._is_admitted else _STEP_BYTES
+        for start in range(0, len(data), step):
+            if not self._transport.is_closing():
+                self._parse(data[start : start + step])
+        self._flush_soon()
+
+    def _parse(self, data: bytes) -> None:
+        try:
+            found = self._h2.receive_data(data)
+        except Exception:  # noqa: BLE001  (h2 also raises ValueError and others for bad frames)
+            self.close(ErrorCodes.PROTOCOL_ERROR)
+            return
+        self._unparsed = 0 if found else self._unparsed + len(data)
+        self._idle_frames += len(found)
+        most = IDLE_FRAMES_MAX if self._is_admitted else IDLE_FRAMES_UNAUTHENTICATED_MAX
+        if self._idle_frames > most or self._unparsed > UNPARSED_BYTES_MAX:
+            self.close(ErrorCodes.ENHANCE_YOUR_CALM)
+        elif any(isinstance(event, events.ConnectionTerminated) for event in found):
+            self.close()
+        else:
+            self._handle(found)
+
+    def _handle(self, found: list[events.Event]) -> None:
+        reset = {event.stream_id for event in found if isinstance(event, events.StreamReset)}
+        for stream_id in reset:  # first, because h2 refuses to send on these streams already
+            self._cancel(stream_id)
+        for event in found:
+            match event:
+                case events.DataReceived():
+                    self._receive(event)
+                case events.RequestReceived() if event.stream_id not in reset:
+                    self._start(event.stream_id, dict(cast("Headers", event.headers)))
+                case events.StreamEnded() if event.stream_id in self.calls:
+                    self.calls[event.stream_id][0].end_received()
+                case events.WindowUpdated() if event.stream_id in self.calls:
+                    self.calls[event.stream_id][0].wake_sender()
+                case events.WindowUpdated(stream_id=0) | events.RemoteSettingsChanged():
+                    self._wake_senders()
+                case _:
+                    pass
+
+    def _start(self, stream_id: int, headers: dict[bytes, bytes]) -> None:
+        call = Call(self, stream_id, headers)
+        is_grpc = headers.get(b"content-type", b"").startswith(b"application/grpc")
+        if self._last_stream_id is not None:
+            self._h2.reset_stream(stream_id, ErrorCodes.REFUSED_STREAM)
+        elif not is_grpc or headers.get(b":method") != b"POST":
+            self._h2.send_headers(stream_id, [(b":status", b"415")], end_stream=True)
+        else:
+            self.calls[stream_id] = call, self._loop.create_task(call.run(self._handler))
+
+    def _receive(self, event: events.DataReceived) -> None:
+        if len(event.data) >= _MESSAGE_BYTES_MIN and self._is_admitted:
+            self._idle_frames -= 1
+        if found := self.calls.get(event.stream_id):
+            found[0].data_received(event.data, event.flow_controlled_length)
+        # The windows of the calls limit what is buffered, so one call cannot block the others.
+        self._window_used += event.flow_controlled_length
+        if self._is_admitted and self._window_used > WINDOW_BYTES:
+            self._h2.increment_flow_control_window(self._window_used)
+            self._window_used = 0
+
+    def open_window(self, call: Call, size: int) -> None:
+        """Let the client send more on a call."""
+        if self._is_open(call):
+            self._h2.increment_flow_control_window(size, call.stream_id)
+            self._flush_soon()
+
+    def forgive(self, sent: int) -> None:
+        """Allow the frames with which a client reacts to `sent` bytes: windows, a ping, a reset."""
+        if self._is_admitted:
+            self._idle_frames = max(0, self._idle_frames - 8 - sent // 2048)
+
+    def _cancel(self, stream_id: int) -> None:
+        if found := self.calls.pop(stream_id, None):
+            self._used_at = self._loop.time() if self._is_admitted else self._used_at
+            found[1].cancel()
+
+    # -- sending
+
+    def _is_open(self, call: Call) -> bool:
+        return call.stream_id in self.calls and not self._transport.is_closing()
+
+    def send_headers(self, call: Call, headers: Headers) -> None:
+        """Begin the response of a call."""
+        if self._is_open(call):
+            self._h2.send_headers(call.stream_id, headers)
+
+    def send_data(self, call: Call, data: memoryview) -> int:
+        """Send as much as the client has room for, and return the number of bytes."""
+        sent, h2 = 0, self._h2
+        while sent < len(data) and self._paused_at is None and self._is_open(call):
+            window = h2.local_flow_control_window(call.stream_id)
+            size = min(len(data) - sent, window, h2.max_outbound_frame_size, PART_BYTES)
+            if size <= 0:
+                break
+            h2.send_data(call.stream_id, bytes(data[sent : sent + size]))
+            sent += size
+            self._unflushed += size
+            if self._unflushed >= PART_BYTES:
+                self._flush()
+        self._flush_soon()
+        return sent
+
+    def end_call(self, call: Call, trailers: Headers) -> None:
+        """Send the status of a call, and forget the call."""
+        if self._is_open(call):
+            self._h2.send_headers(call.stream_id, trailers, end_stream=True)
+            if not call.has_received_all:
+                self._h2.reset_stream(call.stream_id, ErrorCodes.NO_ERROR)
+            self._flush_soon()
+        self.calls.pop(call.stream_id, None)
+        if call.traffic is not None:
+            self._used_at = self._loop.time()
+            self.forgive(0)
+
+    def _flush_soon(self) -> None:
+        """Write once in each turn of the event loop, for all calls together."""
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._is_flush_due, self._unflushed = False, 0
+        if (data := self._h2.data_to_send()) and not self._transport.is_closing():
+            self._transport.write(data)
+            if self._transport.get_write_buffer_size() > UNSENT_BYTES_MAX:
+                self._transport.abort()
+
+    def pause_writing(self) -> None:
+        """Note that the send buffer is full."""
+        self._paused_at = self._loop.time()
+
+    def resume_writing(self) -> None:
+        """Note that the send buffer has room."""
+        self._paused_at = None
+        self._wake_senders()
+
+    def _wake_senders(self) -> None:
+        for call, _ in self.calls.values():
+            call.wake_sender()
+
+    # -- ending
+
+    def _check(self) -> None:
+        """Ping a silent client, and end a connection that is dead, stalled or unused."""
+        self._timer = self._loop.call_later(CHECK_S, self._check)
+        self._idle_frames = max(0, self._idle_frames - IDLE_FRAMES_PER_CHECK)
+        now = self._loop.time()
+        stuck_s = now - min(self._heard_at, self._paused_at or now)
+        is_busy = bool(self.calls) and self._is_admitted
+        if stuck_s > limits.CLIENT_READ_MAX_S or self._transport.is_closing():
+            self._transport.abort()
+        elif self._last_stream_id is not None and not is_busy:
+            self.close()
+        elif not is_busy and now > self._used_at + (KEEP_ALIVE_S if self._is_admitted else HEAD_S):
+            self.go_away()
+        elif now > self._heard_at + PING_S:
+            self._h2.ping(bytes(8))
+            self._flush()
+
+    def go_away(self) -> None:
+        """Ask the client to make further calls on a new connection. Its open calls continue."""
+        if self._opening is None and self._last_stream_id is None:
+            self._last_stream_id = self._h2.highest_inbound_stream_id
+            self._send_goaway(ErrorCodes.NO_ERROR)
+
+    def _send_goaway(self, code: ErrorCodes) -> None:
+        """h2 would refuse to send anything after its own GOAWAY, so this writes the frame."""
+        self._flush()
+        last = self._last_stream_id
+        last = self._h2.highest_inbound_stream_id if last is None else last
+        if not self._transport.is_closing():
+            self._transport.write(_GOAWAY.pack((8).to_bytes(3), 7, 0, last, code))
+
+    def close(self, code: ErrorCodes = ErrorCodes.NO_ERROR) -> None:
+        """Cancel all calls, and close the connection."""
+        if self._opening is None:
+            self._send_goaway(code)
+        for stream_id in list(self.calls):
+            self._cancel(stream_id)
+        self._transport.close()
+
+    def abort(self) -> None:
+        """Close the connection, even if the client does not read."""
+        self._transport.abort()

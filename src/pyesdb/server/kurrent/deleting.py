@@ -1,0 +1,60 @@
+"""The methods Delete and Tombstone."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pyesdb.model import errors as e
+from pyesdb.model.states import ExpectedVersion, StreamState
+from pyesdb.server.kurrent import messages as m
+from pyesdb.server.kurrent.status import Code, Failure, stream_deleted
+from pyesdb.server.kurrent.writing import check_writable, code_of, expected_of
+
+if TYPE_CHECKING:
+    from pyesdb.server.kurrent.request import Request
+
+_MAY_BE_MISSING = StreamState.ANY, StreamState.NO_STREAM
+
+
+async def delete(request: Request, *, tombstone: bool = False) -> None:
+    """Answer the method Delete or Tombstone."""
+    target = (await request.receive(m.DeleteRequest)).target
+    stream, expected = target.stream.name, expected_of(target)
+    check_writable(stream)
+    actual = await request.run(lambda: _delete(request, stream, expected, tombstone=tombstone))
+    if actual is not None:
+        raise Failure(
+            Code.FAILED_PRECONDITION,
+            f"Delete failed due to WrongExpectedVersion. Stream: {stream}, Expected version: "
+            f"{code_of(expected)}, Actual version: {actual}",
+            exception="wrong-expected-version",
+            stream_name=stream,
+            expected_version=code_of(expected),
+            actual_version=actual,
+        )
+    head = await request.head()  # a deletion has no position of its own
+    await request.send(m.DeleteResponse(position={"commit": head, "prepare": head}))
+
+
+async def _delete(
+    request: Request, stream: str, expected: ExpectedVersion, *, tombstone: bool
+) -> int | None:
+    """Return None, or the stream's revision if the client expected another state."""
+    try:
+        if tombstone:
+            await request.store.tombstone_stream(stream, expected=expected, missing_ok=True)
+        else:
+            await request.store.delete_stream(stream, expected=expected)
+    except e.WrongExpectedVersion as error:
+        return code_of(error.actual)
+    except e.StreamTombstoned:
+        raise stream_deleted(stream) from None
+    except (e.StreamDeleted, e.StreamNotFound) as error:
+        if expected is StreamState.EXISTS and isinstance(error, e.StreamDeleted):
+            raise stream_deleted(stream) from None
+        info = await request.stream_info(stream)
+        if info is None:
+            return -1
+        # Deleting twice is no error, and neither is deleting a stream that has only metadata.
+        return None if expected in (*_MAY_BE_MISSING, info.version) else info.version
+    return None

@@ -1,0 +1,71 @@
+"""What clients ask at their start: the members of the cluster, the features, the projections."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+from uuid import uuid4
+
+from pyesdb.server.kurrent import messages as m
+from pyesdb.server.kurrent.status import Code, Failure
+from pyesdb.telemetry import clock
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from pyesdb.server.kurrent.call import Call
+    from pyesdb.server.kurrent.request import Request
+
+VERSION = "26.1.0"
+"""The release of KurrentDB whose protocol is served. Node's client checks it."""
+_LEADER = 8
+_MEMBER_ID = uuid4().bytes
+_BUILT_IN_PROJECTIONS = "$by_category", "$by_event_type"
+_METHOD_FEATURES = {
+    "event_store.client.streams.streams/read": ("position", "events"),
+    "event_store.client.streams.streams/batchappend": ("deadline_duration",),
+}
+
+
+async def gossip(call: Call) -> None:
+    """Name one member: this node, as the leader, at the address that the client used."""
+    try:
+        address = urlsplit("//" + call.headers.get(b":authority", b"").decode("ascii"))
+        host, port = address.hostname or "", address.port
+    except ValueError:
+        host = port = None
+    if not host:
+        raise Failure(Code.INVALID_ARGUMENT, "The header :authority is not an address.")
+    high, low = (int.from_bytes(_MEMBER_ID[at : at + 8], signed=True) for at in (0, 8))
+    member = m.GossipMember(
+        id={"halves": {"high": high, "low": low}},
+        ticks=10 * clock.now_us(),
+        state=_LEADER,
+        is_alive=True,
+        endpoint={
+            "host": f"[{host}]" if ":" in host else host,  # clients append the port to it
+            "port": port or (80 if call.headers.get(b":scheme") == b"http" else 443),
+        },
+    )
+    await call.send(m.Gossip(members=[member]).SerializeToString())
+
+
+def features_of(paths: Iterable[str]) -> bytes:
+    """Return the response that lists the methods with these paths."""
+    methods: list[m.SupportedMethod] = []
+    for path in paths:
+        _, service, method = path.lower().split("/")
+        features = _METHOD_FEATURES.get(f"{service}/{method}", ())
+        if service.endswith("persistentsubscriptions"):
+            features = "stream", "all"
+        methods.append(m.SupportedMethod(method=method, service=service, features=features))
+    return m.Features(methods=methods, version=VERSION).SerializeToString()
+
+
+async def enable_projection(request: Request) -> None:
+    """Accept the two projections that applications enable for `$ce-` and `$et-`."""
+    name = (await request.receive(m.EnableProjectionRequest)).projection.text
+    if name not in _BUILT_IN_PROJECTIONS:
+        text = "PyESDB runs no JavaScript projections. $ce- and $et- streams are always available."
+        raise Failure(Code.UNIMPLEMENTED, text)
+    await request.send(m.Flag())

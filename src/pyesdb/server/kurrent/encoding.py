@@ -1,0 +1,177 @@
+"""Encodes stored events as messages. It does so by hand, because reads spend their time here.
+
+An event has the fields: 1 id, 2 stream, 3 revision, 4 and 5 position, 6 a map of system metadata,
+7 metadata, 8 data. A response has in its field 1: 1 event, 2 link, 3 position, 5 retries.
+"""
+
+# pyright: reportPrivateUsage=false
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from hashlib import blake2b
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from pyesdb.model.encoding import JSON, OCTETS
+from pyesdb.model.errors import InvalidStreamName, StreamDeleted, StreamNotFound, StreamTombstoned
+from pyesdb.model.events import Origin, RecordedEvent
+from pyesdb.model.kurrent_events import LINK, original_content_type, original_metadata
+
+if TYPE_CHECKING:
+    from pyesdb.api.aio.store import AsyncStore
+
+_LINK_DATA = re.compile(rb"([0-9]{1,18})@(.+)", re.DOTALL)
+_SHORT = 1 << 14
+_LOW = [bytes((number & 127 | 128, number >> 7 | 128)) for number in range(_SHORT)]
+"""The first two bytes of the varints that have more than two."""
+_VARINTS = [
+    bytes((number,) if number < 128 else (number & 127 | 128, number >> 7))
+    for number in range(_SHORT)
+]
+
+
+def _varint(number: int) -> bytes:
+    return _VARINTS[number] if number < _SHORT else _LOW[number & 16383] + _varint(number >> 14)
+
+
+def _field(tag: bytes, value: bytes) -> bytes:
+    return tag + _varint(len(value)) + value
+
+
+def _system_field(key: bytes, value: bytes) -> bytes:
+    return _field(b"\x32", _field(b"\x0a", key) + _field(b"\x12", value))
+
+
+@lru_cache(4096)
+def _stream_field(stream: str) -> bytes:
+    return _field(b"\x12", _field(b"\x1a", stream.encode()))
+
+
+@lru_cache(4096)
+def _type_fields(type_: str, content_type: str | None) -> bytes:
+    declared = original_content_type(content_type or JSON).encode()
+    return _system_field(b"type", type_.encode()) + _system_field(b"content-type", declared)
+
+
+_CREATED = [_system_field(b"created", bytes(size))[: -size or None] for size in range(24)]
+"""The start of the field `created`, by the number of its digits."""
+
+
+def _id_as_text(id_: bytes) -> bytes:
+    text = id_.hex()
+    return f"\n&\x12${text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}".encode()
+
+
+def _id_as_halves(id_: bytes) -> bytes:
+    high, low = _varint(int.from_bytes(id_[:8])), _varint(int.from_bytes(id_[8:]))
+    return _field(b"\x0a", _field(b"\x0a", b"\x08" + high + b"\x10" + low))
+
+
+def made_up_event(
+    stream: str, version: int, position: int, type_: str, data: bytes, created_us: int
+) -> RecordedEvent:
+    """Return an event with JSON data that no store has. Its id is the same at each read."""
+    id_ = blake2b(f"{version}@{stream}".encode() + data, digest_size=16).digest()
+    place = Origin("", 0), stream, version, position
+    return RecordedEvent(*place, type_, data, None, id_, created_us, None, b"", b"")
+
+
+class Encoder:
+    """Encodes the events of one read or subscription.
+
+    If `virtual_stream` is set, events are sent as the links that this stream would have.
+    """
+
+    def __init__(
+        self, *, ids_as_text: bool, resolve_links: bool, virtual_stream: str | None = None
+    ) -> None:
+        self._id_field = _id_as_text if ids_as_text else _id_as_halves
+        self._resolves, self._virtual_stream = resolve_links, virtual_stream
+
+    def must_resolve(self, event: RecordedEvent) -> bool:
+        """True if the event is a link that a client wrote, and the reader wants its target."""
+        return self._resolves and event.type == LINK
+
+    async def encode_resolved(
+        self, store: AsyncStore, event: RecordedEvent, retries: int | None = None
+    ) -> bytes:
+        """Like `encode`, for any event. It reads the target of a link if that is needed."""
+        if not self.must_resolve(event):
+            return self.encode(event, retries)
+        target = await _target_of(store, event)
+        link = event if self._virtual_stream is None else self._link_to(event)
+        return self._response(target, link, event.position, retries)
+
+    def encode(self, event: RecordedEvent, retries: int | None = None) -> bytes:
+        """Return the response for an event. `retries` is for persistent subscriptions."""
+        if self._virtual_stream is None:
+            return self._response(event, None, event.position, retries)
+        if self._resolves:
+            return self._response(event, self._link_to(event), event.position, retries)
+        return self._response(self._link_to(event), None, event.position, retries)
+
+    def sent_id(self, event: RecordedEvent) -> bytes:
+        """Return the id by which a client acknowledges an event. A virtual link has its own."""
+        if self._virtual_stream is None:
+            return event._id
+        mask = int.from_bytes(self._virtual_stream[:4].encode())
+        return (int.from_bytes(event._id) ^ mask).to_bytes(16)
+
+    def _link_to(self, event: RecordedEvent) -> RecordedEvent:
+        return replace(
+            event,
+            stream=self._virtual_stream,
+            version=event.position,
+            type=LINK,
+            data=event.data if event.type == LINK else f"{event.version}@{event.stream}".encode(),
+            _content_type=OCTETS,
+            _id=self.sent_id(event),
+            _metadata=b"",
+        )
+
+    def _response(
+        self,
+        event: RecordedEvent | None,
+        link: RecordedEvent | None,
+        position: int,
+        retries: int | None,
+    ) -> bytes:
+        body = b"" if event is None else _field(b"\x0a", self._event(event))
+        if link is not None:
+            body += _field(b"\x12", self._event(link))
+        body += b"\x18" + _varint(position)
+        return _field(b"\x0a", body if retries is None else body + b"\x28" + _varint(retries))
+
+    def _event(self, event: RecordedEvent) -> bytes:
+        position, data = _varint(event.position), event.data
+        metadata = event._metadata and original_metadata(event._metadata)
+        ticks = b"%d" % (10 * (event._created if event._time is None else event._time))
+        return b"%b%b\x18%b\x20%b\x28%b%b%b%b\x3a%b%b\x42%b%b" % (
+            self._id_field(event._id),
+            _stream_field(event.stream),
+            _varint(event.version),
+            position,
+            position,
+            _type_fields(event.type, event._content_type),
+            _CREATED[len(ticks)],
+            ticks,
+            _varint(len(metadata)),
+            metadata,
+            _varint(len(data)),
+            data,
+        )
+
+
+async def _target_of(store: AsyncStore, link: RecordedEvent) -> RecordedEvent | None:
+    """Return the event that a link points to, or None if there is no such event."""
+    found = _LINK_DATA.fullmatch(link.data)
+    if found is None:
+        return None
+    version, stream = int(found[1]), found[2].decode(errors="replace")
+    try:
+        return await store.read(stream, from_version=version, to_version=version).first()
+    except (StreamNotFound, StreamDeleted, StreamTombstoned, InvalidStreamName):
+        return None

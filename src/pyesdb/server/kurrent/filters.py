@@ -1,0 +1,159 @@
+"""Selects the events of a filter or a virtual stream. Regular expressions run in linear time."""
+
+# pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false, reportUnknownVariableType=false
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+
+import re2
+
+from pyesdb.model import limits
+from pyesdb.model.selectors import Selector, select
+from pyesdb.server.kurrent.status import Code, Failure
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from pyesdb.model.events import RecordedEvent
+    from pyesdb.server.kurrent import messages as m
+
+REGEX_CHARACTERS_MAX = 16 << 10
+REGEX_BYTES_MAX = 256 << 10
+"""The memory of one compiled expression. It also bounds the time for one name."""
+LOOK_AHEADS_MAX = 4
+_OPTIONS: Any = re2.Options()
+_OPTIONS.log_errors, _OPTIONS.never_capture, _OPTIONS.max_mem = False, True, REGEX_BYTES_MAX
+
+
+class Selection(NamedTuple):
+    """The events whose stream or type matches `regex`, or else begins with one of `prefixes`.
+
+    Read with `selector()`, and then test each event with `matches` if `needs_test`.
+    """
+
+    field: Literal["stream", "type"] = "type"
+    regex: str = ""
+    prefixes: tuple[str, ...] = ()
+    is_exact: bool = False
+    """True if the only prefix is a whole type."""
+
+    def selector(self) -> Selector | None:
+        """Return a selector for at least these events, or None for all events."""
+        if self.is_exact:
+            return select.event_type(*self.prefixes)
+        if not self.prefixes:
+            return None
+        # A selector has no escape for *, so it gets the text before the first one.
+        patterns = {prefix.partition("*")[0] + "*" for prefix in self.prefixes}
+        selectors = [select.pattern(**{self.field: one}) for one in sorted(patterns)]
+        return Selector(tuple(clause for one in selectors for clause in one.clauses))
+
+    @property
+    def needs_test(self) -> bool:
+        """False if the selector selects exactly these events."""
+        return bool(self.regex) or (not self.is_exact and any("*" in p for p in self.prefixes))
+
+    def matches(self, event: RecordedEvent) -> bool:
+        """True if the event is selected."""
+        name = event.stream if self.field == "stream" else event.type
+        if self.regex:
+            return _matcher(self.regex)(name)
+        if self.is_exact:
+            return name in self.prefixes
+        return not self.prefixes or name.startswith(self.prefixes)
+
+
+def selection_of_filter(given: m.Filter) -> Selection:
+    """Return the selection of a client's filter. Raises an error if it cannot be used."""
+    field, expression = (
+        ("stream", given.stream) if given.HasField("stream") else ("type", given.type)
+    )
+    if expression.regex:
+        _matcher(expression.regex)
+        return Selection(field, expression.regex)
+    prefixes = tuple(expression.prefixes)
+    if len(prefixes) > limits.CLAUSES_MAX:
+        text = f"A filter may have {limits.CLAUSES_MAX:,} prefixes. Use shorter, common prefixes."
+        raise Failure(Code.INVALID_ARGUMENT, text)
+    if field == "stream" and len(prefixes) == 1 and prefixes[0].startswith("$idx-"):
+        index = selection_of_stream("$" + prefixes[0].removeprefix("$idx-"))
+        if index is None:
+            text = "The only indexes are $idx-ce-CATEGORY and $idx-et-TYPE."
+            raise Failure(Code.INVALID_ARGUMENT, text)
+        return index
+    return Selection() if "" in prefixes else Selection(field, prefixes=prefixes)
+
+
+def selection_of_stream(stream: str) -> Selection | None:
+    """Return the selection of `$ce-CATEGORY` or `$et-TYPE`, and None for any other stream."""
+    kind, name = stream[:4], stream[4:]
+    if kind == "$et-" and name:
+        return Selection("type", prefixes=(name,), is_exact=True)
+    if kind == "$ce-" and name and "-" not in name:  # a category ends at the first hyphen
+        return Selection("stream", prefixes=(f"{name}-",))
+    return None
+
+
+@lru_cache(128)
+def _matcher(regex: str) -> Callable[[str], bool]:
+    """Compile an expression. Calls do not keep the result, so this cache bounds the memory."""
+    if len(regex) > REGEX_CHARACTERS_MAX:
+        text = f"A regular expression may have {REGEX_CHARACTERS_MAX:,} characters. Use prefixes."
+        raise Failure(Code.INVALID_ARGUMENT, text)
+    try:
+        tests: list[tuple[Any, bool]] = [
+            (re2.compile(part, _OPTIONS), wanted) for part, wanted in _without_look_ahead(regex)
+        ]
+    except re2.error as error:
+        reason = error.args[0]
+        reason = reason.decode(errors="replace") if isinstance(reason, bytes) else reason
+        raise Failure(
+            Code.INVALID_ARGUMENT,
+            f"The regular expression of the filter cannot be used ({reason:.200}). Use the syntax "
+            "of RE2. Look-ahead is supported only directly after a leading ^.",
+        ) from None
+
+    @lru_cache(1024)
+    def matches(name: str) -> bool:
+        return all((test.search(name) is not None) is wanted for test, wanted in tests)
+
+    return matches
+
+
+def _without_look_ahead(regex: str) -> list[tuple[str, bool]]:
+    """Return expressions, and whether each must match. `^(?!A)B` becomes: not `^A`, and `^B`.
+
+    RE2 has no look-ahead, but the default filter of the Python client begins with one.
+    """
+    parts: list[tuple[str, bool]] = []
+    if not any(character == "|" and depth == 0 for _, character, depth in _operators(regex)):
+        while regex.startswith(("^(?!", "^(?=")) and len(parts) < LOOK_AHEADS_MAX:
+            ends = (
+                at for at, character, depth in _operators(regex) if (character, depth) == (")", 1)
+            )
+            end = next(ends, None)
+            if end is None or regex[end + 1 : end + 2] in ("*", "+", "?", "{"):
+                break
+            parts.append((f"^(?:{regex[4:end]})", regex[3] == "="))
+            regex = "^" + regex[end + 1 :]
+    return [*parts, (regex, True)]
+
+
+def _operators(regex: str) -> Iterator[tuple[int, str, int]]:
+    """Yield each character outside escapes and classes, with its index and the depth before it."""
+    depth = at = 0
+    while at < len(regex):
+        character = regex[at]
+        if character == "\\":
+            at += 1
+        elif character == "[":
+            at += 2 if regex.startswith("[^", at) else 1
+            at += regex.startswith("]", at)
+            while at < len(regex) and regex[at] != "]":
+                at += 2 if regex[at] == "\\" else 1
+        else:
+            yield at, character, depth
+            depth += (character == "(") - (character == ")")
+        at += 1

@@ -1,0 +1,108 @@
+"""The metadata of a stream, which clients read and write as the last event of `$$STREAM`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, cast
+
+from pyesdb.model import encoding
+from pyesdb.model import errors as e
+from pyesdb.model.durations import to_us
+from pyesdb.model.states import ExpectedVersion, StreamState
+from pyesdb.server.kurrent.encoding import made_up_event
+from pyesdb.server.kurrent.request import END
+from pyesdb.server.kurrent.status import Code, Failure
+from pyesdb.server.kurrent.writing import check_writable, code_of
+
+if TYPE_CHECKING:
+    from pyesdb.model.events import NewEvent, RecordedEvent
+    from pyesdb.model.results import StreamInfo
+    from pyesdb.server.kurrent.request import Request
+
+METADATA_PREFIX = "$$"
+DELETED = 2**63 - 1
+"""The value of `$tb` (truncate before) that marks a stream as deleted."""
+
+
+async def read_metadata(request: Request, name: str) -> RecordedEvent | None:
+    """Return the only event of a metadata stream, or None. Raises StreamTombstoned."""
+    info = await request.stream_info(name.removeprefix(METADATA_PREFIX))
+    if info is not None and info.state == "tombstoned":
+        raise e.StreamTombstoned
+    if info is None or not (info.revision or _document_of(info)):
+        return None
+    data = encoding.encode(_document_of(info), "metadata")
+    # Before format 3, changes of metadata were not counted.
+    return made_up_event(name, max(0, info.revision - 1), 0, "$metadata", data, to_us(info.updated))
+
+
+def _document_of(info: StreamInfo) -> dict[str, Any]:
+    exact = info._custom  # pyright: ignore[reportPrivateUsage]
+    document = encoding.decode_exactly(exact, "custom") if exact else dict(info.custom)
+    if info.max_count is not None:
+        document["$maxCount"] = info.max_count
+    if info.max_age is not None:
+        document["$maxAge"] = max(1, round(info.max_age.total_seconds()))
+    if info.state == "deleted" and info.version >= 0:
+        document["$tb"] = DELETED
+    elif info.first_version and info.max_count is None and info.max_age is None:
+        given = document.get("$tb")
+        document["$tb"] = max(info.first_version, given if isinstance(given, int) else 0)
+    return document
+
+
+async def write_metadata(
+    request: Request, name: str, expected: ExpectedVersion, events: list[NewEvent]
+) -> int:
+    """Replace the metadata of a stream, and return its revision. Raises WrongExpectedVersion."""
+    stream, store = name.removeprefix(METADATA_PREFIX), request.store
+    check_writable(stream)
+    custom = _parse(events)
+    if "$acl" in custom and request.handle.identity.digest:
+        raise Failure(
+            Code.UNIMPLEMENTED,
+            "$acl would not be enforced, because tokens have rights on whole stores. Nothing was "
+            "changed. Remove $acl from the metadata.",
+        )
+    max_count, max_age = _pop_number(custom, "$maxCount", 1), _pop_number(custom, "$maxAge", 1)
+    before = _pop_number(custom, "$tb", 0)
+    if before not in (None, DELETED):
+        custom["$tb"] = before  # retention also hides events, so the stream cannot tell it later
+    if expected is StreamState.EXISTS and await read_metadata(request, name) is None:
+        raise e.WrongExpectedVersion(stream=name, expected=expected, actual=StreamState.NO_STREAM)
+    revision = code_of(expected) + 1
+    if expected == 0 and (info := await request.stream_info(stream)) and not info.revision:
+        revision = 0 if _document_of(info) else 1  # see `read_metadata`
+    try:
+        info = await store.set_stream_metadata(
+            stream,
+            max_age=max_age,
+            max_count=max_count,
+            custom=custom,
+            before_version=None if before is None else min(before, END),
+            expected_revision=revision if revision >= 0 else None,
+            missing_ok=True,
+        )
+    except e.WrongExpectedRevision as error:
+        actual = error.actual_revision - 1 if error.actual_revision else StreamState.NO_STREAM
+        raise e.WrongExpectedVersion(stream=name, expected=expected, actual=actual) from None
+    if before == DELETED and info.state == "active":
+        info = await store.delete_stream(stream)
+    return info.revision - 1
+
+
+def _parse(events: list[NewEvent]) -> dict[str, Any]:
+    try:
+        document = encoding.decode_exactly(events[0].data, "metadata") if len(events) == 1 else None
+    except e.InvalidEvent:
+        document = None
+    if not isinstance(document, dict):
+        text = "The metadata of a stream is one event, whose data is a JSON object."
+        raise Failure(Code.INVALID_ARGUMENT, text)
+    return cast("dict[str, Any]", document)
+
+
+def _pop_number(document: dict[str, Any], key: str, least: int) -> int | None:
+    value = document.pop(key, None)
+    if value is not None and (type(value) is not int or not least <= value <= DELETED):
+        raise Failure(Code.INVALID_ARGUMENT, f"{key} must be a whole number of at least {least}.")
+    return value

@@ -1,0 +1,284 @@
+"""Atomic appends to several streams: the methods AppendSession and AppendRecords."""
+
+from __future__ import annotations
+
+import math
+from itertools import groupby
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from pyesdb.model import encoding, limits
+from pyesdb.model import errors as e
+from pyesdb.model.appends import Append
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.kurrent_events import new_event
+from pyesdb.model.names import check_stream
+from pyesdb.model.refusals import over_limit
+from pyesdb.model.states import ExpectedVersion, StreamState
+from pyesdb.server.kurrent import messages as m
+from pyesdb.server.kurrent.request import END
+from pyesdb.server.kurrent.status import SIZE_SETTINGS, Code, Failure, detail, failure_of
+from pyesdb.server.kurrent.writing import (
+    MESSAGE_BYTES_MAX,
+    STATES,
+    Proposed,
+    check_parseable,
+    check_writable,
+    code_of,
+    parse_uuid,
+    store_once,
+)
+from pyesdb.server.web.steps import in_steps
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from google.protobuf.message import Message
+
+    from pyesdb.model.events import NewEvent
+    from pyesdb.server.kurrent.request import Request
+
+_DELETED, _TOMBSTONED = -5, -6
+_FORMATS = {1: "Json", 2: "Protobuf", 3: "Avro"}
+_VIOLATIONS_BYTES_MAX = 3 << 10
+"""Clients refuse trailers above 8 KiB, so further violations are left out."""
+_PART_BYTES = 1 << 10
+"""The memory that the name and the state of one stream count in the token's share."""
+_CONFLICTS = e.WrongExpectedVersion, e.StreamDeleted, e.StreamTombstoned
+
+Checks = dict[str, ExpectedVersion]
+Events = list[tuple[str, "NewEvent"]]
+
+
+def _typed_failure(code: Code, name: str, text: str, found: Message) -> Failure:
+    """Return a status with details. The typed detail is last, because Node reads only that one."""
+    reason = "".join(f"_{letter}" if letter.isupper() else letter for letter in name)[1:].upper()
+    details = [
+        detail("google.rpc.ErrorInfo", m.ErrorReason(reason=reason, domain="streams")),
+        detail(f"kurrentdb.protocol.v2.streams.errors.{name}ErrorDetails", found),
+    ]
+    status = m.Status(code=code, message=text, details=details)
+    return Failure(code, text, grpc_status_details_bin=status.SerializeToString())
+
+
+def _with_size_errors(
+    handler: Callable[[Request], Awaitable[None]],
+) -> Callable[[Request], Awaitable[None]]:
+    async def handle(request: Request) -> None:
+        try:
+            await handler(request)
+        except e.LimitExceeded as error:
+            if error.setting not in SIZE_SETTINGS:
+                raise
+            found = m.AppendTooLarge(size=error.value, limit=error.limit)
+            name, text = "AppendTransactionSizeExceeded", failure_of(error).text
+            raise _typed_failure(Code.ABORTED, name, text, found) from None
+
+    return handle
+
+
+def _state_of(code: int) -> ExpectedVersion:
+    if code < 0 and code not in STATES:
+        text = "A check can expect a revision, no stream or an existing stream, but not a deletion."
+        raise Failure(Code.UNIMPLEMENTED, text)
+    return STATES.get(code, min(code, END))
+
+
+def _json_of(value: m.JsonValue) -> Any:
+    match value.WhichOneof("kind"):
+        case "number":
+            number = value.number
+            if not math.isfinite(number):
+                raise e.InvalidEvent(f"A property has the number {number}, which JSON lacks.")
+            return int(number) if number.is_integer() and abs(number) <= 2**53 else number
+        case "text":
+            return value.text
+        case "boolean":
+            return value.boolean
+        case "object":
+            return {key: _json_of(one) for key, one in sorted(value.object.members.items())}
+        case "array":
+            return [_json_of(item) for item in value.array.items]
+        case _:
+            return None
+
+
+def _event_of(encoded: bytes, stream: str | None = None) -> tuple[str, NewEvent]:
+    """Return the stream and the event of a record. Its properties become its metadata."""
+    record = m.Record()
+    try:
+        check_parseable(encoded)
+        record = m.Record.FromString(encoded)
+        schema, id_ = (
+            record.schema,
+            parse_uuid(record.id) if record.id else UUID(bytes=uuid7_bytes()),
+        )
+        metadata = {key: _json_of(value) for key, value in sorted(record.properties.items())}
+        metadata["$schema.format"] = _FORMATS.get(schema.format, "Bytes")
+        metadata["$schema.name"] = schema.name
+        if schema.id:
+            metadata["$schema.id"] = schema.id
+        encoded_metadata = encoding.encode(metadata, "properties")
+        event = new_event(
+            id_, schema.name, record.data, encoded_metadata, is_json=schema.format == 1
+        )
+    except e.LimitExceeded as error:
+        found = m.RecordTooLarge(
+            stream=(stream or record.stream)[: limits.STREAM_NAME_BYTES_MAX],
+            id=record.id or str(UUID(int=0)),
+            size=error.value,
+            limit=error.limit,
+        )
+        name, text = "AppendRecordSizeExceeded", failure_of(error).text
+        raise _typed_failure(Code.INVALID_ARGUMENT, name, text, found) from None
+    return stream or check_stream(record.stream), event
+
+
+async def _receive(request: Request) -> bytes | None:
+    data = await request.call.receive(MESSAGE_BYTES_MAX)
+    if data is not None and len(data) > limits.COMMAND_BYTES_MAX:
+        raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, len(data))
+    return data
+
+
+def _check_count(streams: int) -> None:
+    if streams > limits.APPEND_EVENTS_MAX:
+        raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, streams)
+
+
+@_with_size_errors
+async def append_session(request: Request) -> None:
+    """Answer the method AppendSession, which has one message for each stream."""
+    checks: Checks = {}
+    proposed, streams = Proposed(request), list[str]()
+    while (data := await _receive(request)) is not None:
+        message = m.SessionRequest.FromString(data)
+        stream = check_stream(message.stream)
+        if stream in checks:
+            text = "A stream occurs twice in the session. Nothing was stored. Merge its records."
+            name = "StreamAlreadyInAppendSession"
+            raise _typed_failure(Code.ABORTED, name, text, m.Text(text=stream))
+        _check_count(len(checks) + 1)
+        request.call.hold(_PART_BYTES)
+        proposed.add(message.records)
+        streams += [stream] * len(message.records)
+        checks[stream] = _state_of(message.expected) if message.HasField("expected") else STATES[-2]
+    if not streams:
+        raise Failure(Code.FAILED_PRECONDITION, "The session has no records.")
+    names = iter(streams)
+    events = await proposed.decode(lambda encoded: _event_of(encoded, next(names)))
+    try:
+        await _append(request, events, checks)
+    except e.WrongExpectedVersion as error:
+        expected, actual = code_of(error.expected), code_of(error.actual)
+        text = (
+            f"Append failed due to a revision conflict on stream {error.stream!a:.600}. Expected "
+            f"revision: {expected}. Actual revision: {actual}."
+        )
+        found = m.StreamCheck(stream=error.stream, expected=expected, actual=actual)
+        raise _typed_failure(
+            Code.FAILED_PRECONDITION, "StreamRevisionConflict", text, found
+        ) from None
+    except (e.StreamDeleted, e.StreamTombstoned) as error:
+        is_final = isinstance(error, e.StreamTombstoned)
+        violations = await _violations(request, checks, set(checks))
+        states = [violation.stream for violation in violations]
+        code = _TOMBSTONED if is_final else _DELETED
+        stream = next((state.stream for state in states if state.actual == code), "")
+        name = "StreamTombstoned" if is_final else "StreamDeleted"
+        text = f"Stream {stream!a:.600} has been {'tombstoned' if is_final else 'deleted'}."
+        raise _typed_failure(Code.FAILED_PRECONDITION, name, text, m.Text(text=stream)) from None
+
+
+@_with_size_errors
+async def append_records(request: Request) -> None:
+    """Answer the method AppendRecords, which keeps the order of records across their streams."""
+    checks, proposed = await _receive_records(request)
+    events = await proposed.decode(_event_of)
+    written = dict.fromkeys((stream for stream, _ in events), StreamState.ANY)
+    try:
+        try:
+            await _append(request, events, checks)
+        except e.StreamTombstoned:
+            # For a check alone, a tombstone means "no stream". It is final, so it can be read.
+            remaining = checks.copy()
+            for stream in checks.keys() - written.keys():
+                if checks[stream] is not StreamState.EXISTS and code_of(checks[stream]) < 0:
+                    info = await request.stream_info(stream)
+                    if info is not None and info.state == "tombstoned":
+                        del remaining[stream]
+            await _append(request, events, remaining)
+    except _CONFLICTS as error:
+        found = await _violations(request, {**checks, **written, **checks}, set(written))
+        if not found and isinstance(error, e.WrongExpectedVersion):  # it has changed again
+            state = {"expected": code_of(error.expected), "actual": code_of(error.actual)}
+            index = list(checks).index(error.stream)
+            found = [m.Violation(check_index=index, stream={"stream": error.stream, **state})]
+        text = "Append failed due to a consistency violation. Nothing was stored."
+        name, violations = "AppendConsistencyViolation", m.Violations(violations=found)
+        raise _typed_failure(Code.FAILED_PRECONDITION, name, text, violations) from None
+
+
+async def _receive_records(request: Request) -> tuple[Checks, Proposed]:
+    data = await _receive(request) or b""
+    message, proposed = m.RecordsRequest.FromString(data), Proposed(request)
+    _check_count(len(message.checks))
+    proposed.add(message.records)
+    request.call.hold(_PART_BYTES * len(message.checks))
+
+    def decode() -> Checks:
+        given = (m.Check.FromString(check).stream for check in in_steps(message.checks))
+        return {check_stream(check.stream): _state_of(check.expected) for check in given}
+
+    checks = await request.handle.work(decode, 0, len(message.checks))
+    if not message.records or len(checks) < len(message.checks):
+        text = "An append needs at least one record, and may have one check for each stream."
+        raise Failure(Code.INVALID_ARGUMENT, text)
+    return checks, proposed
+
+
+async def _append(request: Request, events: Events, checks: Checks) -> None:
+    """Store the events in their order, and send the response."""
+
+    def parts_of() -> list[Append]:
+        unused, parts = checks.copy(), list[Append]()
+        for stream, run in in_steps(groupby(events, itemgetter(0))):
+            check_writable(stream)
+            expected = unused.pop(stream, StreamState.ANY)
+            parts.append(Append(stream, [event for _, event in run], expected=expected))
+        return parts + [
+            Append(name, [], expected=state) for name, state in in_steps(unused.items())
+        ]
+
+    parts = await request.handle.work(parts_of, 0, len(events) + len(checks))
+    results = await request.run(lambda: store_once(request, parts))
+    last = {part.stream: result for part, result in zip(parts, results, strict=True) if part.events}
+    streams = [{"stream": stream, "revision": revision} for stream, (revision, _) in last.items()]
+    position = max(position or 0 for _, position in last.values())
+    await request.send(m.MultiStreamResponse(streams=streams, position=position))
+
+
+async def _violations(request: Request, checks: Checks, written: set[str]) -> list[m.Violation]:
+    """Read the streams after a conflict, because a store reports only the first violation."""
+    found: list[m.Violation] = []
+    size = 0
+    for index, (stream, expected) in enumerate(checks.items() if request.may_read else ()):
+        info = await request.stream_info(stream)
+        last = -1 if info is None else info.version
+        actual = _DELETED if info is not None and info.state == "deleted" and last >= 0 else last
+        if info is not None and info.state == "tombstoned":
+            actual = _TOMBSTONED
+        if actual == _TOMBSTONED and (stream in written or isinstance(expected, int)):
+            holds = False
+        elif isinstance(expected, int):
+            holds = expected == last
+        else:
+            holds = expected is StreamState.ANY or (expected is StreamState.EXISTS) == (actual >= 0)
+        if not holds:
+            state = {"stream": stream, "expected": code_of(expected), "actual": actual}
+            found.append(m.Violation(check_index=index, stream=state))
+            size += found[-1].ByteSize()
+            if size > _VIOLATIONS_BYTES_MAX:
+                break
+    return found

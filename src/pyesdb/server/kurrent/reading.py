@@ -1,0 +1,326 @@
+"""Reads and catch-up subscriptions: of a stream, of `$all`, and of `$ce-` and `$et-`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING
+from uuid import uuid4
+
+import msgspec
+
+from pyesdb.model.durations import to_us
+from pyesdb.model.errors import StreamDeleted, StreamNotFound, StreamTombstoned
+from pyesdb.model.selectors import select
+from pyesdb.server.calls.shares import STEP_S
+from pyesdb.server.kurrent import messages as m
+from pyesdb.server.kurrent.encoding import Encoder, made_up_event
+from pyesdb.server.kurrent.filters import Selection, selection_of_filter, selection_of_stream
+from pyesdb.server.kurrent.metadata import METADATA_PREFIX, read_metadata
+from pyesdb.server.kurrent.request import END, now
+from pyesdb.server.kurrent.status import Code, Failure, stream_deleted
+from pyesdb.server.web.exchange import PART_BYTES
+
+if TYPE_CHECKING:
+    from pyesdb.api.aio.events import AsyncEvents
+    from pyesdb.api.aio.follower import AsyncFollower
+    from pyesdb.model.events import RecordedEvent
+    from pyesdb.server.kurrent.request import Request
+
+TOMBSTONE_CHECK_S, TOMBSTONE_CHECK_MAX_S = 1.0, 10.0
+"""A tombstone wakes no follower, so an idle subscription to a stream checks for one. The interval
+grows with the idle time."""
+CHECKPOINT_CHECK_S = 1.0
+"""How often a filtered subscription checks how many events its selector has skipped."""
+_CATCHING_UP_S = 0.02
+"""How often a follower that finds no events checks whether it has caught up."""
+_DEFAULT_WINDOW = 32
+_FETCHED_MAX = 256
+_FIRST_EVENT = made_up_event("$store", 0, 0, "$StoreCreated", b"", 0)
+
+
+async def read(request: Request) -> None:
+    """Answer the method Read, which also starts catch-up subscriptions."""
+    options = (await request.receive(m.ReadRequest)).options
+    if options.HasField("stream") == options.HasField("all"):
+        raise Failure(Code.INVALID_ARGUMENT, "A read needs either a stream or $all.")
+    if options.HasField("subscribe") and options.backwards:
+        raise Failure(Code.INVALID_ARGUMENT, "A subscription cannot run backwards.")
+    if options.HasField("stream") and options.HasField("filter"):
+        raise Failure(Code.INVALID_ARGUMENT, "Only $all can be filtered.")
+    await request.run(lambda: _reader_of(request, options).run())
+
+
+def _reader_of(request: Request, options: m.ReadOptions) -> _Reader:
+    if options.HasField("all"):
+        given = options.all
+        start = min(given.position.commit, END) if given.HasField("position") else None
+        start = END if given.HasField("end") else start
+        return _AllReader(request, options, start, selection_of_filter(options.filter))
+    given = options.stream
+    start = min(given.revision, END) if given.HasField("revision") else None
+    start = END if given.HasField("end") else start
+    if (selection := selection_of_stream(given.stream.name)) is not None:
+        return _AllReader(request, options, start, selection, given.stream.name)
+    return _StreamReader(request, options, start)
+
+
+class _Reader(ABC):
+    """Collects the responses of one call, so that many share a write. `start` None is the start."""
+
+    def __init__(
+        self,
+        request: Request,
+        options: m.ReadOptions,
+        start: int | None,
+        virtual_stream: str | None = None,
+    ) -> None:
+        self.request, self.options, self.start = request, options, start
+        self.store, self.stream = request.store, options.stream.stream.name
+        self.count = min(options.count, END)
+        self._encoder = Encoder(
+            ids_as_text=options.uuid_form.HasField("text"),
+            resolve_links=options.resolve_links,
+            virtual_stream=virtual_stream,
+        )
+        self._responses: list[bytes] = []
+        self._size = 0
+
+    async def run(self) -> None:
+        await (self.subscribe() if self.options.HasField("subscribe") else self.read())
+        await self.flush()
+
+    @abstractmethod
+    async def read(self) -> None: ...
+
+    @abstractmethod
+    async def subscribe(self) -> None: ...
+
+    def say(self, **fields: object) -> None:
+        self._responses.append(m.ReadResponse(**fields).SerializeToString())
+
+    def say_not_found(self) -> None:
+        self.say(not_found={"stream": {"name": self.stream}})
+
+    def confirm(self) -> None:
+        self.say(confirmation={"text": str(uuid4())})
+
+    async def emit(self, event: RecordedEvent) -> None:
+        if self._encoder.must_resolve(event):
+            response = await self._encoder.encode_resolved(self.store, event)
+        else:
+            response = self._encoder.encode(event)
+        self._responses.append(response)
+        self._size += len(response)
+        if self._size >= PART_BYTES:
+            await self.flush()
+            await self.request.handle.give_way()
+
+    async def emit_all(self, events: AsyncEvents) -> None:
+        async for event in events:
+            await self.emit(event)
+
+    async def flush(self) -> None:
+        responses, self._responses, self._size = self._responses, [], 0
+        if responses:
+            await self.request.call.send(*responses)
+
+    async def fetch(self, follower: AsyncFollower, wait_s: float | None) -> list[RecordedEvent]:
+        """Send the responses, wait for an event, and return it with those fetched with it."""
+        await self.flush()
+        if follower.caught_up:
+            self.request.call.release_answer()
+        events: list[RecordedEvent] = []
+        limit = asyncio.timeout(wait_s)
+        try:
+            async with limit:  # a follower whose call is cancelled loses no event
+                while not (events and follower.caught_up) and len(events) < _FETCHED_MAX:
+                    events.append(await anext(follower))
+                    if len(events) == 1 and not limit.expired():
+                        limit.reschedule(0)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+        return events
+
+
+class _StreamReader(_Reader):
+    """Reads one stream, or its metadata."""
+
+    async def run(self) -> None:
+        try:
+            await super().run()
+        except StreamTombstoned:
+            await self.flush()
+            raise stream_deleted(self.stream) from None
+
+    async def read(self) -> None:
+        if self.stream.startswith(METADATA_PREFIX):
+            await self._read_metadata()
+            return
+        backwards, start = self.options.backwards, self.start or 0
+        events = self.store.read(
+            self.stream,
+            from_version=None if backwards else start,
+            to_version=start if backwards and start != END else None,
+            limit=self.count,
+            backwards=backwards,
+        )
+        try:
+            async with events:
+                await self.emit_all(events)
+        except (StreamNotFound, StreamDeleted):
+            self.say_not_found()
+            return
+        if self.options.control.compatibility and isinstance(events.version, int):
+            self.say(last_revision=events.version)
+
+    async def _read_metadata(self) -> None:
+        event, start = await read_metadata(self.request, self.stream), self.start or 0
+        if event is None:
+            self.say_not_found()
+        elif self.count and (
+            event.version <= start if self.options.backwards else event.version >= start
+        ):
+            await self.emit(event)
+
+    async def subscribe(self) -> None:
+        if self.stream.startswith(METADATA_PREFIX):
+            text = "The metadata of a stream has no history, so it cannot be subscribed to."
+            raise Failure(Code.UNIMPLEMENTED, text)
+        await self._check_tombstone()
+        first = 0 if self.start is None else min(self.start + 1, END)
+        async with self.store.read(self.stream, from_version=first, missing_ok=True) as events:
+            self.confirm()
+            await self.emit_all(events)
+        last = events.version if isinstance(events.version, int) else None
+        self.say(caught_up={"time": now(), "revision": last})
+        first, active_at = 0 if self.start == END else first, time.monotonic()
+        selector = select.stream(self.stream)
+        async with self.store.follow(selector, after=events.head, hidden=False) as follower:
+            while True:
+                wait_s = TOMBSTONE_CHECK_S + (time.monotonic() - active_at) / 10
+                fetched = await self.fetch(follower, min(wait_s, TOMBSTONE_CHECK_MAX_S))
+                if not fetched:
+                    await self._check_tombstone()
+                for event in fetched:
+                    active_at = time.monotonic()
+                    if event.version >= first:
+                        await self.emit(event)
+
+    async def _check_tombstone(self) -> None:
+        try:
+            info = await self.store.stream_info(self.stream)
+        except StreamNotFound:
+            return
+        if info.state == "tombstoned":
+            raise StreamTombstoned
+
+
+class _AllReader(_Reader):
+    """Reads `$all`, or a virtual stream. The revisions of a virtual stream are positions."""
+
+    def __init__(
+        self,
+        request: Request,
+        options: m.ReadOptions,
+        start: int | None,
+        selection: Selection,
+        virtual_stream: str | None = None,
+    ) -> None:
+        super().__init__(request, options, start, virtual_stream)
+        self._selection, self._is_virtual = selection, virtual_stream is not None
+        self._needs_test, self._testing_s = selection.needs_test, 0.0
+
+    async def _check_start(self) -> None:
+        if self.start and self.start != END and await self.request.is_past_head(self.start):
+            raise Failure(
+                Code.INVALID_ARGUMENT,
+                f"Trying to read from an invalid position: the store has no position {self.start}. "
+                "The checkpoint probably belongs to another database.",
+            )
+
+    async def _emit_selected(self, event: RecordedEvent) -> bool:
+        """Send the event if it passes the test, and return whether it did."""
+        if self._needs_test:
+            began = time.perf_counter()
+            is_selected = self._selection.matches(event)
+            self._testing_s += time.perf_counter() - began
+            if self._testing_s > STEP_S:
+                await self.request.handle.give_way(self._testing_s)
+                self._testing_s = 0.0
+            if not is_selected:
+                return False
+        await self.emit(event)
+        return True
+
+    async def _emit_first_event(self) -> bool:
+        """Send the event at position 0, where clients expect a system event, if it is selected."""
+        if self._is_virtual or not self._selection.matches(_FIRST_EVENT):
+            return False
+        info, first = await self.store.info(), _FIRST_EVENT
+        data = msgspec.json.encode({"store": info.store_id, "incarnation": info.incarnation})
+        await self.emit(made_up_event(first.stream, 0, 0, first.type, data, to_us(info.created)))
+        return True
+
+    async def read(self) -> None:
+        backwards, start, left = self.options.backwards, self.start or 0, self.count
+        if not (backwards or self._is_virtual):
+            await self._check_start()
+        if left and not (backwards or start):
+            left -= await self._emit_first_event()
+        async with self.store.read_all(
+            after=0 if backwards else max(0, start - 1),
+            before=start + self._is_virtual if backwards and start != END else None,
+            select=self._selection.selector(),
+            limit=None if self._needs_test and left else left,
+            backwards=backwards,
+            hidden=not self._is_virtual,
+        ) as events:
+            async for event in events:
+                left -= await self._emit_selected(event)
+                if not left:
+                    break
+        if left and backwards and start:
+            await self._emit_first_event()
+        is_whole = start == (END if backwards else 0)
+        if self._is_virtual and is_whole and 0 < left == self.count:
+            self.say_not_found()
+
+    async def subscribe(self) -> None:
+        await self._check_start()
+        selector, after = self._selection.selector(), "end" if self.start == END else self.start
+        given, interval, live_wait_s = self.options.filter, END, None
+        if self.options.HasField("filter"):
+            interval = (given.window or _DEFAULT_WINDOW) * max(1, given.multiplier)
+            live_wait_s = None if selector is None else CHECKPOINT_CHECK_S
+        follower = self.store.follow(selector, after=after or 0, hidden=not self._is_virtual)
+        async with follower:
+            self.confirm()
+            if self.start is None:
+                await self._emit_first_event()
+            checkpoint, is_live = follower.position, False
+            while True:
+                if not is_live and follower.caught_up:
+                    is_live = True
+                    if interval != END and follower.position > checkpoint:
+                        checkpoint = self._say_checkpoint(follower.position)
+                    self._say_caught_up(follower.position)
+                for event in await self.fetch(follower, live_wait_s if is_live else _CATCHING_UP_S):
+                    await self._emit_selected(event)
+                    if event.position - checkpoint >= interval:
+                        checkpoint = self._say_checkpoint(event.position)
+                if follower.position - checkpoint >= interval:
+                    checkpoint = self._say_checkpoint(follower.position)
+
+    def _say_checkpoint(self, position: int) -> int:
+        self.say(checkpoint={"commit": position, "prepare": position, "time": now()})
+        return position
+
+    def _say_caught_up(self, position: int) -> None:
+        if self._is_virtual:
+            self.say(caught_up={"time": now(), "revision": position})
+        else:
+            place = {"commit": position, "prepare": position}
+            self.say(caught_up={"time": now(), "position": place})

@@ -1,0 +1,157 @@
+"""Finds the token and the store of a call, and gives its handler the store."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from pyesdb.model import limits
+from pyesdb.model import queries as q
+from pyesdb.model.access import digest_of
+from pyesdb.model.errors import StoreRemoved, StreamNotFound, Unauthenticated
+from pyesdb.server.kurrent.call import REQUEST_BYTES_MAX
+from pyesdb.server.kurrent.status import Code, Failure
+from pyesdb.server.web.exchange import SCOPE_KEY
+from pyesdb.telemetry import clock
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from google.protobuf.message import Message
+
+    from pyesdb.api.aio.store import AsyncStore
+    from pyesdb.model.results import StreamInfo
+    from pyesdb.server.access.rights import Identity
+    from pyesdb.server.asgi import Scope
+    from pyesdb.server.kurrent.call import Call
+    from pyesdb.server.web.handles import Handle, Handles
+
+T = TypeVar("T")
+M = TypeVar("M", bound="Message")
+END = limits.POSITION_MAX - 1
+"""Stands for the end of a stream or a store. Clients send larger numbers, up to 2**64 - 1."""
+_DEFAULT_USERS = "", "admin"
+
+
+class Request:
+    """A call whose client is known."""
+
+    def __init__(self, call: Call, handle: Handle, store_id: str, user: str) -> None:
+        self.call, self.handle, self.store_id, self.user = call, handle, store_id, user
+
+    @property
+    def store(self) -> AsyncStore:
+        """The store of the call. Use it inside `run`."""
+        return self.handle.store(self.store_id)
+
+    async def run(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Run work on `store`. If the cached store was replaced, run it on the new one.
+
+        A response that has begun is never continued with the events of another store.
+        """
+        ended: list[StoreRemoved] = []
+
+        async def attempt() -> T:
+            if ended and self.call.has_sent:
+                raise ended[0]
+            try:
+                return await work()
+            except StoreRemoved as error:
+                ended.append(error)
+                raise
+
+        return await self.handle.run(attempt)
+
+    async def receive(self, kind: type[M], bytes_max: int = REQUEST_BYTES_MAX) -> M:
+        """Return the next message, which the client must send."""
+        data = await self.call.receive(bytes_max)
+        if data is None:
+            raise Failure(Code.INVALID_ARGUMENT, "The request has no message.")
+        return kind.FromString(data)
+
+    async def send(self, message: Message) -> None:
+        """Send one message."""
+        await self.call.send(message.SerializeToString())
+
+    @property
+    def may_read(self) -> bool:
+        """False for a token that may only write."""
+        return self.handle.identity.may("read", self.store_id)
+
+    async def head(self) -> int:
+        """Return the position of the store's last event, or 0 if the token may not read it."""
+        return await self.handle.ask(self.store_id, q.Head()) if self.may_read else 0
+
+    async def is_past_head(self, position: int) -> bool:
+        """True if the store has never had this position, on any node."""
+        if position <= await self.handle.ask(self.store_id, q.Head()):
+            return False
+        store = await self.handle.backend(self.store_id)
+        await store.catch_up(store.timeout_s)
+        return position > await store.ask(q.Head())
+
+    async def stream_info(self, stream: str) -> StreamInfo | None:
+        """Return the state of a stream, or None if the store has never had it."""
+        try:
+            return await self.store.stream_info(stream)
+        except StreamNotFound:
+            return None
+
+
+async def authenticate(handles: Handles, call: Call) -> Request:
+    """Return the request of a call. Raises an error unless its token is accepted."""
+    headers, connection = call.headers, call.connection
+    user, token = _credentials(headers.get(b"authorization", b""))
+    scope: Scope = {
+        "headers": [(b"host", headers.get(b":authority", b""))],
+        "client": connection.client,
+        "scheme": "https" if connection.is_tls else "http",
+        SCOPE_KEY: call,
+    }
+    if b"origin" in headers:
+        scope["headers"].append((b"origin", headers[b"origin"]))
+    identity = await _identify(handles, scope, token)
+    handle = handles.use(scope, identity, linearizable=headers.get(b"requires-leader") != b"false")
+    call.handle_ended = handle.ended
+    name = headers.get(b"connection-name", b"").decode("latin-1")
+    store_id = name.split(".")[1] if name.startswith("store.") else None
+    if user not in _DEFAULT_USERS and user != store_id:
+        if store_id is not None:
+            text = "The user name and the connectionName name different stores. Remove one of them."
+            raise Failure(Code.INVALID_ARGUMENT, text)
+        if not (connection.is_tls or identity.digest):
+            raise Failure(
+                Code.INVALID_ARGUMENT,
+                "Without TLS, clients leave out the user name in some calls, so it cannot choose a "
+                "store. Remove it, and add connectionName=store.ID to the connection string.",
+            )
+        store_id = user
+    return Request(call, handle, handle.db.store(store_id).id, user)
+
+
+async def _identify(handles: Handles, scope: Scope, token: str) -> Identity:
+    if handles.is_open_to_all:  # programs keep sending the password that KurrentDB needed
+        with suppress(Unauthenticated):  # the first token has just been added
+            return await handles.identify(scope, b"")
+    return await handles.identify(scope, digest_of(token) if token else b"")
+
+
+def _credentials(authorization: bytes) -> tuple[str, str]:
+    """Return the user name and the token."""
+    scheme, _, value = authorization.partition(b" ")
+    if scheme.lower() == b"bearer":
+        return "", value.strip().decode("latin-1")
+    if scheme.lower() != b"basic":
+        return "", ""
+    try:
+        user, _, token = b64decode(value).decode().partition(":")
+    except ValueError:
+        raise Unauthenticated("The header authorization is malformed") from None
+    return user, token
+
+
+def now() -> dict[str, int]:
+    """Return the fields of a `Time` for this moment."""
+    seconds, microseconds = divmod(clock.now_us(), 1_000_000)
+    return {"seconds": seconds, "nanos": microseconds * 1000}

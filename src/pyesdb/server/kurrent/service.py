@@ -1,0 +1,88 @@
+"""The table of gRPC methods, and the connections of one server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pyesdb.server.kurrent import appending, deleting, discovery, multi_stream, reading
+from pyesdb.server.kurrent.connection import Http2Connection
+from pyesdb.server.kurrent.request import Request, authenticate
+from pyesdb.server.kurrent.status import Code, Failure
+
+if TYPE_CHECKING:
+    from pyesdb.server.kurrent.call import Call
+    from pyesdb.server.web.connection import HttpConnection
+    from pyesdb.server.web.handles import Handles
+
+ALPN_PROTOCOLS = ["http/1.1", "h2"]
+"""A client that offers both, like curl or a browser, wants the HTTP API or the console."""
+CLOSE_S = 1.0
+"""How long calls may take to send their status after the server has ended their handles."""
+_CLOSE_CHECK_S = 0.02
+
+_STREAMS = "/event_store.client.streams.Streams/"
+_MULTI_STREAM = "/kurrentdb.protocol.v2.streams.StreamsService/"
+_GOSSIP = "/event_store.client.gossip.Gossip/Read"
+_FEATURES = "/event_store.client.server_features.ServerFeatures/GetSupportedMethods"
+
+METHODS: dict[str, Callable[[Request], Awaitable[None]]] = {
+    _STREAMS + "Read": reading.read,
+    _STREAMS + "Append": appending.append,
+    _STREAMS + "BatchAppend": appending.batch_append,
+    _STREAMS + "Delete": deleting.delete,
+    _STREAMS + "Tombstone": partial(deleting.delete, tombstone=True),
+    _MULTI_STREAM + "AppendSession": multi_stream.append_session,
+    _MULTI_STREAM + "AppendRecords": multi_stream.append_records,
+    "/event_store.client.projections.Projections/Enable": discovery.enable_projection,
+}
+"""The methods that need a token. Some clients send none for gossip and features."""
+
+
+class KurrentService:
+    """Serves the clients of KurrentDB on the connections of a server."""
+
+    def __init__(self, handles: Handles) -> None:
+        self._handles = handles
+        self._connections: set[Http2Connection] = set()
+        self._features = discovery.features_of([*METHODS, _GOSSIP, _FEATURES])
+        self._is_stopping = False
+
+    def protocol(self, outer: HttpConnection, http1: asyncio.Protocol) -> asyncio.Protocol:
+        """Return the protocol for a new connection."""
+        return Http2Connection(outer, http1, self._handle, self._connections)
+
+    async def _handle(self, call: Call) -> None:
+        path = call.headers.get(b":path", b"").decode("latin-1")
+        if self._is_stopping:  # a client that asks for gossip then tries its next address
+            raise Failure(Code.UNAVAILABLE, "The server is stopping. Try again.")
+        if method := METHODS.get(path):
+            await method(await authenticate(self._handles, call))
+        elif path == _GOSSIP:
+            await discovery.gossip(call)
+        elif path == _FEATURES:
+            await call.send(self._features)
+        else:
+            raise Failure(Code.UNIMPLEMENTED, f"PyESDB does not have the method {path!a:.200}.")
+
+    def stop(self) -> None:
+        """Refuse new calls, and ask all clients to connect elsewhere."""
+        self._is_stopping = True
+        for connection in list(self._connections):
+            connection.go_away()
+
+    async def close(self) -> None:
+        """Close all connections, once their calls have sent their status."""
+        await self._wait_while(lambda: any(one.calls for one in self._connections))
+        for connection in list(self._connections):
+            connection.close()
+        await self._wait_while(lambda: bool(self._connections))
+        for connection in list(self._connections):
+            connection.abort()
+
+    async def _wait_while(self, condition: Callable[[], bool]) -> None:
+        for _ in range(round(CLOSE_S / _CLOSE_CHECK_S)):
+            if condition():
+                await asyncio.sleep(_CLOSE_CHECK_S)

@@ -1,0 +1,122 @@
+"""The statuses that end a gRPC call, and the status for each error of a store.
+
+The Python client recognizes an error by its text, and other clients by its trailers. So the first
+words of a text and the values of `exception` belong to the protocol.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import TYPE_CHECKING
+
+from google.protobuf.message import DecodeError
+
+from pyesdb.model import errors as e
+from pyesdb.model.access import masked
+from pyesdb.server.kurrent import messages as m
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from google.protobuf.message import Message
+
+SIZE_SETTINGS = "max_event_bytes", "max_append_bytes", "max_append_events", "command_bytes"
+"""The limits that a smaller append would not exceed."""
+
+
+class Code(IntEnum):
+    """The status codes of gRPC that the server sends."""
+
+    CANCELLED = 1
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    ALREADY_EXISTS = 6
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    ABORTED = 10
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+    UNAUTHENTICATED = 16
+
+
+class Failure(Exception):
+    """Ends a call with a status. An underscore in the name of a trailer is sent as a hyphen."""
+
+    def __init__(self, code: Code, text: str, **trailers: str | int | bytes) -> None:
+        super().__init__(text)
+        self.code, self.text, self.trailers = code, text, trailers
+
+
+def detail(type_name: str, message: Message) -> m.Detail:
+    """Pack a message for a status. Clients know its type by `type_name`."""
+    return m.Detail(url=f"type.googleapis.com/{type_name}", value=message.SerializeToString())
+
+
+def denied(reason: object) -> Failure:
+    """Return the status for a call that is not allowed."""
+    return Failure(Code.PERMISSION_DENIED, f"Access Denied: {reason}", exception="access-denied")
+
+
+def stream_deleted(stream: str) -> Failure:
+    """Return the status for a stream that has a tombstone, or that is deleted but must exist."""
+    text = f"Event stream '{stream}' is deleted."
+    return Failure(Code.FAILED_PRECONDITION, text, exception="stream-deleted", stream_name=stream)
+
+
+def failure_of(error: BaseException) -> Failure:
+    """Return the status for an error of a handler. An unexpected error is logged."""
+    if isinstance(error, Failure):
+        return error
+    if isinstance(error, e.PyesdbError):
+        return _failure_of_store(error, masked(str(error)))
+    if isinstance(error, DecodeError):
+        return Failure(Code.INVALID_ARGUMENT, "The request is not a valid message of this method.")
+    logger.error("a call of a KurrentDB client failed", exc_info=error)
+    return Failure(Code.UNKNOWN, "Exception was thrown by handler. The server's log has details.")
+
+
+def _failure_of_store(error: e.PyesdbError, text: str) -> Failure:
+    match error:
+        case e.Unauthenticated():
+            hint = "The password is the access token, and most clients send it only with TLS."
+            text = f"{text.rstrip('.')}. {hint}"
+            return Failure(Code.UNAUTHENTICATED, text, exception="not-authenticated")
+        case e.AccessDenied():
+            return denied(text)
+        case e.StoreNotFound() | e.StoreRemoved():  # clients take NOT_FOUND for a missing stream
+            return denied(
+                "the store does not exist. Check the user name of the connection string, or "
+                "create the store with `pyesdb store create`."
+            )
+        case e.LimitExceeded() if error.setting in SIZE_SETTINGS:
+            return Failure(
+                Code.INVALID_ARGUMENT,
+                f"Maximum Append Size of {error.limit} Exceeded: {text}",
+                exception="maximum-append-size-exceeded",
+                maximum_append_size=error.limit,
+            )
+        case e.OutcomeUnknown():
+            text = (
+                "Operation timed out. It may have been stored: repeat it with the same event ids."
+            )
+            return Failure(Code.ABORTED, text)
+        case _:
+            return Failure(next(_CODES[of] for of in type(error).__mro__ if of in _CODES), text)
+
+
+_CODES: dict[type[Exception], Code] = {
+    e.LimitExceeded: Code.RESOURCE_EXHAUSTED,
+    e.RateLimited: Code.RESOURCE_EXHAUSTED,
+    e.DiskFull: Code.RESOURCE_EXHAUSTED,
+    e.RequestError: Code.INVALID_ARGUMENT,
+    e.ConflictError: Code.FAILED_PRECONDITION,
+    e.StoreFrozen: Code.FAILED_PRECONDITION,
+    e.NewerFormat: Code.FAILED_PRECONDITION,
+    e.NotFound: Code.NOT_FOUND,
+    e.Unavailable: Code.UNAVAILABLE,
+    e.Ended: Code.UNAVAILABLE,
+    e.PyesdbError: Code.INTERNAL,
+}

@@ -1,0 +1,181 @@
+"""Decodes the events of an append, and stores them once even if the client repeats the append."""
+
+# pyright: reportPrivateUsage=false
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import TYPE_CHECKING, TypeVar
+from uuid import UUID
+
+from pyesdb.model import errors as e
+from pyesdb.model import limits
+from pyesdb.model.refusals import over_limit
+from pyesdb.model.results import AppendManyResult
+from pyesdb.model.states import ExpectedVersion, StreamState
+from pyesdb.server.kurrent.status import Code, Failure, denied
+from pyesdb.server.web.steps import in_steps
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from pyesdb.model.appends import Append
+    from pyesdb.server.kurrent import messages as m
+    from pyesdb.server.kurrent.request import Request
+
+T = TypeVar("T")
+MESSAGE_BYTES_MAX = 17 << 20
+"""What the clients send at most. A larger append than a store takes gets a typed error."""
+STATE_CODES: dict[ExpectedVersion, int] = {
+    StreamState.NO_STREAM: -1,
+    StreamState.ANY: -2,
+    StreamState.EXISTS: -4,
+}
+"""The numbers for states where the protocol has a revision."""
+STATES = {code: state for state, code in STATE_CODES.items()}
+_EVENT_OVERHEAD_BYTES = 100
+"""How much larger than in the store an event may be in its message."""
+
+Stored = tuple[int | None, int | None]
+"""The revision and the position of a stream's last event, if it has one."""
+
+
+def code_of(state: ExpectedVersion) -> int:
+    """Return a revision, or the negative code of a state."""
+    return state if isinstance(state, int) else STATE_CODES[state]
+
+
+def expected_of(target: m.Target) -> ExpectedVersion:
+    """Return the state that a client expects."""
+    if target.HasField("revision"):  # some clients send the code of a state, as an unsigned number
+        return STATES.get(target.revision - 2**64, min(target.revision, limits.POSITION_MAX - 1))
+    if target.HasField("no_stream"):
+        return StreamState.NO_STREAM
+    return StreamState.EXISTS if target.HasField("exists") else StreamState.ANY
+
+
+def check_writable(stream: str) -> None:
+    """Refuse the name of a system stream."""
+    if stream.startswith("$"):
+        raise denied("streams whose names begin with $ cannot be written.")
+
+
+def check_parseable(event: bytes) -> None:
+    """Refuse an event that is too large before it is parsed, which can multiply its size."""
+    if len(event) > limits.EVENT_BYTES_MAX + limits.EVENT_BYTES_MAX // 16:
+        raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(event))
+
+
+def uuid_of(given: m.Uuid) -> UUID:
+    """Return an id that a client sent in either form."""
+    if given.HasField("halves"):
+        return UUID(int=(given.halves.high % 2**64) << 64 | given.halves.low % 2**64)
+    return parse_uuid(given.text)
+
+
+def parse_uuid(text: str) -> UUID:
+    """Return an id that a client sent as text."""
+    try:
+        return UUID(text)
+    except ValueError:
+        raise Failure(Code.INVALID_ARGUMENT, f"The id {text!r:.60} is not a UUID.") from None
+
+
+class Proposed:
+    """The encoded events of one append. They count in the token's share until `release`."""
+
+    def __init__(self, request: Request) -> None:
+        self._request = request
+        self._encoded: list[bytes] = []
+        self._size = 0
+
+    def add(self, encoded: Sequence[bytes]) -> None:
+        """Add events. Raises LimitExceeded or RateLimited."""
+        count = len(self._encoded) + len(encoded)
+        if count > limits.APPEND_EVENTS_MAX:
+            raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, count)
+        events = list(encoded)
+        size = sum(map(len, events))
+        if self._size + size > limits.APPEND_BYTES_MAX + count * _EVENT_OVERHEAD_BYTES:
+            raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, self._size + size)
+        self._request.call.hold(size)
+        self._encoded += events
+        self._size += size
+
+    async def decode(self, decode: Callable[[bytes], T]) -> list[T]:
+        """Decode the events, on a thread if they are many."""
+
+        def decode_all() -> list[T]:
+            return [decode(encoded) for encoded in in_steps(self._encoded)]
+
+        return await self._request.handle.work(decode_all, self._size, len(self._encoded))
+
+    def release(self) -> None:
+        """Drop the events."""
+        self._request.call.release(self._size)
+        self._encoded, self._size = [], 0
+
+
+async def store_once(request: Request, parts: Sequence[Append]) -> list[Stored]:
+    """Store an append atomically, and return a result for each part.
+
+    KurrentDB recognizes a repeated append by the ids of its events alone. A store also compares
+    their content, which differs if the client adds a new trace id to each attempt.
+    """
+    written = [part for part in parts if part.events]
+    if written and all(part.expected in (StreamState.ANY, StreamState.EXISTS) for part in written):
+        command_id = _command_id(written)
+        try:
+            return _results(await request.store.append_many(parts, command_id=command_id))
+        except e.CommandMismatch:
+            earlier = await request.store.outcome(command_id)
+            if isinstance(earlier, AppendManyResult) and len(earlier.results) == len(parts):
+                return _results(earlier)
+        except (e.WrongExpectedVersion, e.StreamDeleted, e.LimitExceeded):
+            pass  # a refusal is recorded under the command id, too, and may be out of date
+    try:
+        return _results(await request.store.append_many(parts))
+    except e.WrongExpectedVersion:
+        if written and request.may_read and (found := await _find_stored(request, parts)):
+            return found
+        raise
+
+
+def _command_id(parts: Sequence[Append]) -> UUID:
+    """Derive an id from the streams and the event ids.
+
+    It begins with a zero byte. A store skips its look-up for an id above all recorded ones, so a
+    random high id would slow down the appends of all other clients.
+    """
+    digest = blake2b(digest_size=15)
+    for part in parts:
+        digest.update(f"{len(part.events)}@{part.stream}\0".encode())
+        digest.update(b"".join([event._record[1] for event in part.events]))
+    return UUID(bytes=b"\0" + digest.digest())
+
+
+def _results(result: AppendManyResult) -> list[Stored]:
+    return [(part.version, part.position) for part in result.results]
+
+
+async def _find_stored(request: Request, parts: Sequence[Append]) -> list[Stored] | None:
+    """Return the results if each stream has these event ids after its expected revision."""
+    results: list[Stored] = []
+    following: dict[str | None, int] = {}
+    for part in parts:
+        if not part.events:
+            results.append((None, None))
+            continue
+        first = following.get(part.stream, code_of(part.expected) + 1)
+        if not 0 <= first < limits.POSITION_MAX:
+            return None
+        stored = await request.store.read(
+            str(part.stream), from_version=first, limit=len(part.events), missing_ok=True
+        ).to_list()
+        if [event.id for event in stored] != [event.id for event in part.events]:
+            return None
+        if stored[0].version != first and part.expected is not StreamState.NO_STREAM:
+            return None
+        following[part.stream] = stored[-1].version + 1
+        results.append((stored[-1].version, stored[-1].position))
+    return results
