@@ -1,4 +1,4 @@
-"""The commands of a lone caller, which the thread of the event loop commits itself."""
+"""The calls of a lone caller, which the thread of the event loop carries out itself."""
 
 from __future__ import annotations
 
@@ -13,12 +13,14 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.server.calls import shares
+from pyesdb.store.runtime import StoreRuntime
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.crash.faults import Gate
 from tests.support.server.direct import append_command
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.server.tools import Serving
+from tests.support.server.waiting_call import Caller
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -139,3 +141,27 @@ def test_large_appends_are_checked_and_stored(database: Any, server: Serving) ->
             store.append("s", [NewEvent("E", b"x" * 50_000)], expected=3)
         assert server.sessions[0].caller.client.loop._standby is not None
     assert database.store().verify().ok
+
+
+def test_a_stalled_query_stops_no_other_call(
+    database: Any, server: Serving, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real, entered, go_on = StoreRuntime.ask, threading.Event(), threading.Event()
+
+    def ask(runtime: StoreRuntime, question: Any) -> Any:
+        if threading.current_thread().name == "test-server" and not entered.is_set():
+            entered.set()
+            assert go_on.wait(30)
+        return real(runtime, question)
+
+    monkeypatch.setattr(StoreRuntime, "ask", ask)
+    with pyesdb.open(server.url(token_of(database, "lone"))) as db:
+        store = db.store()
+        store.append("s", NewEvent("E"))
+        reader = Caller(lambda: until(lambda: list(store.read_all()) and entered.is_set()))
+        assert entered.wait(30)
+        store.append("s", NewEvent("E"))
+        assert len(list(store.read_all())) == 2
+        go_on.set()
+        reader.join()
+        assert reader.error is None

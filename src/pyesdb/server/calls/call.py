@@ -26,6 +26,7 @@ from pyesdb.model import errors as e
 from pyesdb.model import queries as q
 from pyesdb.model.commands import Command, weight
 from pyesdb.server.calls import visible
+from pyesdb.server.calls.loop import StandbyLoop
 from pyesdb.server.calls.shares import SMALL_BYTES, Work
 from pyesdb.store.writing.pending import LoopDeadlines
 from pyesdb.telemetry.log import logger
@@ -178,14 +179,17 @@ class ClientState:
             self._posted.append((function, arguments))
             if len(self._posted) > 1:
                 return
-        try:
-            is_on_loop = asyncio.get_running_loop() is self.loop
-        except RuntimeError:
-            is_on_loop = False
+        is_on_loop = self._is_on_loop()
         try:
             (self.loop.call_soon if is_on_loop else self.loop.call_soon_threadsafe)(self._deliver)
         except RuntimeError:
             pass  # the loop is closed, and so is the connection
+
+    def _is_on_loop(self) -> bool:
+        try:
+            return asyncio.get_running_loop() is self.loop
+        except RuntimeError:
+            return False
 
     def _deliver(self) -> None:
         with self._mutex:
@@ -194,6 +198,13 @@ class ClientState:
             function(*arguments)
         while self.unflushed:
             self.unflushed.pop().flush()
+
+    def free_loop(self) -> StandbyLoop | None:
+        """Return the event loop if its thread has nothing to do but to work for this client."""
+        loop = self.loop
+        if self.share.is_lone() and isinstance(loop, StandbyLoop) and self._is_on_loop():
+            return loop if loop.can_run_outside() else None
+        return None
 
     def hold_if_slow(self, reply: Reply, work: Work) -> bool:
         """From any thread: defer work until `resume` if the client is slow. True if deferred."""
@@ -333,17 +344,22 @@ class ClientCall:
     def on_thread(self, step: Callable[..., None], *arguments: Any) -> None:
         """Run a step on a thread, once the token's share has a free thread.
 
-        The step also waits while the client has too many unread answers.
+        The step also waits while the client has too many unread answers. For a lone caller, the
+        thread of the event loop runs a step that only computes.
         """
-        share, computes = self.client.share, self.sent.kind == "query" or self.is_large
+        client, sent = self.client, self.sent
+        share, computes = client.share, sent.kind == "query" or self.is_large
         put = share.queries.put if computes else share.waiting.put
+        loop = client.free_loop() if computes else None
+        if loop and client.shared.known(sent.store, sent.incarnation):  # a look-up may block
+            put = loop.run_outside
 
         def begin(_: ClientCall) -> None:
             self.check_wanted()
             step(self, *arguments)
 
         def work() -> None:
-            if self.client.hold_if_slow(self.reply, partial(self.on_thread, step, *arguments)):
+            if client.hold_if_slow(self.reply, partial(self.on_thread, step, *arguments)):
                 return
             if computes:
                 share.step(partial(self.attempt, begin))

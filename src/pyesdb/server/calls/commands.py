@@ -18,7 +18,6 @@ from pyesdb.model.outcomes import Outcome, Refused
 from pyesdb.node import full_disk
 from pyesdb.server.access.rights import needs
 from pyesdb.server.calls.call import too_late
-from pyesdb.server.calls.loop import StandbyLoop
 from pyesdb.store.writing.group_commit import WriteQueue
 from pyesdb.store.writing.pending import RemoteCall, outcome_unknown
 from pyesdb.wire import codec
@@ -63,7 +62,7 @@ class ClientCommands:
             sent = call.sent
             try:
                 if call.is_large:
-                    self._start_large(call)
+                    call.on_thread(self._admit_large)
                     continue
                 command = call.value(codec.decode_command)
                 is_append = command.__class__ is AppendEvents
@@ -82,21 +81,8 @@ class ClientCommands:
             except Exception as error:  # noqa: BLE001  (every call is answered)
                 call.fail(error)
 
-    def _start_large(self, call: ClientCall) -> None:
-        if (loop := self._free_loop()) is None:
-            call.on_thread(self._admit_large)
-        else:
-            loop.run_outside(partial(call.attempt, self._admit_large))
-
     def _admit_large(self, call: ClientCall) -> None:
         call.on_loop(self._route, _admitted(call, call.value(codec.decode_command)))
-
-    def _free_loop(self) -> StandbyLoop | None:
-        """Return the event loop if its thread has nothing to do but to work for this client."""
-        loop = self._client.loop
-        if self._client.share.is_lone() and isinstance(loop, StandbyLoop):
-            return loop if loop.can_run_outside() else None
-        return None
 
     def _route(self, call: ClientCall, command: Command) -> EmbeddedStore | None:
         """Pass an admitted command to its store. Returns the store if the command was queued."""
@@ -142,7 +128,11 @@ class ClientCommands:
         call.pending = queued = _Queued(call, store, command, self._settled)
         left = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
         client.deadlines.add(call, client.loop.time() + left)
-        if len(client.calls) == 1 and isinstance(queue, WriteQueue) and (loop := self._free_loop()):
+        if (
+            len(client.calls) == 1
+            and isinstance(queue, WriteQueue)
+            and (loop := client.free_loop())
+        ):
             queue.pace = client.share.pace
             queue.post_alone(queued, loop.run_outside)
         else:

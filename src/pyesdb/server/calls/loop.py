@@ -1,6 +1,6 @@
 """An event loop whose thread can leave it for a moment, to do blocking work itself.
 
-A lone command then needs no change of threads. If the work takes long, a standby thread runs the
+A lone call then needs no change of threads. If the work takes long, a standby thread runs the
 loop until the work has ended, so a stalled disk delays other clients by `AWAY_S` at most.
 
 Invariants:
