@@ -19,7 +19,6 @@ from typing import Any, BinaryIO
 import msgspec
 
 from pyesdb.model.errors import Corrupt, NewerFormat, RequestError
-from pyesdb.sqlite import formats
 from pyesdb.sqlite.backup import Steps
 from pyesdb.sqlite.cipher import KeyCheck
 from pyesdb.sqlite.connection import is_open
@@ -35,6 +34,10 @@ MAGIC = b"\x00PyESDB\n"
 _TRAILER = Layout(">8sIQ32s")
 _NUMBERS = Layout(">IQ")
 _CHUNK = 1 << 20
+MANIFEST_FORMAT = 1
+"""The `format` of a manifest. It does not follow the format of the file, because older clients
+refuse to transfer a backup with a higher one. A newer file is refused when it is opened.
+"""
 _SQLITE = b"SQLite format 3\x00"
 _MANIFEST_MAX = 64 << 20
 
@@ -153,10 +156,10 @@ def _read(file: BinaryIO, path: Path) -> Manifest:
         manifest = msgspec.json.decode(encoded, type=Manifest)
     except msgspec.MsgspecError as error:
         raise _damaged(path, f"its manifest ({error})") from None
-    if manifest.format > formats.FORMAT:
+    if manifest.format > MANIFEST_FORMAT:
         raise NewerFormat(
             f"{path} has format {manifest.format}, but this pyesdb supports format "
-            f"{formats.FORMAT}: upgrade pyesdb"
+            f"{MANIFEST_FORMAT}: upgrade pyesdb"
         )
     if manifest.bytes != start:
         raise _damaged(

@@ -233,7 +233,7 @@ def _manifest(
         name: found.pop("replicas") for name, found in layers.items() if "replicas" in found
     }
     return archive.Manifest(
-        format=int(moment.identity["format"]),
+        format=archive.MANIFEST_FORMAT,
         store_id=store_id,
         incarnation=record.incarnation,
         database=node.database,
