@@ -148,6 +148,20 @@ def test_every_kind_of_call(
     assert client("asyncio.run(main())") == [*range(50)]
 
 
+@pytest.mark.parametrize(("client_version", "server_version"), PAIRS)
+def test_a_long_read_needs_no_columns(
+    server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
+) -> None:
+    server.start(server_version)
+    client = connect(client_version)
+    client("store = db.store()")
+    client(
+        "for at in range(3): store.append('s', [NewEvent('E', at * 999 + n) for n in range(999)])"
+    )
+    assert client("[e.json() for e in store.read_all()]") == [*range(2997)]
+    assert client("[e.json() for e in store.read('s', backwards=True)][::-1]") == [*range(2997)]
+
+
 @pytest.mark.parametrize("client_version", ["latest", "today"])
 def test_a_follower_continues_over_an_upgrade_of_its_server_and_the_way_back(
     server: Server, connect: Callable[[str], Process], client_version: str, data_dir: Path

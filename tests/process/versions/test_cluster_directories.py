@@ -86,6 +86,15 @@ def defer_one(store: pyesdb.Store) -> None:
         consumer.defer(consumer.get(60), until=timedelta(days=1))
 
 
+def read_through_every_node(cluster: Mixed, store_id: str) -> None:
+    """A node of today sends columns, which a released node forwards, and the other way round."""
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        db.store(store_id).append("long", [NewEvent("E", number) for number in range(1000)])
+    for name in cluster.members:
+        with pyesdb.open(cluster.url(name), timeout=60) as db:
+            assert [event.json() for event in db.store(store_id).read("long")] == [*range(1000)]
+
+
 def forward_to_a_released_node(cluster: Mixed) -> None:
     """Only node a runs today's version. It forwards the calls for a store of another node."""
     with http_client(cluster.members["a"].port, SECRET) as client:
@@ -98,7 +107,9 @@ def forward_to_a_released_node(cluster: Mixed) -> None:
         assert positions(shop.get("/events")) == [1]
         for answer in shop.send("GET", "/types"), shop.send("POST", "/sql", {"sql": "SELECT 1"}):
             assert "Upgrade pyesdb there" in problem(answer, 500, "newer_format")["detail"]
+        assert ["a"] in [state["stores"][0]["hosts"] for state in states]
         for shop in shops:
+            read_through_every_node(cluster, shop.id)
             assert shop.send("DELETE", "", purge="true").is_success
 
 

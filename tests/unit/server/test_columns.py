@@ -168,6 +168,18 @@ def test_large_events_after_small_ones(data_dir: Any, sizes: list[int]) -> None:
     assert joined
 
 
+def test_sqlite_stops_joining_at_a_large_event(data_dir: Any) -> None:
+    """Otherwise it would read thousands of large events for a page that cannot be sent."""
+    with pyesdb.open(data_dir, durability="os") as db:
+        db.store().append("s", [NewEvent("E", bytes(size)) for size in [1] * 200 + [70_000]])
+    database, joined = opened(data_dir), []
+    try:
+        assert len(read(database.find("default", None, None), q.ReadAll(), joined)[0]) == 201
+    finally:
+        database.close()
+    assert not joined
+
+
 def test_a_malformed_page_raises_a_typed_error(database: Any) -> None:
     store, joined, query = database.find("default", None, None), [], q.ReadAll(limit=128)
     read(store, query, joined)
