@@ -107,9 +107,14 @@ def forward_to_a_released_node(cluster: Mixed) -> None:
         assert positions(shop.get("/events")) == [1]
         for answer in shop.send("GET", "/types"), shop.send("POST", "/sql", {"sql": "SELECT 1"}):
             assert "Upgrade pyesdb there" in problem(answer, 500, "newer_format")["detail"]
-        assert ["a"] in [state["stores"][0]["hosts"] for state in states]
+        read_through_every_node(cluster, shop.id)
+        while states[-1]["stores"][0]["hosts"] != ["a"]:  # a hash chooses the node
+            assert len(shops) < 50
+            shops.append(shop := Shop(client, f"single-{len(shops)}"))
+            ok(shop.send("PUT", "", {"replicas": 1}))
+            states.append(ok(client.get("/cluster", params={"stores": shop.id})))
+        read_through_every_node(cluster, shops[-1].id)
         for shop in shops:
-            read_through_every_node(cluster, shop.id)
             assert shop.send("DELETE", "", purge="true").is_success
 
 

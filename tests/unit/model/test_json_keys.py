@@ -90,3 +90,18 @@ def test_they_are_found_in_metadata() -> None:
 
 def test_keys_keep_their_order_and_may_recur_in_other_mappings() -> None:
     assert NewEvent("T", {"b": {2: 0}, "a": {"2": 0}}).data == b'{"b":{"2":0},"a":{"2":0}}'
+
+
+def test_a_value_that_cannot_be_compared_is_still_checked_and_encoded() -> None:
+    @dataclass
+    class Entity:
+        value: Any
+
+        def __eq__(self, other: Any) -> bool:  # noqa: PYI032
+            return self.value == other.value
+
+        __hash__ = None  # type: ignore[assignment]
+
+    assert NewEvent("T", {"e": Entity(1)}).data == b'{"e":{"value":1}}'
+    with pytest.raises(pyesdb.InvalidEvent, match="become the text '7'"):
+        NewEvent("T", {"e": Entity({7: "a", "7": "b"})})
