@@ -52,6 +52,7 @@ from pyesdb.store.offline import commit
 from pyesdb.store.reading import answers
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.store.writing.applier import Control
+from pyesdb.store.writing.pool import WritePool
 from pyesdb.telemetry.log import logger
 
 IDLE_EVERY_S, REFRESH_EVERY_S = 10.0, 10.0
@@ -101,7 +102,7 @@ class Node(Context):
         """Incarnations of the stores whose missing file was already logged."""
         self.pool = ThreadPoolExecutor(2, thread_name_prefix="pyesdb")
         # apart from the pool: tasks there wait for commits, and a leader must still find a thread
-        self.leaders = ThreadPoolExecutor(2, thread_name_prefix="pyesdb-write")
+        self.leaders = WritePool()
         if not read_only:
             make_folders(self.layout)
         # record locks belong to the process: opening and closing the file again would drop them
@@ -410,7 +411,7 @@ class Node(Context):
         for runtime in [*self.runtimes(), *([system] if system else [])]:
             runtime.close(error)
         self.pool.shutdown(wait=True)
-        self.leaders.shutdown(wait=True)
+        self.leaders.shutdown()
         if self.database_lock is not None and unlock:
             self.database_lock.close()
         for lock in self._lock_files.values():

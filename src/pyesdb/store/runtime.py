@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import Executor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from pyesdb.concurrency.changes import Changes, notify_consumers
-from pyesdb.concurrency.threads import start_thread
 from pyesdb.log.contract import Log, State
 from pyesdb.model.commands import Command, Entry, Expire, Scavenge, Tidy, with_digest
 from pyesdb.model.config import StoreConfig
@@ -40,6 +38,7 @@ from pyesdb.store.reading.connections import ReaderPool
 from pyesdb.store.writing.applier import Applier, Control
 from pyesdb.store.writing.group_commit import WriteQueue
 from pyesdb.store.writing.pending import PostedCall, RemoteCall
+from pyesdb.store.writing.pool import WritePool
 from pyesdb.store.writing.proposer import Proposer
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
@@ -72,7 +71,7 @@ class StoreRuntime:
         copy_check: CopyCheck,
         shared: bool,
         read_only: bool,
-        pool: Executor,
+        pool: WritePool,
         on_moved: Callable[[StoreRuntime], PyesdbError],
         on_open: Callable[[StoreRuntime], None],
         on_wait: Callable[[StoreRuntime], None],
@@ -107,7 +106,6 @@ class StoreRuntime:
         """The `Tidy` command that is queued."""
         self._polled = 0
         """The last entry of which `poll` has notified waiters."""
-        self._pool = pool
         self._on_open = on_open
         self._on_commit = on_commit
         """Called with the store's id after each commit. The node may add to this list later."""
@@ -134,9 +132,9 @@ class StoreRuntime:
         self.queue: WriteQueue | Proposer
         if log is None:
             held = lock or NoLockFile()
-            self.queue = WriteQueue(self.applier, held, self._run, moved, self._applied)
+            self.queue = WriteQueue(self.applier, held, pool, moved, self._applied)
         else:
-            self.queue = Proposer(self.applier, log, self._run, moved, self._applied_shared, now_us)
+            self.queue = Proposer(self.applier, log, pool.run, moved, self._applied_shared, now_us)
         self.queue.on_error = self._failed
         self.readers = ReaderPool(
             path,
@@ -267,14 +265,6 @@ class StoreRuntime:
         log = Path(f"{self.path}-wal")
         with typed_errors(log), suppress(FileNotFoundError):  # without a log, all is in the file
             files.sync(log)
-
-    def _run(self, function: Callable[[], None]) -> bool:
-        """Run a function on another thread; returns False if none can be had."""
-        try:
-            self._pool.submit(function)
-        except RuntimeError:  # the pool is shut down, but queued calls must be finished
-            return start_thread(function)
-        return True
 
     def _applied(self, entry: Entry) -> None:
         """Notify consumers of an entry, before its calls are answered.

@@ -80,7 +80,7 @@ def saved(directory: str) -> Iterator[None]:
 
 def die_at(place: str) -> None:
     """In the next batch."""
-    real_apply, real_inside = applier.apply, applier.Applier._apply
+    real_apply, real_inside = applier.apply, applier.Applier.complete
 
     def apply(tx: Any, entry: Any) -> Any:
         outcomes = real_apply(tx, entry)
@@ -88,14 +88,13 @@ def die_at(place: str) -> None:
             os.kill(os.getpid(), signal.SIGKILL)
         return outcomes
 
-    def inside(self: applier.Applier, entry: Any) -> Any:
-        outcomes = real_inside(self, entry)
+    def inside(self: applier.Applier, entry: Any) -> None:
+        real_inside(self, entry)
         if place == "behind":
             os.kill(os.getpid(), signal.SIGKILL)
-        return outcomes
 
     applier.apply = apply
-    applier.Applier._apply = inside  # type: ignore[method-assign]
+    applier.Applier.complete = inside  # type: ignore[method-assign]
 
 
 def main(writer: str, directory: str, place: str) -> None:

@@ -324,14 +324,23 @@ class Applier:
         come before the given ones.
         """
         with in_sqlite():  # no fork may happen between BEGIN and COMMIT
-            last, clock = self.begin()
-            time = machine_clock.source() // 1000
-            if time < clock or self.log_clock.since is not None:  # the machine's clock was set back
-                time = self.log_clock.after(clock)
-            if due := self.due():
-                commands = [*due, *commands]
-            entry = Entry(last + 1, time, stamped(commands, time))
-            return entry, self.apply(entry)
+            entry, outcomes = self.prepare(commands)
+            self.complete(entry)
+        return entry, outcomes
+
+    def prepare(self, commands: list[Command]) -> tuple[Entry, list[Outcome]]:
+        """Do all of `commit` that precedes COMMIT. `complete` must follow, on any thread.
+
+        The caller is `in_sqlite` until the transaction has ended.
+        """
+        last, clock = self.begin()
+        time = machine_clock.source() // 1000
+        if time < clock or self.log_clock.since is not None:  # the machine's clock was set back
+            time = self.log_clock.after(clock)
+        if due := self.due():
+            commands = [*due, *commands]
+        entry = Entry(last + 1, time, stamped(commands, time))
+        return entry, self._apply_or_repair(entry)
 
     def deliver(self, entry: Entry) -> list[Outcome] | None:
         """Apply an entry of a shared log and commit it; None if it was applied before.
@@ -353,10 +362,13 @@ class Applier:
         raise Fault(f"{self._path}: entry {entry.seq} came after entry {applied}")
 
     def apply(self, entry: Entry) -> list[Outcome]:
-        """Apply the next entry in the open transaction, and commit it.
+        """Apply the next entry in the open transaction, and commit it."""
+        outcomes = self._apply_or_repair(entry)
+        self.complete(entry)
+        return outcomes
 
-        Tries again if it met damaged pages that could be repaired.
-        """
+    def _apply_or_repair(self, entry: Entry) -> list[Outcome]:
+        """Apply an entry, and try again if it met damaged pages that could be repaired."""
         try:
             return self._apply(entry)
         except Corrupt:
@@ -401,6 +413,13 @@ class Applier:
             raise
         if self._log_grows:
             self._write_zeros()
+        return outcomes
+
+    def complete(self, entry: Entry) -> None:
+        """Commit the transaction in which `entry` was applied, and notify the waiters."""
+        connection, tx = self._connection, self._tx
+        if connection is None or tx is None:
+            raise Internal("an entry was committed outside a transaction")
         try:
             connection.execute("COMMIT")
         except FAILURES as error:
@@ -421,7 +440,6 @@ class Applier:
                 head.committed(position)
             else:
                 head.notified = position
-        return outcomes
 
     def _write_zeros(self) -> None:
         """Before a COMMIT: make room in a young write-ahead log if the last one has used it up.
@@ -471,6 +489,7 @@ class Applier:
             entry = Entry(seq + 1, clock, [_copy(barrier, clock)])
             try:
                 self._apply(entry)
+                self.complete(entry)
             except CommitInDoubtError as error:
                 self.close()
                 raise Unavailable(f"{self._path} cannot be written: {error}") from error

@@ -14,7 +14,10 @@ from pyesdb.model.outcomes import Appended, Outcome
 from pyesdb.sqlite.errors import MovedError
 from pyesdb.sqlite.locks import LockFile
 from pyesdb.store.writing.applier import Applier, CommitInDoubtError
-from pyesdb.store.writing.pending import DONE, PendingCall, outcome_unknown, wake_all
+from pyesdb.store.writing.pending import DONE, PendingCall, Wake, outcome_unknown, wake_all
+
+Prepared = tuple[Entry, list[Outcome], Wake]
+"""An entry that is applied but not committed, its outcomes, and the function that delivers them."""
 
 
 class LockBusyError(Exception):
@@ -36,6 +39,19 @@ class WriteBatch:
         self._lock = lock
         self._on_moved = on_moved
         self._on_applied = on_applied
+        self.prepared: Prepared | Exception | None = None
+        """What `prepare` has left for `commit`: an open transaction, or the error that it met."""
+
+    def prepare(self, wake: Wake) -> None:
+        """Do all that precedes COMMIT. `commit` must follow, and passes the answers to `wake`.
+
+        The caller is `in_sqlite` until then.
+        """
+        try:
+            self._acquire()
+            self.prepared = *self._applier.prepare([call.command for call in self.calls]), wake
+        except Exception as error:  # noqa: BLE001  (`commit` handles it like its own errors)
+            self.prepared = error
 
     def commit(self) -> bool:
         """Commit all calls as one entry; returns False if another process holds the lock file."""
@@ -87,20 +103,30 @@ class WriteBatch:
 
         The lock file is held for this entry only, so that other processes get their turn.
         """
-        applier, lock = self._applier, self._lock
+        applier, prepared, wake = self._applier, self.prepared, wake_all
         try:
-            if not lock.owned(applier) and not lock.try_acquire(applier):
-                raise LockBusyError
-            entry, outcomes = applier.commit([call.command for call in calls])
+            self.prepared = None
+            if prepared is None:
+                self._acquire()
+                entry, outcomes = applier.commit([call.command for call in calls])
+            elif isinstance(prepared, Exception):
+                raise prepared
+            else:
+                entry, outcomes, wake = prepared
+                applier.complete(entry)
         finally:
-            lock.release(applier)
+            self._lock.release(applier)
         self._on_applied(entry)
         # commands that the catalog requires come before those of the calls
         for call, outcome in zip(calls, outcomes[-len(calls) :], strict=True):
             call.outcome = outcome
             call.state = DONE
-        wake_all(calls)
+        wake(calls)
         self.calls = [] if calls is self.calls else [c for c in self.calls if c.state is not DONE]
+
+    def _acquire(self) -> None:
+        if not self._lock.owned(self._applier) and not self._lock.try_acquire(self._applier):
+            raise LockBusyError
 
     def _answer(self, answers: dict[bytes, Outcome]) -> None:
         """Answer calls by command id."""

@@ -47,9 +47,11 @@ from pyesdb.store.writing.pending import (
     PostedCall,
     RemoteCall,
     SyncCall,
+    Wake,
     outcome_unknown,
     wake_all,
 )
+from pyesdb.store.writing.pool import Turn, Work, WritePool
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
@@ -64,6 +66,8 @@ _LOCK_WAITER = object()
 
 _BATCHES_MAX = 8
 """Batches that one thread commits before it passes leadership on."""
+_SMALL_CALLS, _SMALL_BYTES = 16, 16 << 10
+"""The largest queue that joins a sweep of the pool, where other stores wait for it."""
 _LOCK_TIMEOUT_S = 1.0
 """How long a caller's thread waits for the lock file when no thread can be started for that."""
 
@@ -213,7 +217,6 @@ class Pause:
 class WriteQueue(WaitingCalls):
     """The write queue of one store.
 
-    `run_in_pool(f)` runs f soon on another thread, and returns False if no thread can be had.
     `on_moved()` gives the error for a store whose file is no longer there. `on_applied(entry)` is
     called after its COMMIT and before its calls are answered.
     """
@@ -228,7 +231,7 @@ class WriteQueue(WaitingCalls):
         self,
         applier: Applier,
         lock: LockFile,
-        run_in_pool: Callable[[Callable[[], None]], bool],
+        pool: WritePool,
         on_moved: Callable[[], PyesdbError],
         on_applied: Callable[[Entry], None],
     ) -> None:
@@ -237,11 +240,11 @@ class WriteQueue(WaitingCalls):
         applier.least_machine = MACHINE_VERSION  # no other node has to agree
         self._lock = lock
         """Which process may write. The applier is its owner."""
-        self._run_in_pool = run_in_pool
+        self._pool = pool
         self._batch = WriteBatch(applier, lock, on_moved, on_applied)
         self.pace: Callable[[], int] = lambda: limits.BATCH_EVENTS_MAX
-        """Called on a thread of the pool before each batch: how many events it may have. It may
-        wait for a moment."""
+        """Called on a thread of the pool before each batch outside a sweep: how many events the
+        batch may have. It may wait for a moment."""
         self._leader: object = None
         """A SyncCall, a Handover, _WORKER, _LOCK_WAITER, or None when the queue is idle."""
 
@@ -412,15 +415,15 @@ class WriteQueue(WaitingCalls):
                 break
         self._hand_over(own)
 
-    def _lead_on_worker(self) -> None:
+    def _lead_on_worker(self, batches: int = _BATCHES_MAX) -> None:
         """Lead on a thread that has no call of its own. Leadership is passed on in every case."""
-        self._dispatch(self._lead_batches())
+        self._dispatch(self._lead_batches(batches))
 
-    def _lead_batches(self) -> Handover | None:
+    def _lead_batches(self, batches: int = _BATCHES_MAX) -> Handover | None:
         """Commit batches as _WORKER; returns leadership if the pool must take it."""
         try:
-            for _ in range(_BATCHES_MAX):
-                if not self._fill_batch(self.pace()):
+            for _ in range(batches):
+                if self._batch.prepared is None and not self._fill_batch(self.pace()):
                     self._lock.release(self._applier)  # as in `_lead`
                     break
                 if not self._commit_batch(_WORKER):
@@ -517,8 +520,25 @@ class WriteQueue(WaitingCalls):
 
     def _dispatch(self, handover: Handover | None) -> None:
         """Let a pool thread claim leadership; if none can be had, lead here until it is idle."""
-        while handover and not self._run_in_pool(partial(self._claim_and_lead, handover)):
+        while handover and not self._pool.submit(self._turn(handover)):
             handover = self._lead_batches() if self._claim(handover, _WORKER) else None
+
+    def _turn(self, handover: Handover) -> Turn:
+        lead, prepare = partial(self._claim_and_lead, handover), partial(self._prepare, handover)
+        return Turn(lead, self._is_small, prepare)
+
+    def _is_small(self) -> bool:
+        """Whether the queued calls are few, and the file need not be opened for them."""
+        few = len(self._queued) <= _SMALL_CALLS and self._queued_bytes <= _SMALL_BYTES
+        return few and self._applier.open
+
+    def _prepare(self, handover: Handover, wake: Wake) -> Work | None:
+        """In a sweep: claim leadership and prepare one batch. Returns the work that commits it."""
+        if not self._claim(handover, _WORKER):
+            return None
+        if self._fill_batch():
+            self._batch.prepare(wake)
+        return partial(self._lead_on_worker, 1)
 
     def _claim_and_lead(self, handover: object) -> None:
         """On another thread: claim leadership and lead, unless another thread was faster."""

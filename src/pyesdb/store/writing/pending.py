@@ -107,6 +107,10 @@ class RemoteCall(PendingCall):
             self.on_done([self])
 
 
+Wake = Callable[[list[PendingCall]], None]
+"""Wakes the callers of settled calls, now or soon."""
+
+
 def wake_all(calls: list[PendingCall]) -> None:
     """Wake the callers of settled calls: one call per event loop, and per connection."""
     by_loop: dict[AbstractEventLoop, list[AsyncCall]] = {}

@@ -91,7 +91,7 @@ def arm(place: str, nth: int, last_word: Callable[[], None]) -> None:
 
 
 def _watch_commits(passed: Passed) -> None:
-    begin, apply, inside = applier.Applier.begin, applier.apply, applier.Applier._apply
+    begin, apply, inside = applier.Applier.begin, applier.apply, applier.Applier.complete
     release = LockFile.release
 
     def at_begin(self: applier.Applier) -> tuple[int, int]:
@@ -109,13 +109,12 @@ def _watch_commits(passed: Passed) -> None:
             passed(f"{kind}: before COMMIT")
         return outcomes
 
-    def behind_commit(self: applier.Applier, entry: Entry) -> Any:
-        outcomes = inside(self, entry)
+    def behind_commit(self: applier.Applier, entry: Entry) -> None:
+        inside(self, entry)
         for kind in kinds(entry):
             passed(f"{kind}: synced, before the answer")
             if kind == "append":
                 passed("synced, before the answer")
-        return outcomes
 
     def at_release(self: LockFile, owner: object) -> None:
         if isinstance(owner, applier.Applier) and self.owned(owner):
@@ -124,7 +123,7 @@ def _watch_commits(passed: Passed) -> None:
 
     applier.Applier.begin = at_begin  # type: ignore[method-assign]
     applier.apply = at_apply
-    applier.Applier._apply = behind_commit  # type: ignore[method-assign]
+    applier.Applier.complete = behind_commit  # type: ignore[method-assign]
     LockFile.release = at_release  # type: ignore[method-assign]
 
 
