@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 _LOST = "the connection was lost before the answer arrived"
 GRACE_S = 1.0
 """How long past its deadline the client still waits for the answer to a command in flight."""
-_TOGETHER = 8
+_TOGETHER = 32
 """Once tasks have queued this many calls, the calls are sent before the loop's iteration ends. The
 server processes them while the other tasks prepare their calls."""
 _AWAY_S = 1.0
