@@ -127,7 +127,7 @@ class _Uvicorn(uvicorn.Server):
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         """Answer the calls in flight, then close all connections."""
         if self._kurrent is not None:
-            self._kurrent.stop()
+            await self._kurrent.stop()
         await self._application.service.drain(lambda: self.force_exit)
         if self._kurrent is not None:
             cast(ServerLoop, asyncio.get_running_loop()).first_protocol = None

@@ -176,6 +176,16 @@ class Call(BaseExchange):
         self.release(end)
         return await self._decompress(message, flag, bytes_max) if flag else message
 
+    def unread(self) -> list[bytes]:
+        """Return the first small, uncompressed messages that a cancelled handler has not read."""
+        data, messages, start = bytes(self._received[:REQUEST_BYTES_MAX]), list[bytes](), 0
+        while data[start : start + 1] == b"\0":
+            body = start + _PREFIX_BYTES
+            start = body + int.from_bytes(data[start + 1 : body])
+            if start <= len(data):
+                messages.append(data[body:start])
+        return messages
+
     async def _fill(self, size: int) -> bool:
         """Wait for `size` buffered bytes. Returns False if the request ends between messages."""
         while len(self._received) < size:

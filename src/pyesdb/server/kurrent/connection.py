@@ -162,11 +162,14 @@ class Http2Connection(asyncio.Protocol):
 
     def _handle(self, found: list[events.Event]) -> None:
         reset = {event.stream_id for event in found if isinstance(event, events.StreamReset)}
+        for event in found if reset else ():  # a client may acknowledge events and cancel at once
+            if isinstance(event, events.DataReceived) and event.stream_id in reset:
+                self._receive(event)
         for stream_id in reset:  # first, because h2 refuses to send on these streams already
             self._cancel(stream_id)
         for event in found:
             match event:
-                case events.DataReceived():
+                case events.DataReceived() if event.stream_id not in reset:
                     self._receive(event)
                 case events.RequestReceived() if event.stream_id not in reset:
                     self._start(event.stream_id, dict(cast("Headers", event.headers)))

@@ -66,6 +66,14 @@ class Checkpoint(_Message):
 class Control(_Message):
     compatibility: int
 
+class DeleteGroupOptions(_Message):
+    stream: StreamName
+    group: str
+    all: Flag
+
+class DeleteGroupRequest(_Message):
+    options: DeleteGroupOptions
+
 class DeleteRequest(_Message):
     target: Target
 
@@ -123,6 +131,87 @@ class GossipMember(_Message):
     is_alive: bool
     endpoint: Endpoint
 
+class GroupConnection(_Message):
+    origin: str
+    user: str
+    sent: int
+    free: int
+    in_flight: int
+    name: str
+
+class GroupInfo(_Message):
+    source: str
+    group: str
+    status: str
+    connections: Sequence[GroupConnection]
+    sent: int
+    checkpoint: str
+    last_known: str
+    resolve_links: bool
+    start: str
+    timeout_ms: int
+    extra_statistics: bool
+    max_retries: int
+    live_buffer_size: int
+    history_buffer_size: int
+    read_batch_size: int
+    checkpoint_after_ms: int
+    min_checkpoint_count: int
+    max_checkpoint_count: int
+    in_flight: int
+    outstanding: int
+    strategy: str
+    max_subscribers: int
+    parked: int
+
+class GroupInfoOptions(_Message):
+    stream: StreamName
+    all: Flag
+    group: str
+
+class GroupInfoRequest(_Message):
+    options: GroupInfoOptions
+
+class GroupInfos(_Message):
+    infos: Sequence[GroupInfo]
+
+class GroupSettings(_Message):
+    resolve_links: bool
+    old_revision: int
+    extra_statistics: bool
+    timeout_ticks: int
+    max_retries: int
+    checkpoint_after_ticks: int
+    min_checkpoint_count: int
+    max_checkpoint_count: int
+    max_subscribers: int
+    live_buffer_size: int
+    read_batch_size: int
+    history_buffer_size: int
+    strategy_number: int
+    timeout_ms: int
+    checkpoint_after_ms: int
+    strategy: str
+
+class GroupSource(_Message):
+    stream: StreamName
+    all: Flag
+
+class JoinOptions(_Message):
+    stream: StreamName
+    group: str
+    buffer_size: int
+    uuid_form: UuidForm
+    all: Flag
+
+class JoinRequest(_Message):
+    options: JoinOptions
+    ack: Settlement
+    nack: Settlement
+
+class JoinResponse(_Message):
+    confirmation: Text
+
 class JsonArray(_Message):
     items: Sequence[JsonValue]
 
@@ -136,6 +225,12 @@ class JsonValue(_Message):
     boolean: bool
     object: JsonObject
     array: JsonArray
+
+class ListGroupsOptions(_Message):
+    source: GroupSource
+
+class ListGroupsRequest(_Message):
+    options: ListGroupsOptions
 
 class MultiStreamResponse(_Message):
     streams: Sequence[StreamRevision]
@@ -192,6 +287,25 @@ class RecordsRequest(_Message):
     records: Sequence[bytes]
     checks: Sequence[bytes]
 
+class ReplayOptions(_Message):
+    group: str
+    stream: StreamName
+    all: Flag
+    count: int
+
+class ReplayRequest(_Message):
+    options: ReplayOptions
+
+class SaveGroupOptions(_Message):
+    old_stream: StreamName
+    group: str
+    settings: GroupSettings
+    stream: FromStream
+    all: FromAll
+
+class SaveGroupRequest(_Message):
+    options: SaveGroupOptions
+
 class Schema(_Message):
     format: int
     name: str
@@ -201,6 +315,11 @@ class SessionRequest(_Message):
     stream: str
     records: Sequence[bytes]
     expected: int
+
+class Settlement(_Message):
+    ids: Sequence[Uuid]
+    action: int
+    reason: str
 
 class SizeLimit(_Message):
     limit: int

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from pyesdb.server.kurrent import appending, deleting, discovery, multi_stream, reading
 from pyesdb.server.kurrent.connection import Http2Connection
+from pyesdb.server.kurrent.groups import Groups
 from pyesdb.server.kurrent.request import Request, authenticate
 from pyesdb.server.kurrent.status import Code, Failure
 
@@ -47,7 +48,9 @@ class KurrentService:
     def __init__(self, handles: Handles) -> None:
         self._handles = handles
         self._connections: set[Http2Connection] = set()
-        self._features = discovery.features_of([*METHODS, _GOSSIP, _FEATURES])
+        self._groups = Groups(handles)
+        self._methods = METHODS | self._groups.methods()
+        self._features = discovery.features_of([*self._methods, _GOSSIP, _FEATURES])
         self._is_stopping = False
 
     def protocol(self, outer: HttpConnection, http1: asyncio.Protocol) -> asyncio.Protocol:
@@ -58,7 +61,7 @@ class KurrentService:
         path = call.headers.get(b":path", b"").decode("latin-1")
         if self._is_stopping:  # a client that asks for gossip then tries its next address
             raise Failure(Code.UNAVAILABLE, "The server is stopping. Try again.")
-        if method := METHODS.get(path):
+        if method := self._methods.get(path):
             await method(await authenticate(self._handles, call))
         elif path == _GOSSIP:
             await discovery.gossip(call)
@@ -67,11 +70,12 @@ class KurrentService:
         else:
             raise Failure(Code.UNIMPLEMENTED, f"PyESDB does not have the method {path!a:.200}.")
 
-    def stop(self) -> None:
-        """Refuse new calls, and ask all clients to connect elsewhere."""
+    async def stop(self) -> None:
+        """Refuse new calls, ask all clients to connect elsewhere, and release their events."""
         self._is_stopping = True
         for connection in list(self._connections):
             connection.go_away()
+        await self._groups.stop(CLOSE_S)
 
     async def close(self) -> None:
         """Close all connections, once their calls have sent their status."""

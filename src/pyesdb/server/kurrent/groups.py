@@ -1,0 +1,350 @@
+"""The methods of persistent subscriptions, and the dispatchers that run on this server."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Protocol
+
+from google.protobuf.message import DecodeError
+from msgspec.structs import asdict, replace
+
+from pyesdb.model import limits
+from pyesdb.model.errors import SubscriptionAlreadyExists, SubscriptionNotFound
+from pyesdb.server.kurrent import messages as m
+from pyesdb.server.kurrent.group import (
+    ALL,
+    Group,
+    dropped,
+    failed,
+    group_of,
+    load,
+    missing,
+    requested_group,
+    status,
+)
+from pyesdb.server.kurrent.group_dispatcher import Action, Dispatcher
+from pyesdb.server.kurrent.group_member import Member
+from pyesdb.server.kurrent.request import END
+from pyesdb.server.kurrent.status import Code, Failure
+from pyesdb.server.kurrent.writing import uuid_of
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from pyesdb.model.subscriptions import SubscriptionInfo
+    from pyesdb.server.kurrent.request import Request
+    from pyesdb.server.web.handles import Handles
+
+_SERVICE = "/event_store.client.persistent_subscriptions.PersistentSubscriptions/"
+_SETTLEMENT_BYTES_MAX = 512 << 10
+"""A message with the ids of a whole window, as text."""
+_IDS_PER_STEP = 100
+_NACKS: dict[int, Action | None] = {1: "park", 3: "skip", 4: None}
+"""Any other action is a retry. After the action "stop", the event stays until its timeout."""
+
+
+class _Named(Protocol):
+    """Options that name a stream or `$all`."""
+
+    stream: m.StreamName
+
+    def HasField(self, field_name: str) -> bool: ...  # noqa: N802
+
+
+def _source_of(options: _Named) -> str:
+    return ALL if options.HasField("all") else options.stream.name
+
+
+class Groups:
+    """The groups of all stores of a server."""
+
+    def __init__(self, handles: Handles) -> None:
+        self._handles = handles
+        self._running: dict[tuple[str, str], list[Dispatcher]] = {}
+        """By store and subscription. There is one for each token, besides those that are ending."""
+
+    def methods(self) -> dict[str, Callable[[Request], Awaitable[None]]]:
+        """Return the handlers by path."""
+        return {
+            _SERVICE + "Create": _create,
+            _SERVICE + "Update": self._update,
+            _SERVICE + "Delete": self._delete,
+            _SERVICE + "Read": self._read,
+            _SERVICE + "GetInfo": self._info,
+            _SERVICE + "List": self._list,
+            _SERVICE + "ReplayParked": _replay,
+            _SERVICE + "RestartSubsystem": self._restart,
+        }
+
+    async def stop(self, timeout_s: float) -> None:
+        """Release all events, so that clients need not wait for their leases on another node."""
+        running = [one for dispatchers in self._running.values() for one in dispatchers]
+        for dispatcher in running:
+            dispatcher.end(Failure(Code.UNAVAILABLE, "The server is stopping. Connect again."))
+        if running:
+            await asyncio.wait([one.task for one in running], timeout=timeout_s)
+
+    # -- changing
+
+    async def _update(self, request: Request) -> None:
+        wanted = requested_group((await request.receive(m.SaveGroupRequest)).options)
+
+        async def update() -> None:
+            store = request.store
+            before, info = await load(store, wanted.source, wanted.group)
+            group = replace(wanted, selection=before.selection, after=before.after)
+            if group.start != before.start and info.position <= before.after:  # else progress wins
+                group = replace(group, after=await _position_before(request, group))
+                await store.reset_subscription(group.name, after=group.after)
+            settings = group.subscription_settings()
+            await store.update_subscription(group.name, custom=group.custom(), **settings)
+            self._end(request, before, dropped(group))
+
+        await _changing(request, wanted.source, wanted.group, update)
+
+    async def _delete(self, request: Request) -> None:
+        options = (await request.receive(m.DeleteGroupRequest)).options
+        source = _source_of(options)
+
+        async def delete() -> None:
+            group, _ = await load(request.store, source, options.group)
+            await request.store.remove_subscription(group.name)
+            self._end(request, group, missing(source, options.group))
+
+        await _changing(request, source, options.group, delete)
+
+    def _end(self, request: Request, group: Group, why: Failure) -> None:
+        for dispatcher in self._dispatchers(request, group):
+            dispatcher.end(why)
+
+    async def _restart(self, request: Request) -> None:
+        """Drop this server's connections to the groups of the caller's store."""
+        request.handle.require(request.store_id, "manage")
+        for (store_id, _), dispatchers in self._running.items():
+            for dispatcher in dispatchers if store_id == request.store_id else ():
+                dispatcher.end(dropped(dispatcher.group))
+        await request.send(m.Flag())
+
+    # -- consuming
+
+    def _dispatchers(self, request: Request, group: Group) -> list[Dispatcher]:
+        """Return the dispatchers that serve this generation of a group."""
+        found = self._running.get((request.store_id, group.name), ())
+        return [d for d in found if d.group.generation == group.generation and not d.has_ended]
+
+    async def _read(self, request: Request) -> None:
+        options = (await request.receive(m.JoinRequest)).options
+        request.handle.require(request.store_id, "read", "write")  # another call may do the claims
+        source = _source_of(options)
+        group, _ = await request.run(lambda: load(request.store, source, options.group))
+        member = Member(request, options, group)
+        dispatcher = self._dispatcher_for(request, group)
+        dispatcher.join(member)
+        sending = None
+        try:
+            await request.send(m.JoinResponse(confirmation={"text": group.name}))
+            sending = asyncio.create_task(member.send_events(dispatcher.wake))
+            while (data := await request.call.receive(_SETTLEMENT_BYTES_MAX)) is not None:
+                if _settle(dispatcher, member, data) > _IDS_PER_STEP:
+                    await request.handle.give_way()
+        finally:
+            if sending is not None:
+                sending.cancel()
+            with suppress(DecodeError, Failure):
+                for data in request.call.unread():
+                    if member.sent:
+                        _settle(dispatcher, member, data)
+            dispatcher.leave(member)
+
+    def _dispatcher_for(self, request: Request, group: Group) -> Dispatcher:
+        """Return the dispatcher of the caller's token. Raises Failure if the group is full."""
+        running, identity = self._dispatchers(request, group), request.handle.identity
+        if 0 < group.settings.max_subscribers <= sum(len(one.members) for one in running):
+            raise Failure(
+                Code.FAILED_PRECONDITION,
+                f"Maximum subscriptions reached for subscription group {group.group} on stream "
+                f"{group.source}.",
+                exception="maximum-subscribers-reached",
+                stream_name=group.source,
+                group_name=group.group,
+            )
+        for one in running:
+            theirs = one.handle.identity
+            if (theirs.name, theirs.digest) == (
+                identity.name,
+                identity.digest,
+            ) and one.handle.is_open:
+                return one
+        key = request.store_id, group.name
+        closing = [one.task for one in self._running.get(key, ()) if one.has_ended]
+        made = Dispatcher(self._handles, request, group, closing)
+        self._running.setdefault(key, []).append(made)
+        made.task.add_done_callback(lambda _: self._forget(key, made))
+        return made
+
+    def _forget(self, key: tuple[str, str], dispatcher: Dispatcher) -> None:
+        self._running[key].remove(dispatcher)
+        if not self._running[key]:
+            del self._running[key]
+
+    # -- describing
+
+    async def _info(self, request: Request) -> None:
+        options = (await request.receive(m.GroupInfoRequest)).options
+
+        async def describe() -> m.GroupInfo:
+            found = await load(request.store, _source_of(options), options.group)
+            return await self._describe(request, *found)
+
+        await request.send(m.GroupInfos(infos=[await request.run(describe)]))
+
+    async def _list(self, request: Request) -> None:
+        options = (await request.receive(m.ListGroupsRequest)).options
+        source = _source_of(options.source) if options.HasField("source") else None
+
+        async def describe() -> list[m.GroupInfo]:
+            return [
+                await self._describe(request, group, info)
+                for info in await request.store.subscriptions()
+                if (group := group_of(info)) and source in (None, group.source)
+            ]
+
+        infos = await request.run(describe)
+        if source is not None and not infos:
+            raise missing(source, "")
+        await request.send(m.GroupInfos(infos=infos))
+
+    async def _describe(
+        self, request: Request, group: Group, info: SubscriptionInfo
+    ) -> m.GroupInfo:
+        def text_of(number: int | None) -> str:
+            if number is None:
+                return ""
+            return f"C:{number}/P:{number}" if group.source == ALL else str(number)
+
+        last, checkpoint = await _progress(request, group, info)
+        running = self._dispatchers(request, group)
+        members = [member for one in running for member in one.members]
+        return m.GroupInfo(
+            source=group.source,
+            group=group.group,
+            status="Live",
+            connections=[_connection_of(member) for member in members],
+            sent=sum(one.sent_before for one in running) + sum(one.sent_total for one in members),
+            checkpoint=text_of(checkpoint if info.position > group.after else None),
+            last_known=text_of(last),
+            start=text_of(-1 if group.start == END else group.start),
+            in_flight=info.in_flight,
+            outstanding=info.in_flight,
+            parked=info.parked,
+            **asdict(group.settings),
+        )
+
+
+async def _changing(
+    request: Request, source: str, group: str, change: Callable[[], Awaitable[None]]
+) -> None:
+    """Change a group, which another client may delete meanwhile, and send the empty response."""
+    try:
+        await request.run(change)
+    except SubscriptionNotFound:
+        raise missing(source, group) from None
+    await request.send(m.Flag())
+
+
+async def _create(request: Request) -> None:
+    wanted = requested_group((await request.receive(m.SaveGroupRequest)).options)
+
+    async def create() -> None:
+        group = replace(wanted, after=await _position_before(request, wanted))
+        try:
+            await request.store.save_subscription(
+                group.name,
+                group.selector(),
+                after=group.after,
+                exclusive=True,
+                custom=group.custom(),
+                **group.subscription_settings(),
+            )
+        except SubscriptionAlreadyExists:
+            raise status(
+                Code.ALREADY_EXISTS, "exists", group.source, group.group, "exists."
+            ) from None
+
+    await _changing(request, wanted.source, wanted.group, create)
+
+
+async def _position_before(request: Request, group: Group) -> int:
+    """Return the position after which a group starts."""
+    if group.start == END:
+        await request.is_past_head(END)  # brings this node up to date
+        return await request.head()
+    if group.has_positions:
+        if await request.is_past_head(group.start - group.is_virtual):
+            reason = f"The store has no position {group.start}. Is it from another database?"
+            raise failed(group.source, group.group, reason)
+        return max(0, group.start - 1)
+    read = request.store.read(group.source, from_version=group.start, limit=1, missing_ok=True)
+    async with read:
+        first = await anext(read, None)
+        return read.head if first is None else first.position - 1
+
+
+async def _replay(request: Request) -> None:
+    options = (await request.receive(m.ReplayRequest)).options
+    source = _source_of(options)
+
+    async def replay() -> None:
+        store, positions = request.store, None
+        group, _ = await load(store, source, options.group)
+        if options.HasField("count"):
+            parked = store.parked(group.name, limit=max(0, min(options.count, END)))
+            positions = [one.event.position async for one in parked]
+        await store.replay_parked(group.name, positions)
+
+    await _changing(request, source, options.group, replay)
+
+
+def _settle(dispatcher: Dispatcher, member: Member, data: bytes) -> int:
+    """Apply a message of acks or nacks, and return its number of ids. Unknown ids are ignored."""
+    message = m.JoinRequest.FromString(data)
+    is_nack = message.HasField("nack")
+    given = message.nack if is_nack else message.ack
+    if len(given.ids) > limits.SUBSCRIPTION_WINDOW_MAX:
+        text = f"One message may settle {limits.SUBSCRIPTION_WINDOW_MAX:,} events. Send several."
+        raise Failure(Code.INVALID_ARGUMENT, text)
+    action = _NACKS.get(given.action, "retry") if is_nack else "ack"
+    reason = given.reason[: limits.REASON_CHARACTERS_MAX]
+    for id_ in given.ids:
+        position = member.position_of(uuid_of(id_).bytes)
+        if action is not None and position is not None:
+            dispatcher.settle(member, position, action, reason)
+    return len(given.ids)
+
+
+async def _progress(
+    request: Request, group: Group, info: SubscriptionInfo
+) -> tuple[int | None, int | None]:
+    """Return the last revision or position of the source, and the last one that was delivered."""
+    if group.has_positions:
+        return await request.head(), info.position
+    stream = await request.stream_info(group.source)
+    if stream is None or stream.version < 0:
+        return None, None
+    delivered = await request.store.read(
+        group.source, as_of=info.position, backwards=True, limit=1, missing_ok=True
+    ).first()
+    return stream.version, None if delivered is None else delivered.version
+
+
+def _connection_of(member: Member) -> m.GroupConnection:
+    request = member.request
+    return m.GroupConnection(
+        origin=request.handle.identity.host,
+        user=request.user,
+        sent=member.sent_total,
+        free=member.buffer_size - len(member.sent),
+        in_flight=len(member.sent),
+        name=request.call.headers.get(b"connection-name", b"").decode(errors="replace")[:200],
+    )
