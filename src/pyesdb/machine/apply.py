@@ -24,7 +24,7 @@ from pyesdb.machine.append import append, append_one
 from pyesdb.machine.refusals import refuse
 from pyesdb.machine.transaction import FEW, Tx
 from pyesdb.model import commands as c
-from pyesdb.model.outcomes import Done, Outcome, encode_outcome
+from pyesdb.model.outcomes import Appended, Done, Outcome, encode_outcome
 
 _SEALING = (c.Seal, c.Adopt, c.RaiseMachine)
 """What a sealed store accepts."""
@@ -47,7 +47,7 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
     newest = tx.newest_record  # ids start with their time, so a new id is usually larger
     old = [command.id for command in entry.commands if command.id <= newest]
     known = deduplication.load(tx, old) if old else {}
-    new_appends = not known and len(entry.commands) <= FEW and all(map(_appends, entry.commands))
+    few_new = not known and len(entry.commands) <= FEW
     outcomes: list[Outcome] = []
     parts: list[bytes] = []
     for command in entry.commands:
@@ -64,12 +64,8 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
     if before // deduplication.PRUNE_EVERY != tx.state.commands // deduplication.PRUNE_EVERY:
         deduplication.prune(tx)
     tx.state.chain = chained(tx.state.chain, entry.seq, tx.now, parts)
-    tx.finish(new_appends=new_appends)
+    tx.finish(new_appends=few_new and all(isinstance(found, Appended) for found in outcomes))
     return outcomes
-
-
-def _appends(command: c.Command) -> bool:
-    return isinstance(command, c.AppendEvents)
 
 
 def chained(chain: bytes, seq: int, time: int, parts: list[bytes]) -> bytes:

@@ -74,12 +74,13 @@ def add(tx: Tx, known: Known, command: Command, outcome: Outcome) -> bytes:
 
 def prune(tx: Tx) -> None:
     """Examine the next 2000 records in order of id, and delete the old ones."""
-    if tx.has_recent and tx.all("any_recent_record"):  # else the layout would decide what is kept
-        tx.index_recent()
     cursor = tx.meta.get("prune_after", b"")
     last = tx.all("later_record", cursor, _PRUNE_ROWS - 1)
     oldest = tx.now - tx.settings.dedup_window
-    tx.run("drop_old_records", cursor, *(last[0] if last else _END), oldest)
+    bounds = cursor, *(last[0] if last else _END), oldest
+    tx.run("drop_old_records", *bounds)
+    if tx.has_recent:
+        tx.run("drop_old_recent_records", *bounds)
     cursor = last[0][0] if last else b""
     tx.run("set_meta", "prune_after", cursor)
     tx.meta["prune_after"] = cursor

@@ -28,7 +28,6 @@ _GONE = ("stream_deleted", "stream_tombstoned")
 def forget(tx: Tx, command: Forget) -> Done:
     """Erase unused names and texts. The outcome is how many."""
     tx.flush()
-    tx.index_recent()
     count = sum(_stream(tx, id_, command.id) for id_ in command.streams)
     count += sum(_name(tx, _TYPE, id_, tx.types) for id_ in command.types)
     count += sum(_name(tx, _TAG, id_, tx.tags) for id_ in command.tags)
@@ -87,6 +86,8 @@ def _record(tx: Tx, id_: bytes, digest: bytes) -> bool:
         return False
     time, encoded = found[0]
     if time < tx.now - tx.settings.dedup_window:
+        if isinstance(decode_outcome(encoded), Appended):  # only then an event may carry it
+            tx.index_recent()
         tx.run("drop_record", id_, digest)
         return True
     without = encode_outcome(_without_texts(decode_outcome(encoded)))

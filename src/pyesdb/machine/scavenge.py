@@ -25,7 +25,6 @@ _ROWS = 16
 def step(tx: Tx, command: Scavenge) -> Done:
     """Reclaim up to `limit` events. The outcome: events, bytes, id to continue after or None."""
     tx.flush()
-    tx.index_recent()
     streams = tx.all("streams_to_sweep", command.after, _STREAMS)
     tx.load_streams([name for _, name in streams])
     needed = NeededEvents(tx.all)
@@ -57,6 +56,8 @@ def _sweep(
         return 0, 0, True
     cut = rows[-1][0] + 1
     _keep_digests(tx, stream, rows, cut)
+    if tx.has_recent:  # an index run would do, but a full disk may have no room for it
+        tx.run("save_recent_records", stream.id, cut)
     freed = 0
     for start in range(0, len(rows), _ROWS):
         count = min(_ROWS, len(rows) - start)
@@ -134,6 +135,8 @@ def _drop(tx: Tx, row: tuple[Any, ...]) -> int:
     position, record = row[1], record_of(row)
     for tag in record[6]:
         tx.run("drop_event_tag", tag, position)
+        if tx.has_recent:
+            tx.run("drop_recent_tag", tag, position)
         tx.forget_newest(tag, position)
     paths = tx.settings.indexed_payload
     if tx.todo:  # also of an index that is being dropped: nothing of the event may stay

@@ -353,10 +353,7 @@ class Tx:
         return values
 
     def index_recent(self) -> None:
-        """Do an index run, so that no written event is recent.
-
-        Call it before deleting events, tags or records, and before changing records.
-        """
+        """Do an index run, so that no written event is recent."""
         if self.has_recent:
             self.run("index_recent")
 
@@ -382,8 +379,8 @@ class Tx:
     def finish(self, *, new_appends: bool = False) -> None:
         """Write the remaining rows, and the state: into the last event, else into its own row.
 
-        `new_appends`: the entry has only a few appends, none of which was recorded before. No such
-        record replaces another one or is ever replaced, so recent events may carry them.
+        `new_appends`: the entry has only a few successful appends that were not recorded before. No
+        such record replaces another one or is ever replaced, so recent events may carry them.
         """
         encoded = encode_state(self.state)
         if self.new_events:

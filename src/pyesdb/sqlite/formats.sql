@@ -66,13 +66,14 @@ UNION ALL SELECT type, position FROM event INDEXED BY event_recent WHERE recent 
 CREATE VIEW by_tag AS
 SELECT tag, position FROM event_tag UNION ALL SELECT tag, position FROM recent_tag;
 
-CREATE VIEW recent_records (id, digest, time, outcome) AS
+CREATE VIEW recent_records (id, digest, time, outcome, position, stream, version) AS
 SELECT CAST(substr(record, 1, 16) AS BLOB), CAST(substr(record, 17, 16) AS BLOB), created,
-    CAST(substr(record, 33) AS BLOB)
+    CAST(substr(record, 33) AS BLOB), position, stream, version
 FROM event INDEXED BY event_recent WHERE recent = 1 AND record IS NOT NULL;
 
 CREATE VIEW records AS
-SELECT id, digest, time, outcome FROM command UNION ALL SELECT * FROM recent_records;
+SELECT id, digest, time, outcome FROM command
+UNION ALL SELECT id, digest, time, outcome FROM recent_records;
 
 CREATE VIEW stream_heads AS
 SELECT s.*, max(

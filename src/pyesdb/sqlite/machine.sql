@@ -74,13 +74,21 @@ VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 1, ?);
 INSERT OR FAIL INTO recent_tag (tag, position) VALUES (?, ?);
 
 -- name: index_recent
-INSERT OR FAIL INTO command SELECT * FROM recent_records ORDER BY id;
+INSERT OR FAIL INTO command SELECT id, digest, time, outcome FROM recent_records ORDER BY id;
 UPDATE OR FAIL event INDEXED BY event_recent SET recent = NULL, record = NULL WHERE recent = 1;
 INSERT OR FAIL INTO event_tag SELECT tag, position FROM recent_tag;
 DELETE FROM recent_tag;
 
--- name: any_recent_record
-SELECT 1 FROM recent_records LIMIT 1;
+-- name: save_recent_records
+INSERT OR FAIL INTO command SELECT id, digest, time, outcome FROM recent_records
+WHERE stream = ? AND version < ?;
+
+-- name: drop_recent_tag
+DELETE FROM recent_tag WHERE tag = (SELECT id FROM tag WHERE name = ?) AND position = ?;
+
+-- name: drop_old_recent_records
+UPDATE event SET record = NULL WHERE position IN (
+    SELECT position FROM recent_records WHERE id > ? AND (id, digest) <= (?, ?) AND time < ?);
 
 -- name: add_event_payloads
 INSERT OR IGNORE INTO event_payload (path, value, position) VALUES (?, ?, ?);
@@ -95,7 +103,7 @@ INSERT OR REPLACE INTO command (id, digest, time, outcome) VALUES (?, ?, ?, ?);
 SELECT (SELECT id FROM records ORDER BY id DESC LIMIT 1);
 
 -- name: later_record
-SELECT id, digest FROM command WHERE id > ? ORDER BY id, digest LIMIT 1 OFFSET ?;
+SELECT id, digest FROM records WHERE id > ? ORDER BY id, digest LIMIT 1 OFFSET ?;
 
 -- name: drop_record
 DELETE FROM command WHERE id = ? AND digest = ?;
@@ -247,7 +255,7 @@ SELECT stream, version, length(data) FROM event WHERE position = ?;
 UPDATE event SET data = ? WHERE position = ?;
 
 -- name: record
-SELECT time, outcome FROM command WHERE id = ? AND digest = ?;
+SELECT time, outcome FROM records WHERE id = ? AND digest = ?;
 
 -- name: set_record
 UPDATE command SET outcome = ? WHERE id = ? AND digest = ?;

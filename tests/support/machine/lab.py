@@ -20,6 +20,8 @@ from tests.support.machine.digest import dump, logical_digest
 
 SECOND = 1_000_000
 START = 1_700_000_000 * SECOND
+SHORT_RUN = 7
+"""Positions between two index runs, for tests that must pass many of them."""
 
 
 def event(

@@ -12,10 +12,13 @@ import json
 import sys
 from pathlib import Path
 
+from pyesdb.machine import transaction
+from tests.support.machine.lab import SHORT_RUN
 from tests.support.property.operations import Performer
 
 
 def main() -> None:
+    transaction.RUN = SHORT_RUN
     performer: Performer | None = None
     for line in sys.stdin:
         if not line.strip():

@@ -1,3 +1,3 @@
-from tests.support.machine.fixtures import lab
+from tests.support.machine.fixtures import lab, short_index_runs
 
-__all__ = ["lab"]
+__all__ = ["lab", "short_index_runs"]

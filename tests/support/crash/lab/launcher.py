@@ -23,8 +23,10 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
+from pyesdb.machine import transaction
 from tests.support.crash.lab import check, worker
 from tests.support.crash.lab.worker import COUNTS, STOP, Round
+from tests.support.machine.lab import SHORT_RUN
 
 PATIENCE_S = 60.0
 """How long a child may take to come to its place; then it is killed where it is."""
@@ -141,6 +143,7 @@ def answer_to(request: dict[str, Any]) -> Any:
 
 def main() -> None:
     """Answer until the input ends."""
+    transaction.RUN = SHORT_RUN
     with pyesdb.open(":memory:") as warm:  # what is loaded late is loaded now
         warm.store().append("s", pyesdb.NewEvent("E"))
         warm.store().read_all().to_list()

@@ -11,11 +11,13 @@ import sys
 import traceback
 from pathlib import Path
 
-from tests.support.crash.power import vfs
+from pyesdb.machine import transaction
+from tests.support.crash.power import index_runs, vfs
 from tests.support.crash.power.calls import Call, Journal
 from tests.support.crash.power.disk import Disk
 from tests.support.crash.power.system import watch
 from tests.support.crash.power.work import session
+from tests.support.machine.lab import SHORT_RUN
 
 
 def work(job: Call) -> None:
@@ -25,8 +27,9 @@ def work(job: Call) -> None:
     record = os.open(job["record"], flags)
     cut = vfs.Cut(job["kind"], job["number"], record, job["lies"])
     kept = watch(Disk(base), cut)
+    run = index_runs.session if job.get("work") == "index runs" else session
     for number in range(job["sessions"]):
-        raised = session(str(base / "data"), journal, number, job)
+        raised = run(str(base / "data"), journal, number, job)
         for error in raised:
             traceback.print_exception(error)
         if raised:
@@ -36,6 +39,7 @@ def work(job: Call) -> None:
 
 
 def main() -> None:
+    transaction.RUN = SHORT_RUN
     for line in sys.stdin:
         sys.stderr.flush()
         pid = os.fork()
