@@ -11,7 +11,9 @@ from typing import Any
 import pytest
 
 import pyesdb
-from tests.support.cluster.serving import Cluster
+from pyesdb import operations
+from tests.support.cluster.authority import Authority
+from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.kurrent.groups import Collector, figures, numbered, taken
 from tests.support.kurrent.server import official
 from tests.support.waiting import until
@@ -21,21 +23,37 @@ errors = official().exceptions
 
 
 @pytest.fixture
-def cluster(program: Path, tmp_path: Path) -> Iterator[Cluster]:
-    found = Cluster(tmp_path, "--kurrent", "--insecure")
+def authority(tmp_path: Path) -> Authority:
+    return Authority(tmp_path / "authority")
+
+
+@pytest.fixture
+def cluster(
+    program: Path, authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Cluster]:
+    """A cluster needs tokens, which the client sends only with TLS."""
+    cert, key = authority.sign("nodes")
+    files = "--tls-cert", str(cert), "--tls-key", str(key), "--tls-ca", str(authority.ca)
+    found = Cluster(tmp_path, "--kurrent", *files)
+    monkeypatch.setenv("PYESDB_TOKEN_FILE", str(found.secret))
     yield found
     found.stop()
 
 
 @pytest.mark.timeout(240)
-def test_nodes_share_a_group_and_take_over_the_events_of_a_killed_one(cluster: Cluster) -> None:
-    nodes = cluster.start()
+def test_nodes_share_a_group_and_take_over_the_events_of_a_killed_one(
+    cluster: Cluster, authority: Authority
+) -> None:
+    nodes = cluster.start(healthy=False)
+    url = f"{cluster.url('c')}?tls=on&tls_ca={authority.ca}"
+    wait_until_healthy(url)
 
     def client_of(name: str) -> Any:
-        address = cluster.url(name).replace("pyesdb://", "kurrentdb://")
-        return official().KurrentDBClient(f"{address}?tls=false")
+        token = operations.add_token(db, name, stores=["*"], may=["read", "write"])
+        address = cluster.url(name).replace("pyesdb://", f"kurrentdb://admin:{token}@")
+        return official().KurrentDBClient(address, root_certificates=authority.ca.read_text())
 
-    with pyesdb.open(cluster.url("c"), timeout=60) as db, client_of("a") as a, client_of("b") as b:
+    with pyesdb.open(url, timeout=60) as db, client_of("a") as a, client_of("b") as b:
         store = db.store()
         a.create_subscription_to_stream("g", "s", message_timeout=600)
         with pytest.raises(errors.AlreadyExistsError):
