@@ -169,6 +169,7 @@ def test_a_locked_store_does_not_hold_up_the_others(tenants: Tenants) -> None:
     assert tenants.stored("locked") == [1] * 5
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_fork_waits_for_the_transactions_of_a_sweep(
     tenants: Tenants, monkeypatch: pytest.MonkeyPatch
 ) -> None:
