@@ -36,7 +36,7 @@ def batches(planned: list[flights.Flight], after: int, days: int = 1) -> Iterato
 
     `days`: or of several days.
 
-    In an append_many a stream appears once, with all its events in a row. So the store has every
+    Each stream appears once in a batch, with all its events in a row. So the store has every
     aircraft in strict order of time, and all of them in order of days.
     """
     batch: dict[str, list[pyesdb.NewEvent]] = {}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 from itertools import islice
 from pathlib import Path
+from queue import Queue
 from typing import Any
 from uuid import uuid4
 
@@ -20,6 +21,7 @@ from tests.support.kurrent.server import (
     new_store,
     official,
 )
+from tests.support.programs import library
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -272,6 +274,32 @@ def test_a_group_that_cannot_work_is_not_created(client: Any, native: Any) -> No
         with pytest.raises(errors.KurrentDBClientError, match=words):
             call()
     assert native.subscriptions() == []
+
+
+@pytest.mark.parametrize(
+    "bad",
+    [b"\xff", b"\x12\x05\x12\x03\x12\x01x", b"\x12\xa2\x9c\x01" + b"\x12\x00" * 10_001],
+    ids=["not a message", "not an id", "too many ids"],
+)
+def test_a_malformed_ack_ends_only_its_call(
+    open_server: KurrentServer, client: Any, native: Any, bad: bytes
+) -> None:
+    grpc, messages = library("grpc"), library("pyesdb.server.kurrent.messages")
+    native.append("s", numbered(0, 1))
+    client.create_subscription_to_stream("g", "s", message_timeout=600)
+    requests: Queue[bytes | None] = Queue()
+    options = {"stream": {"name": "s"}, "group": "g", "buffer_size": -5}
+    requests.put(messages.JoinRequest(options=options).SerializeToString())
+    path = "/event_store.client.persistent_subscriptions.PersistentSubscriptions/Read"
+    with grpc.insecure_channel(f"127.0.0.1:{open_server.port}") as channel:
+        headers = [("connection-name", f"store.{native.id}")]
+        call = channel.stream_stream(path)(iter(requests.get, None), metadata=headers)
+        assert len(list(islice(call, 2))) == 2  # the confirmation and the event
+        with client.read_subscription_to_stream("g", "s") as other:
+            requests.put(bad)
+            assert call.code() == grpc.StatusCode.INVALID_ARGUMENT
+            requests.put(None)
+            assert taken(other, 1) == [(0, 1)]
 
 
 def test_two_tenants_with_the_same_names_share_nothing(tls_server: KurrentServer) -> None:

@@ -34,7 +34,7 @@ _ROWS = 2000
 _BYTES = 4 << 20
 _TABLES = (
     "sqlite_schema", "meta", "state", "mark", "stream", "type", "tag", "pruned", "command",
-    "tracking", "snapshot", "subscription", "delivery",
+    "tracking", "snapshot", "subscription", "delivery", "stream_revision",
 )  # fmt: skip
 """Tables that SQLite's `integrity_check` checks. The tables of events are too large for one
 statement, and are checked here page by page."""
@@ -88,6 +88,8 @@ class TableCheck:
         """Run `integrity_check` on the tables that do not grow with the events."""
         for table in _TABLES:
             try:
+                if table == "stream_revision" and not self._has(table):
+                    continue  # a file before machine version 3
                 found = self.reader.execute(f"PRAGMA integrity_check({table})").fetchall()
             except FAILURES as error:
                 self._unreadable(table, error)
@@ -96,6 +98,9 @@ class TableCheck:
                 if message != "ok":
                     self.found.add(f"table {table}", f"table {table}", str(message), RESTORE)
             self.on_step(0)
+
+    def _has(self, table: str) -> bool:
+        return bool(self.reader.execute(f"PRAGMA table_info({table})").fetchall())
 
     # -- indexes of events
 
