@@ -357,8 +357,8 @@ def test_calls_of_many_tasks_leave_in_order_before_the_last_one_is_made(
             async def block_the_loop() -> None:
                 until(lambda: len(numbers(database.store())) > 1)
 
-            appends = [store.append("s", NewEvent("E", number)) for number in range(1, 21)]
+            appends = [store.append("s", NewEvent("E", number)) for number in range(1, 81)]
             await asyncio.gather(*appends, block_the_loop())
 
     asyncio.run(append_all())
-    assert numbers(database.store()) == list(range(21))
+    assert numbers(database.store()) == list(range(81))
