@@ -139,14 +139,14 @@ slow: $(VENV)/.check $(VENV)/.node $(OTHERS) nats ## run the tests that `make te
 	$(BIN)/python $(TESTS) -q --replicated --kind=default $(CONTRACT)
 	$(BIN)/python $(TESTS) -q --target=bytes --kind=default $(AS_BYTES)
 
-contract-cluster: $(VENV)/.test nats ## run the contract tests on three nodes (ten minutes); CONTRACT=files selects tests
-	$(BIN)/python $(TESTS) -q --target=cluster --kind=default -m 'not stress' -k cluster $(CONTRACT)
+contract-cluster: $(VENV)/.test nats ## run the contract tests on three nodes (ten minutes); CONTRACT=files, SLEEPING=1
+	$(BIN)/python $(TESTS) -q --target=cluster --kind=default -m 'not stress' -k cluster $(SLEEPING:%=--sleeping) $(CONTRACT)
 
 stress: $(VENV)/.test $(VENV)/.demo ## run the stress tests; MINUTES=10; SEED=... repeats a failed run
 	$(BIN)/python -m pytest -m stress --minutes=$(MINUTES) $(SEED:%=--seed=%) --timeout 0 -s
 
-chaos: $(VENV)/.test nats ## inject one fault after another into three nodes; MINUTES=2, NODES=5; SEED=... repeats a run
-	$(BIN)/python -m tests.support.chaos --minutes=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(SEED:%=--seed=%) $(NODES:%=--nodes=%) $(FAULTS:%=--faults=%)
+chaos: $(VENV)/.test nats ## inject one fault after another into three nodes; MINUTES=2, NODES=5, SLEEPING=1; SEED=... repeats a run
+	$(BIN)/python -m tests.support.chaos --minutes=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(SEED:%=--seed=%) $(NODES:%=--nodes=%) $(FAULTS:%=--faults=%) $(SLEEPING:%=--sleeping)
 
 bench: .venv-bench/.made ## benchmark against similar products; fails if a ratio is 20 % worse than the recorded ratio; BENCH=--quick
 	.venv-bench/bin/python -m benchmarks $(BENCH)

@@ -53,11 +53,11 @@ def test_no_entry_is_removed_that_a_node_has_not_applied(
     until(lambda: are_equal(nodes, "shop"))
     real = nodes.copies
 
-    def behind(member: Member, *, durable: bool) -> list[Any]:
-        assert durable
+    def behind(member: Member, wanted: Any) -> list[Any]:
+        assert wanted.durable
         import msgspec
 
-        return [msgspec.structs.replace(copy, entry=5) for copy in real(member, durable=durable)]
+        return [msgspec.structs.replace(copy, entry=5) for copy in real(member, wanted)]
 
     monkeypatch.setattr(nodes, "copies", behind)
     truncate(nodes, monkeypatch)
@@ -71,9 +71,9 @@ def test_the_log_of_a_removed_store_costs_nothing_all_the_time(
     nodes.databases[0].remove_store("shop")
     real, asked = nodes.copies, []
 
-    def copies(member: Member, *, durable: bool) -> list[Any]:
+    def copies(member: Member, wanted: Any) -> list[Any]:
         asked.append(member.name)
-        return real(member, durable=durable)
+        return real(member, wanted)
 
     monkeypatch.setattr(nodes, "copies", copies)
     monkeypatch.setattr(truncation, "GROWN_BYTES", 0)

@@ -97,8 +97,8 @@ def test_it_is_never_served_and_is_reported_and_removed(
     until(is_reported)
     real = nodes.copies
 
-    def late(member: Member, *, durable: bool) -> list[Any]:
-        return [replace(copy, entry=5) for copy in real(member, durable=durable)]
+    def late(member: Member, wanted: Any) -> list[Any]:
+        return [replace(copy, entry=5) for copy in real(member, wanted)]
 
     with monkeypatch.context() as patch:
         patch.setattr(nodes, "copies", late)

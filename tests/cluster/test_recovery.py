@@ -28,6 +28,7 @@ from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState
 from pyesdb.node import directory
+from pyesdb.node.log_records import ONLY_FIRST
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas.catalog import renew_catalog
 from pyesdb.node.replicas.copies import list_copies, set_aside
@@ -245,6 +246,9 @@ class Logs:
     def sizes(self, streams: list[int] | None = None) -> list[Any]:
         found = self.streams() if streams is None else streams
         return [SimpleNamespace(incarnation=one, leader="a") for one in found]
+
+    def record_of(self, incarnation: int) -> Any:
+        return ONLY_FIRST
 
     def create(self, store_id: str, *_: object) -> None:
         self.made.append(store_id)

@@ -179,7 +179,7 @@ def test_the_error_codes_are_those_of_nats_server(
 def test_a_log_is_full_when_no_majority_of_its_servers_has_space(
     nodes: str, full: str, is_full: bool
 ) -> None:
-    stream, followed = log_on(nodes, len(nodes)), Mock()
+    stream, followed = log_on(nodes, len(nodes)), Mock(after=0)
     answers: Any = Answers({"streams": [stream], "total": 1, "limit": 256})
     with closing(Replication(answers, placed("     "), answers)) as logs:
         logs._logs = {"pyesdb-3": followed}

@@ -97,7 +97,7 @@ def test_a_page_whose_logs_do_not_answer_does_not_end_the_list() -> None:
 
 def test_a_log_learns_from_the_list_that_it_has_a_leader() -> None:
     answers: Any = Answers(page("a", ""))
-    logs, led, other = Replication(answers, PLACED, answers), Mock(), Mock()
+    logs, led, other = Replication(answers, PLACED, answers), Mock(after=0), Mock(after=0)
     logs._logs = {"pyesdb-0": led, "pyesdb-1": other}
     answers.call(logs._check(), 20)
     assert (led.works.call_count, other.works.call_count) == (1, 0)
@@ -109,7 +109,7 @@ def test_the_next_comparison_waits_only_if_all_logs_have_answered(
 ) -> None:
     answers: Any = Answers(page(*leaders))
     logs, before = Replication(answers, PLACED, answers), time.monotonic()
-    logs._logs = {"pyesdb-0": Mock(), "pyesdb-1": Mock()}
+    logs._logs = {"pyesdb-0": Mock(after=0), "pyesdb-1": Mock(after=0)}
     answers.call(logs._check(), 20)
     assert (logs._check_at < before) is is_due
 

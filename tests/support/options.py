@@ -40,6 +40,9 @@ class Options:
     replicated: bool = _option(
         False, "send the writes of all stores through a simulated log", action="store_true"
     )
+    sleeping: bool = _option(
+        False, "let the stores of in-process nodes sleep and wake all the time", action="store_true"
+    )
     require: Sequence[str] = _repeated(OPTIONAL, "fail, and do not skip, if the machine lacks this")
     seed: str = _option("", "repeat the random choices of the run that printed this seed")
     minutes: float = _option(10.0, "how long the tests marked `stress` run (10)", type=float)

@@ -47,6 +47,7 @@ from pyesdb.cluster.upkeep.log_generation import LogGeneration
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
 from pyesdb.cluster.upkeep.moving_logs import EVERY_S as MOVE_EVERY_S
 from pyesdb.cluster.upkeep.moving_logs import MovingLogs
+from pyesdb.cluster.upkeep.sleeping import Sleeping
 from pyesdb.cluster.upkeep.truncation import Truncation
 from pyesdb.cluster.upkeep.zones import EVERY_S as ZONE_EVERY_S
 from pyesdb.cluster.upkeep.zones import Zones
@@ -172,6 +173,7 @@ def join(
             database,
             catalog.running(has_log=has_log),
             truncation.running(),
+            Sleeping(node, replication, peers, cluster.others).running(),
             LogScrubbing(replication, truncation).running(),
             Scrubbing(node, placement).running(),
             overview.running(),

@@ -78,11 +78,9 @@ class Peers:
         found = self._open.get(member.name)
         return found is not None and found.connection.link.connected
 
-    def copies(
-        self, member: Member, store_id: str | None = None, *, durable: bool = False
-    ) -> list[CopyState]:
-        """List the replicas on another node. Raises the same errors as `ask`."""
-        return self.ask(member, ListCopies(store_id, durable))
+    def copies(self, member: Member, wanted: ListCopies) -> list[CopyState]:
+        """List replicas of another node. Raises the same errors as `ask`."""
+        return self.ask(member, wanted)
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
         """Write a backup of another node's replica into a new file; raises Unavailable."""
@@ -140,7 +138,7 @@ class Peers:
             with suppress(PyesdbError):
                 found += [
                     (copy.entry, member)
-                    for copy in self.copies(member, store_id)
+                    for copy in self.copies(member, ListCopies(store_id))
                     if copy.incarnation == incarnation and not copy.problem
                 ]
         return [member for _, member in sorted(found, key=itemgetter(0), reverse=True)]

@@ -213,6 +213,13 @@ PROCESS = (
         "most 512",
     ),
     Setting(
+        "max_awake_stores",
+        _number("max_awake_stores", 0, 1_000_000),
+        200,
+        "in a cluster: above this number of awake stores, those idle longest go to sleep; with 0, "
+        "even busy stores do, which is for tests",
+    ),
+    Setting(
         "file_system",
         _file_system,
         "local",

@@ -106,6 +106,8 @@ def open_target(
         )
     if "max_open_stores" in loaded.given:  # of the directory in this process: the last one counts
         node.opened.most = loaded.process("max_open_stores") or default_most()
+    if node.periods is not None:
+        node.periods.awake_max = loaded.process("max_awake_stores")
     return Opened(node, keys, server, max_stores)
 
 

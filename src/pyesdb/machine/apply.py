@@ -13,6 +13,7 @@ from pyesdb.machine import (
     deduplication,
     deliveries,
     forgetting,
+    periods,
     redacting,
     scavenge,
     snapshots,
@@ -26,7 +27,7 @@ from pyesdb.machine.transaction import FEW, Tx
 from pyesdb.model import commands as c
 from pyesdb.model.outcomes import Appended, Done, Outcome, encode_outcome
 
-_SEALING = (c.Seal, c.Adopt, c.RaiseMachine)
+_SEALING = (c.Seal, c.Adopt, c.RaiseMachine, c.Close)
 """What a sealed store accepts."""
 _REQUIRED = (*_SEALING, c.Configure)
 """What the catalog requires. Copies are recognised by their revision, not by their recorded id.
@@ -133,6 +134,7 @@ def decide(tx: Tx, command: c.Command) -> Outcome:  # noqa: C901, PLR0911, PLR09
         case c.Seal():
             return control.seal(tx, command)
         case c.Adopt():
+            periods.forget_end(tx)
             return control.adopt(tx, command)
         case c.RaiseMachine():
             return control.raise_machine(tx, command)
@@ -158,6 +160,10 @@ def decide(tx: Tx, command: c.Command) -> Outcome:  # noqa: C901, PLR0911, PLR09
             return deliveries.unpark(tx, command)
         case c.Tidy():
             return tidy.tidy(tx)
+        case c.Close():
+            return periods.close(tx, command)
+        case c.RecordLog():
+            return periods.record_log(tx, command)
         case _:
             assert_never(command)
 

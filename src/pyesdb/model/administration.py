@@ -270,6 +270,8 @@ class ListCopies(Request[list[CopyState]], frozen=True):
     """Also give the chain after earlier entries, so that copies in use can be compared."""
     removed: bool = False
     """Also those in the trash."""
+    store_ids: tuple[str, ...] | None = None
+    """Only these. A node of an earlier release lists all."""
 
 
 class ListClients(Request[list[ClientFigures]], frozen=True):

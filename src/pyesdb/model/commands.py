@@ -318,6 +318,23 @@ class Tidy(Base, frozen=True, tag="tidy"):
     """Do the next step of large work that an earlier entry owes."""
 
 
+class Close(Base, frozen=True, tag="close"):
+    """End the current period of a shared log. It is the last command of its entry.
+
+    `successor`: the stream of the next period, for a log that the catalog cannot record.
+    """
+
+    successor: str = ""
+
+
+class RecordLog(Base, frozen=True, tag="record_log"):
+    """In the catalog: replace the record of a store's log, if it has the version `expected`."""
+
+    incarnation: int
+    expected: int
+    record: bytes
+
+
 Command = (
     AppendEvents
     | DeleteStream
@@ -345,6 +362,8 @@ Command = (
     | Tick
     | Unpark
     | Tidy
+    | Close
+    | RecordLog
 )
 
 

@@ -330,6 +330,8 @@ class ReplicatedStore(msgspec.Struct, frozen=True):
     """What is wrong with its log; "" for nothing."""
     hosts: tuple[str, ...] = ()
     """The nodes that are to have a copy."""
+    asleep: bool = False
+    """Whether it needs no leader until its next write, which wakes it."""
 
 
 class ClusterState(msgspec.Struct, frozen=True):

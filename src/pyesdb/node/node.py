@@ -10,6 +10,7 @@ from pathlib import Path
 from pyesdb.concurrency.threads import start_thread
 from pyesdb.config import settings as table
 from pyesdb.config.keys import KeySource
+from pyesdb.log.periods import PeriodLog
 from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.machine.transaction import newer_machine
 from pyesdb.model.config import StoreConfig
@@ -35,6 +36,7 @@ from pyesdb.node.directory import (
 )
 from pyesdb.node.duties import Duties
 from pyesdb.node.keyring import Keyring
+from pyesdb.node.periods.periods import Periods
 from pyesdb.node.recovery import purging, reconcile, upgrade
 from pyesdb.node.recovery.startup import settle
 from pyesdb.node.recovery.system_store import lost, make_system
@@ -119,9 +121,8 @@ class Node(Context):
             catalog_lost = renew_catalog(self, _COPY_S)
             self.system = self._open_system()
             self.catalog = Catalog(self.system, replication.place_by if replication else None)
-            if replication and (version := self.system.peek(answers.machine)) > MACHINE_VERSION:
-                raise newer_machine(version)
-            self.system.follow()
+            if replication:
+                self._follow_catalog(replication)
             if catalog_lost:  # the stores of this node are newer than its first entries
                 self.system.catch_up(_COPY_S)
             if not read_only:
@@ -132,6 +133,16 @@ class Node(Context):
         except BaseException:
             self.shut(DatabaseClosed(), unlock=shared is None)
             raise
+
+    def _follow_catalog(self, replication: Replication) -> None:
+        if (version := self.system.peek(answers.machine)) > MACHINE_VERSION:
+            raise newer_machine(version)
+        self.periods = Periods(
+            self.system, self.catalog, replication, self.runtimes, self._configure
+        )
+        self.periods.records.refresh()
+        replication.follow_records(self.periods.records)
+        self.system.follow()
 
     def machine(self) -> int:
         """The machine version of the catalog. In a cluster no store has a later one."""
@@ -194,6 +205,10 @@ class Node(Context):
         shared = not self.exclusive
         path, keys = self.layout.file(store_id), self.keys.of(store_id)
         lock = None if self.read_only else self.lock_file(store_id)
+        source = self.periods.source() if self.periods else None  # the catalog has none
+        log = (
+            self.replication.log(store_id, incarnation) if self.replication and not source else None
+        )
         made = StoreRuntime(
             store_id=store_id,
             incarnation=incarnation,
@@ -208,23 +223,38 @@ class Node(Context):
             on_moved=self._moved,
             on_open=self._opening,
             on_wait=self.poller.watch,
-            on_commit=self.watch.on_commit,
+            on_commit=self.watch.on_commit if log is None else [self._catalog_committed],
             keys=keys,
             database=self.database,
-            log=self.replication.log(store_id, incarnation) if self.replication else None,
+            log=PeriodLog(source) if source else log,
         )
-        if self.replication and store_id != SYSTEM:
+        if source:
+            source.runtime = made
             made.applier.catalog = self.system.applier
         return made
+
+    def _catalog_committed(self, store_id: str) -> None:
+        """Called after each entry of a replicated catalog, before its calls are answered."""
+        try:
+            if self.periods:
+                self.periods.records.refresh()
+        except PyesdbError as error:  # the next entry tries again
+            logger.warning("the catalog's records of logs cannot be read: %s", error)
+        for listener in self.watch.on_commit:
+            listener(store_id)
+
+    def _configure(self, runtime: StoreRuntime) -> None:
+        """Give a store the settings of the catalog. Its next command records them."""
+        record = self._existing_record(runtime)
+        if record is not None:
+            runtime.configure(*self.wanted(record))
 
     def _opening(self, runtime: StoreRuntime) -> None:
         """Called when a store opens a file, on that thread. `$system` always stays open."""
         if runtime.store_id == SYSTEM:
             return
         if self.opened.add(runtime) or not runtime.configured:
-            record = self._existing_record(runtime)
-            if record is not None:
-                runtime.configure(*self.wanted(record))
+            self._configure(runtime)
             runtime.configured = (
                 True  # last, so that concurrent calls and calls after an error check too
             )
@@ -282,7 +312,7 @@ class Node(Context):
                 self._runtimes[store_id] = found
         found.follow()
         copies.unseal(self, found, record)  # first: a sealed store refuses a barrier
-        if made:  # else the first reads would find an empty store
+        if made and not copies.is_empty(self, record):  # else the first reads would find no events
             found.catch_up(found.config.timeout if wait_s is None else wait_s)
         return found
 

@@ -6,8 +6,10 @@ from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 from pyesdb.log.contract import Log
+from pyesdb.log.periods import FIRST, Period
 from pyesdb.model.errors import PyesdbError, StoreStarting
 from pyesdb.model.results import CopyState
+from pyesdb.node.log_records import LogRecords
 
 
 class StoreElsewhere(StoreStarting):
@@ -31,6 +33,17 @@ class PlacementRules(NamedTuple):
     """The setting `replicas` of each store that has it, by incarnation."""
 
 
+class Spare(NamedTuple):
+    """An empty stream that the catalog has not recorded."""
+
+    stream: str
+    until: int
+    """The last time of the catalog's log (us) at which it may be recorded."""
+
+
+OnSpare = Callable[[Spare | PyesdbError], None]
+
+
 class Replication(Protocol):
     """The logs that the stores of a directory share with other nodes, `$system` included."""
 
@@ -51,8 +64,20 @@ class Replication(Protocol):
         """
         ...
 
-    def log(self, store_id: str, incarnation: int) -> Log:
-        """The log of a store, which is not started. Called whenever the store is opened anew."""
+    def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> Log:
+        """The stream of one period of a store's log. It is not started."""
+        ...
+
+    def follow_records(self, records: LogRecords) -> None:
+        """From now on, find the streams of a store in these records."""
+        ...
+
+    def take_spare(self, incarnation: int, on_taken: OnSpare) -> None:
+        """Pass a stream for a store's next period to `on_taken`. It does not block."""
+        ...
+
+    def return_spare(self, incarnation: int, spare: Spare) -> None:
+        """Take back a stream that the catalog has refused to record. It does not block."""
         ...
 
     def place_by(self, rules: PlacementRules) -> None:
@@ -111,5 +136,5 @@ class Replication(Protocol):
         ...
 
     def delete(self, incarnation: int) -> None:
-        """Delete the log of an erased store, if it is still there."""
+        """Delete the streams of an erased store that are still there."""
         ...

@@ -5,7 +5,18 @@ from functools import lru_cache
 from importlib.resources import files
 
 _NAME = re.compile(r"^-- name: (\w+)$", re.MULTILINE)
-FILES = ("schema", "formats", "machine", "read", "columns", "browse", "verify", "cut", "sandbox")
+FILES = (
+    "schema",
+    "formats",
+    "machine",
+    "periods",
+    "read",
+    "columns",
+    "browse",
+    "verify",
+    "cut",
+    "sandbox",
+)
 ROWS = 64
 """Rows per repeated statement. Each execution releases the interpreter lock, so few are better;
 more than 64 rows are no faster alone, and slower beside a busy thread (measured)."""

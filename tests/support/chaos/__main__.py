@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import shutil
 import subprocess
 import sys
@@ -38,7 +39,12 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=SystemRandom().randrange(10**6))
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--faults", default=",".join([TAKE_OVER, *FAULTS]))
+    parser.add_argument(
+        "--sleeping", action="store_true", help="stores sleep and wake all the time"
+    )
     given = parser.parse_args()
+    if given.sleeping:
+        os.environ["PYESDB_MAX_AWAKE_STORES"] = "0"
     minutes, seed, count, faults = given.minutes, given.seed, given.nodes, given.faults.split(",")
     lacking = missing()
     if lacking:
@@ -53,7 +59,8 @@ def main() -> int:
     def say(text: str) -> None:
         print(text, flush=True)
 
-    say(f"SEED={seed} MINUTES={minutes:g} NODES={count} FAULTS={','.join(faults)} in {folder}")
+    options = f"MINUTES={minutes:g} NODES={count}{' SLEEPING=1' * given.sleeping}"
+    say(f"SEED={seed} {options} FAULTS={','.join(faults)} in {folder}")
     try:
         with nullcontext() if lacking else Machines(ascii_lowercase[:count]) as machines:
             run(folder, seed, minutes * 60, say, faults, count=count, machines=machines)

@@ -15,7 +15,7 @@ from pyesdb import PyesdbError
 from pyesdb.sqlite import pages
 from tests.support.chaos.history import Broken
 from tests.support.chaos.load import SHARED
-from tests.support.chaos.log_damage import blocks, damage, store_of
+from tests.support.chaos.log_damage import blocks, damage, period_of
 from tests.support.chaos.nodes import START_S, Nodes
 from tests.support.machine.plugin import other_pythons
 
@@ -200,7 +200,9 @@ def damage_entries(nodes: Nodes, random: Random) -> str:
     """One of these two in the log of a busy store, so that every run needs a report."""
     name = nodes.leader(random.choice(SHARED))  # its server has the log
     nodes.end(name)
-    block = random.choice([path for path in blocks(nodes, name) if store_of(path) in SHARED])
+    found = blocks(nodes, name)
+    shared = [path for path in found if period_of(path, nodes.data(name))[0] in SHARED]
+    block = random.choice(shared or found)  # stores that sleep all the time have none
     return damage(nodes, name, block, partial(random.choice([flip, cut]), random=random))
 
 

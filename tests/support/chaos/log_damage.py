@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import struct
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
+import msgspec
+
 from pyesdb.cluster.upkeep.truncation import GROWN_BYTES
+from pyesdb.log.periods import LogRecord
+from pyesdb.sqlite import files
 from tests.support.chaos.history import Broken
 from tests.support.chaos.load import SHARED
 from tests.support.chaos.nodes import START_S, Nodes
@@ -26,11 +31,25 @@ def blocks(nodes: Nodes, name: str) -> list[Path]:
     return sorted(path for path in (nodes.data(name) / "log").rglob("*.blk") if path.stat().st_size)
 
 
-def store_of(block: Path) -> str:
-    """The store whose log a file belongs to; "" for a file of Raft."""
-    if block.parents[2].name != "streams":
-        return ""
-    return json.loads((block.parents[1] / "meta.inf").read_bytes())["metadata"]["store"]
+def period_of(block: Path, folder: Path) -> tuple[str, int]:
+    """The store whose log a file of a stopped node belongs to, and the entry before its period.
+
+    The store is "" for a file of Raft, a spare stream, and a period that has ended or soon will.
+    """
+    if block.parents[2].name != "streams" or os.environ.get("PYESDB_MAX_AWAKE_STORES") == "0":
+        return "", 0
+    key = block.parents[1].name.rpartition("-")[2]
+    if key.isdecimal():
+        return json.loads((block.parents[1] / "meta.inf").read_bytes())["metadata"]["store"], 0
+    with closing(files.open_reader(folder / "stores" / "$system" / "store.db")) as catalog:
+        rows = catalog.execute(
+            "SELECT stream, record FROM log_record JOIN events ON position = incarnation"
+        ).fetchall()
+    for stream, encoded in rows:
+        period = msgspec.msgpack.decode(encoded, type=LogRecord).current
+        if period is not None and period.stream == key:
+            return stream.removeprefix("$store-"), period.after
+    return "", 0
 
 
 def records(content: bytes, unlike: bytes = b"") -> dict[int, bytes]:
@@ -52,31 +71,34 @@ def damage(nodes: Nodes, name: str, block: Path, how: Callable[[Path], str]) -> 
     A lost entry shows only when a later one follows, so only logs that are always written to are
     checked. Raft repairs its own files and reports nothing.
     """
-    store, before = store_of(block), block.read_bytes()
+    (store, after), before = period_of(block, nodes.data(name)), block.read_bytes()
     done = f"{how(block)} of {block.relative_to(nodes.folder)}"
     lost = records(before, unlike=block.read_bytes())
     if not lost or not (store in ("$system", *SHARED) or store.startswith(PREFIX)):
         nodes.begin([name])
         return done
     with nodes.hurrying(name, f"scrub={store}"):
-        return f"{done}: {_outcome(nodes, name, block, store, lost)}"
+        return f"{done}: {_outcome(nodes, name, block, (store, after), lost)}"
 
 
-def _outcome(nodes: Nodes, name: str, block: Path, store: str, lost: dict[int, bytes]) -> str:
+def _outcome(
+    nodes: Nodes, name: str, block: Path, period: tuple[str, int], lost: dict[int, bytes]
+) -> str:
     """Start the node, and wait until its replica lacks no entry of the log."""
+    store, after = period
     said = {each: len(nodes.said(each)) for each in nodes.names}
     size = sum(path.stat().st_size for path in block.parent.glob("*.blk"))
     is_shortened_anyway = nodes.is_hurrying("shorten") or size > GROWN_BYTES // 2
-    begun = nodes.first_entry(store)  # a file keeps entries that the log has given up
+    begun = nodes.first_entry(store) - after  # a file keeps entries that the log has given up
     lost = {number: record for number, record in lost.items() if number >= begun}
     damaged, end = records(block.read_bytes()), time.monotonic() + 2 * START_S
     nodes.begin([name])
     while missing := _missing(block.parent, lost, damaged):
-        what = f"entry {max(missing)} of {store}"
-        is_gone = nodes.first_entry(store) > max(missing)  # first: a report precedes that
+        what = f"entry {after + max(missing)} of {store}"
+        is_gone = nodes.first_entry(store) > after + max(missing)  # first: a report precedes that
         text = "".join(nodes.said(each)[start:] for each, start in said.items())
         reported = re.findall(rf"the log of store {re.escape(store)} has lost entry (\d+)", text)
-        is_reported = any(int(number) >= min(lost) for number in reported)
+        is_reported = any(int(number) >= after + min(lost) for number in reported)
         if is_gone and is_reported:
             return f"{what} was reported, and the log shortened past it"
         if is_gone and is_shortened_anyway:

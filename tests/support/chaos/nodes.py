@@ -168,8 +168,8 @@ class Nodes:
         return [name for name, done in complete.items() if not done]
 
     def leader(self, store: str) -> str:
-        """The node whose server leads the log of a store. It has one after `wait_for_logs`."""
-        return self._log_of(store).leader
+        """The node whose server leads the log of a store. If it sleeps, that of the catalog."""
+        return self._log_of(store).leader or self._log_of("$system").leader
 
     def first_entry(self, store: str) -> int:
         """The first entry that the log of a store still has."""
@@ -180,7 +180,7 @@ class Nodes:
         with pyesdb.open(self.address()) as db:
             while time.monotonic() < end:
                 for found in describe(db, store).stores:
-                    if found.leader:
+                    if found.leader or found.asleep:
                         return found
         raise TimeoutError(f"the log of {store} has no leader though a majority runs")
 

@@ -15,7 +15,7 @@ from contextlib import ExitStack, closing, suppress
 from functools import cache
 from itertools import count, cycle
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 from uuid import uuid4
 
 from pyesdb import Database
@@ -26,6 +26,7 @@ from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
+from pyesdb.cluster.upkeep.sleeping import Sleeping
 from pyesdb.embedded.database import node_of, open_directory
 from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.model.administration import ListCopies
@@ -35,6 +36,7 @@ from pyesdb.model.results import CopyState
 from pyesdb.node import directory
 from pyesdb.node.copies.backup import write_backup
 from tests.support.cluster.ports import free_ports
+from tests.support.options import chosen
 
 NAMES = "abc"
 _numbers = count()
@@ -92,6 +94,8 @@ class Nodes:
         self.renewals: list[None] = []
         """One item for each copy that is being replaced. Its calls may be told to try again."""
         self._ends: list[Any] = []
+        self.sleeping: list[Sleeping] = []
+        self._threads = ExitStack()
 
     def open(self, **options: Any) -> None:
         """Open all nodes."""
@@ -110,6 +114,13 @@ class Nodes:
                 self.base / name, create=False, read_only=False, replication=replication, **given
             )
             self.databases.append(Database(backend))
+        members = [Member(name, LOOPBACK, 0, 0) for name in self.names]
+        for name, database, logs in zip(self.names, self.databases, self.replications, strict=True):
+            others, peers = [one for one in members if one.name != name], cast("Any", self)
+            if chosen.sleeping:
+                cast("Any", node_of(database)).periods.awake_max = 0
+            self.sleeping.append(Sleeping(node_of(database), logs, peers, others))
+            self._threads.enter_context(self.sleeping[-1].running())
 
     def raise_machine(self) -> None:
         """Let all nodes follow today's machine version, as the nodes of a new cluster do."""
@@ -118,6 +129,8 @@ class Nodes:
             node_of(database).system.submit(raising, 60)
 
     def close(self) -> None:
+        self._threads.close()
+        self.sleeping = []
         for database in self.databases:
             database.close()
         for end in self._ends:
@@ -158,9 +171,8 @@ class Nodes:
         del timeout_s
         return self.database(member).administer(request)
 
-    def copies(self, member: Member, *, durable: bool) -> list[Any]:
-        found: list[Any] = self.database(member).administer(ListCopies(durable=durable))
-        return found
+    def copies(self, member: Member, wanted: ListCopies) -> list[Any]:
+        return list(self.database(member).administer(wanted))
 
     def _having(self, store_id: str, incarnation: int, hosts: Collection[str] = NAMES) -> list[Any]:
         found: list[Any] = []

@@ -101,6 +101,8 @@ NODE = (
     c.Seal,
     c.RaiseMachine,
     c.Tidy,
+    c.Close,
+    c.RecordLog,
 )
 """What a node proposes itself, and no client."""
 

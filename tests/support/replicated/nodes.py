@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import pytest
 
 from pyesdb.log.contract import Batch, Deliver, Standing, State
+from pyesdb.log.periods import FIRST, Period
 from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.model.commands import RaiseMachine, required
 from pyesdb.model.errors import Unavailable
+from pyesdb.model.limits import POSITION_MAX
 from pyesdb.node import registry
 from pyesdb.node.directory import is_database
 from pyesdb.node.node import Node
+from pyesdb.node.replication import OnSpare, Spare
 from pyesdb.store.offline.commit import incarnation_of, last_entry
 from pyesdb.telemetry.clock import now_us
 from tests.support.replicated.simulated import FaultRates, SharedLog, SimulatedLog
@@ -27,15 +31,34 @@ class Replicated:
     def __init__(self, rates: FaultRates | None = None) -> None:
         self._rates = rates
         self.logs: dict[int, SharedLog] = {}
-        """By incarnation."""
+        """The first streams, by incarnation."""
+        self.spares: dict[str, SharedLog | None] = {}
+        """The other streams. Each is made when its period is known."""
+        self._records: Any = None
 
     def create(self, store_id: str, incarnation: int, after: int = 0) -> None:
         if incarnation not in self.logs:
             seed = len(self.logs)
             self.logs[incarnation] = SharedLog(seed, now_us, self._rates, after)
 
-    def log(self, store_id: str, incarnation: int) -> StoreLog:
-        return StoreLog(self.logs[incarnation])
+    def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> StoreLog:
+        if period == FIRST:
+            return StoreLog(self.logs[incarnation])
+        found = self.spares[period.stream]
+        found = found or SharedLog(len(self.spares), now_us, self._rates, period.after)
+        self.spares[period.stream] = found
+        return StoreLog(found)
+
+    def follow_records(self, records: Any) -> None:
+        self._records = records
+
+    def take_spare(self, incarnation: int, on_taken: OnSpare) -> None:
+        name = uuid4().hex
+        self.spares[name] = None
+        on_taken(Spare(name, POSITION_MAX))
+
+    def return_spare(self, incarnation: int, spare: Spare) -> None:
+        del self.spares[spare.stream]
 
     def place_by(self, rules: Any) -> None:
         pass
@@ -56,7 +79,9 @@ class Replicated:
         pass
 
     def first_entry(self, incarnation: int) -> int:
-        return self.logs[incarnation].after + 1
+        if incarnation in self.logs:
+            return self.logs[incarnation].after + 1
+        return self._records.of(incarnation).first + 1
 
     def catalog_begins(self) -> int:
         return 0
@@ -67,8 +92,14 @@ class Replicated:
     def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:
         pass
 
+    def has_log(self, incarnation: int) -> bool:
+        periods = self._records.of(incarnation).periods
+        return incarnation in self.logs or any(one.stream in self.spares for one in periods)
+
     def delete(self, incarnation: int) -> None:
         self.logs.pop(incarnation, None)
+        for period in self._records.of(incarnation).periods:
+            self.spares.pop(period.stream, None)
 
 
 class StoreLog:

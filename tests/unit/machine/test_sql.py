@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.model.commands import RaiseMachine
+from pyesdb.model.commands import RaiseMachine, RecordLog
 from pyesdb.model.versions import ANY
 from pyesdb.sqlite.statements import rows, statement, texts
 from pyesdb.store.reading.plan import StreamWalk, Walk
@@ -70,6 +70,7 @@ def planned(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
 def _filled(path: Path, machine: int) -> Lab:
     lab = Lab(path)
     lab.do(RaiseMachine, machine)
+    lab.do(RecordLog, 1, 0, b"")
     for number in range(50):
         lab.append(f"s{number}", [event(f"T{number % 3}", tags=["a", f"b{number}"])] * 2, ANY)
     return lab
@@ -115,7 +116,9 @@ ALIASES = {"e": "event", "s": "stream", "d": "event", "t": "type", "x": "event_t
 
 
 def complete(name: str) -> bool:
-    return name != "schema" and not name.startswith((*PARTS, ONCE, "format_"))
+    return name not in ("schema", "create_log_records") and not name.startswith(
+        (*PARTS, ONCE, "format_")
+    )
 
 
 @pytest.mark.parametrize("name", [name for name in texts() if complete(name)])

@@ -42,7 +42,7 @@ def test_an_error_of_one_store_does_not_end_the_thread(
         return real(self, store_id, wait_s)
 
     monkeypatch.setattr(Node, "runtime", runtime)
-    database.create_store("shop")
+    database.create_store("shop").append("s", NewEvent("E"))
     until(lambda: bool(raised) and "shop" in node.reconciler._kept)
 
 
@@ -98,9 +98,9 @@ def test_the_log_of_an_erased_store_is_deleted_once_it_has_a_leader(
         with pytest.raises(Unavailable):
             database.remove_store("shop", purge=True)
         reconcile.sweep(node)
-    assert incarnation in logs.logs
+    assert logs.has_log(incarnation)
     reconcile.sweep(node)
-    assert incarnation not in logs.logs
+    assert not logs.has_log(incarnation)
     assert not list(node.layout.trash.iterdir())
 
 
@@ -121,5 +121,5 @@ def test_the_follower_deletes_the_log_of_an_erased_store(
     monkeypatch.setattr(logs, "delete", delete)
     with suppress(Unavailable):
         database.remove_store("shop", purge=True)
-    until(lambda: incarnation not in logs.logs)
+    until(lambda: not logs.has_log(incarnation))
     assert refused == [incarnation] * 3

@@ -31,7 +31,11 @@ def test_two_threads_may_seal_a_store(ended: bool) -> None:
 
     path = SimpleNamespace(exists=lambda: True)
     runtime: Any = SimpleNamespace(
-        submit=submit, path=path, halted=False, ended=StoreRemoved() if ended else None
+        peek=lambda _: 0,
+        submit=submit,
+        path=path,
+        halted=False,
+        ended=StoreRemoved() if ended else None,
     )
     with nullcontext() if ended else pytest.raises(OutcomeUnknown):
         copies.seal(cast(Any, node), runtime, cast(Any, record), 0)
@@ -55,6 +59,7 @@ def test_a_store_that_takes_no_entries_can_be_removed_recovered_and_read(
     with pyesdb.open(data_dir) as db:
         incarnation = db.create_store("a").append("s", NewEvent("E")).token.incarnation
         logs: Any = node_of(db).replication
-        logs.logs[incarnation].standing = Standing(State.OPEN, error=pyesdb.StoreFailed("lost"))
+        stream = logs.spares[logs._records.of(incarnation).current.stream]
+        stream.standing = Standing(State.OPEN, error=pyesdb.StoreFailed("lost"))
         db.remove_store("a")
         assert [event.type for event in db.recover_store("a").read("s")] == ["E"]

@@ -6,6 +6,9 @@ the history that most nodes share. The new log begins after the last entry of th
 and the other nodes fetch what they lack. If the log servers have no majority, they all restart
 without data (`log_generation`).
 
+Since machine version 3, only the catalog gets a new stream. Each other store is recorded as asleep
+at the chosen entry, so its next write begins a period. A store that slept has lost nothing.
+
 All nodes must be running, because a node that is down may hold the logs or a newer replica.
 Recovery can safely be interrupted at any point. A second run leaves existing logs unchanged.
 
@@ -20,12 +23,16 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Mapping
+from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from pyesdb.cluster.logs.catalog_log import DATABASE, others_with_stores
 from pyesdb.cluster.logs.comparison import same_history
 from pyesdb.cluster.peers import ask_each
 from pyesdb.embedded.database import node_of
+from pyesdb.log.periods import LogRecord
 from pyesdb.model.administration import (
     DescribeLogs,
     ListCopies,
@@ -89,6 +96,11 @@ class Recovery:
         self._reported = False
         self._recovering = threading.Lock()
 
+    @property
+    def _has_periods(self) -> bool:
+        periods = node_of(self._database).periods
+        return periods is not None and periods.is_on
+
     def report(self) -> None:
         """Log an error if all nodes are running but their log servers still have no majority."""
         lost = not self._server.group.missing() and not self._server.group.has_majority()
@@ -118,6 +130,10 @@ class Recovery:
 
     def plan(self) -> LogRecovery:
         """Return what `recover` would do. Raises Unavailable if a node does not answer."""
+        return self._plan()[0]
+
+    def _plan(self) -> tuple[LogRecovery, dict[int, LogRecord]]:
+        """Return the plan, and the new records of the lost logs, by incarnation."""
         if missing := self._server.group.missing():
             names = " and ".join([member.name for member in missing])
             raise Unavailable(
@@ -125,8 +141,9 @@ class Recovery:
                 "first. If a machine is lost, start a new node with the same name and an empty "
                 "directory"
             )
+        records = self._records()
         existing = self._existing()
-        return self._planned(existing or set(), all_anew=existing is None)
+        return self._planned(records, existing or set(), all_anew=existing is None)
 
     def recover(self) -> LogRecovery:
         """Create a log for each store that lacks one.
@@ -135,22 +152,68 @@ class Recovery:
         """
         with self._recovering:
             generation = self._server.data.generation
-            plan = self.plan()
+            plan, asleep = self._plan()
             if plan.logs and plan.all_anew:
                 self._server.begin_again(generation + 1)  # a no-op if another operator was first
                 self._server.wait_until_formed(FORMING_S)
-                existing = self._existing()
+                records, existing = self._records(), self._existing()
                 if existing is None:
                     raise Unavailable(
                         "the new log servers have no majority at the moment: try again"
                     )
-                plan = self._planned(existing, all_anew=True)  # entries may have arrived since
-            for log in sorted(plan.logs, key=_catalog_last):
-                if log.node:
-                    self._begin(log)
+                # entries may have arrived since
+                plan, asleep = self._planned(records, existing, all_anew=True)
+            logs = [log for log in plan.logs if log.node]
+            if self._has_periods:
+                return self._recover_periods(logs, asleep, plan)
+            for log in sorted(logs, key=_catalog_last):
+                self._begin(log)
             return plan
 
-    def _begin(self, log: NewLog) -> None:
+    def _recover_periods(
+        self, logs: list[NewLog], asleep: Mapping[int, LogRecord], plan: LogRecovery
+    ) -> LogRecovery:
+        """Give the catalog a new log, then record the other stores as asleep."""
+        stores = [log for log in logs if log.store_id != SYSTEM]
+        for log in stores:  # first, because a node ends if its catalog is replaced
+            self._set_aside(log)
+        for log in [log for log in logs if log.store_id == SYSTEM]:
+            if self._cluster.node in (*log.late, *log.differing):  # its records are not the newest
+                (member,) = [one for one in self._cluster.others if one.name == log.node]
+                found = self._peers.database(member).administer(RecoverLogs())
+                return replace(found, all_anew=plan.all_anew)
+            self._begin(log)
+        if stores:
+            self._wait_for_catalog()
+        periods = node_of(self._database).periods
+        assert periods is not None
+        answers: SimpleQueue[bool | PyesdbError] = SimpleQueue()
+        for log in stores:
+            periods.records.write(log.incarnation, asleep[log.incarnation], answers.put)
+            try:
+                is_recorded = answers.get(timeout=_COPIES_S) is True
+            except Empty:
+                is_recorded = False
+            if not is_recorded:
+                raise Unavailable(
+                    f"The catalog has not recorded the new log of store {log.store_id!r}. The logs "
+                    "before it are recovered. Try again."
+                )
+            logger.warning("store %s has a new log, after entry %d", log.store_id, log.entry)
+        return plan
+
+    def _wait_for_catalog(self) -> None:
+        """Wait until this node has found the catalog's new log."""
+        end = time.monotonic() + _COPIES_S
+        while True:
+            try:
+                return node_of(self._database).system.catch_up(_ANSWER_S)
+            except Unavailable:
+                if time.monotonic() >= end:
+                    raise
+                time.sleep(_AGAIN_S)
+
+    def _set_aside(self, log: NewLog) -> None:
         for name in log.differing:
             self._ask(name, SetCopyAside(log.store_id, log.incarnation))
             logger.warning(
@@ -158,6 +221,9 @@ class Recovery:
                 name,
                 log.store_id,
             )
+
+    def _begin(self, log: NewLog) -> None:
+        self._set_aside(log)
         facts = {DATABASE: node_of(self._database).database} if log.store_id == SYSTEM else {}
         self._replication.create(log.store_id, log.incarnation, log.entry, facts)
         logger.warning("store %s has a new log, after entry %d", log.store_id, log.entry)
@@ -170,8 +236,16 @@ class Recovery:
             if member.name == name:
                 self._peers.ask(member, request)
 
+    def _records(self) -> dict[int, LogRecord]:
+        """Return the records of all logs. They must be read before the streams are listed."""
+        catalog = node_of(self._database).catalog
+        stores = [*catalog.records().values(), *catalog.trash()]
+        return {
+            one: self._replication.record_of(one) for one in {0, *[s.incarnation for s in stores]}
+        }
+
     def _existing(self) -> set[int] | None:
-        """Return the incarnations that have logs, or None if the logs have no majority."""
+        """Return the incarnations whose open periods have streams; None without a majority."""
         began = time.monotonic()
         while True:
             patience_s = PATIENCE_S
@@ -187,7 +261,19 @@ class Recovery:
                 return None
             time.sleep(_AGAIN_S)
 
-    def _planned(self, existing: set[int], *, all_anew: bool) -> LogRecovery:
+    def _is_lost(self, log: NewLog, record: LogRecord | None, *, all_anew: bool) -> bool:
+        """Whether a store without an open stream needs a new log. `record` is from `_records`."""
+        if record is None:  # it is new, or only the catalog of another node has it
+            return not self._has_periods
+        if record != self._replication.record_of(log.incarnation) or record.last == log.entry:
+            return False
+        if record.last is None or record.last < log.entry or all_anew:
+            return True
+        return self._replication.first_entry(log.incarnation) > log.entry + 1
+
+    def _planned(
+        self, records: Mapping[int, LogRecord], existing: set[int], *, all_anew: bool
+    ) -> tuple[LogRecovery, dict[int, LogRecord]]:
         copies: dict[tuple[str, int], dict[str, CopyState]] = {}
         found = self._copies()
         for node, all_ in found.items():
@@ -198,8 +284,18 @@ class Recovery:
             if record.ready and record.incarnation not in existing:  # even if no node has a replica
                 copies.setdefault((record.store_id, record.incarnation), {})
         empty = {member.name for member in self._cluster.members} - found.keys()
-        logs = tuple([chosen(*key, copies[key]) for key in sorted(copies)])
-        return LogRecovery(logs, tuple(sorted(empty)), all_anew)
+        if 0 in existing and self._has_periods:  # a period may have begun or ended meanwhile
+            node_of(self._database).system.catch_up(_ANSWER_S)
+        logs: list[NewLog] = []
+        asleep: dict[int, LogRecord] = {}
+        for key in sorted(copies):
+            log, record = chosen(*key, copies[key]), records.get(key[1])
+            if self._is_lost(log, record, all_anew=all_anew):
+                logs.append(log)
+                if record is not None and log.node:
+                    chain = bytes.fromhex(copies[key][log.node].chain)
+                    asleep[log.incarnation] = LogRecord(record.version, (), log.entry, chain)
+        return LogRecovery(tuple(logs), tuple(sorted(empty)), all_anew), asleep
 
     def _copies(self) -> dict[str, list[CopyState]]:
         """Return each node's store replicas, after the node has synced them to disk."""

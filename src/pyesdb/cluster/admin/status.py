@@ -15,6 +15,7 @@ from pyesdb.cluster.admin.drain import drain, stores_left
 from pyesdb.cluster.admin.upgrade import upgrade
 from pyesdb.cluster.certificates import certificate_problem, certificate_warnings
 from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.logs.replication import LogSize
 from pyesdb.cluster.members import in_url
 from pyesdb.cluster.peers import SILENT, answers_of, ask_each
 from pyesdb.cluster.remedies import Remedy
@@ -52,9 +53,10 @@ from pyesdb.telemetry.clock import now_us
 if TYPE_CHECKING:
     from pyesdb.api.backend import DatabaseBackend, OnProgress
     from pyesdb.api.sync.database import Database
-    from pyesdb.cluster.logs.replication import LogSize, Replication
+    from pyesdb.cluster.logs.replication import Replication
     from pyesdb.cluster.members import Cluster, Member
     from pyesdb.cluster.peers import Peers
+    from pyesdb.log.periods import Period
 
 ASK_S = 3.0
 """Timeout for a request to another node."""
@@ -164,6 +166,7 @@ class Overview:
         logs: dict[int, LogSize] = {}
         problem, missing = "", f"it has no log. If that lasts, {Remedy.RECOVER}"
         before = self._ready()
+        periods = {one: self._replication.record_of(one).current for one in before}
         try:  # query the logs first, so that each replica should contain at least these entries
             logs = {log.incarnation: log for log in self._replication.sizes()}
         except Unavailable:
@@ -173,10 +176,12 @@ class Overview:
                 f"they do, and this lasts for a minute, the logs are lost: {Remedy.RECOVER}"
             )
         copies = self._copies(running)
+        logs |= self._sleeping(periods, logs)
         stores = self._stores(pattern, copies, logs, missing)
         if any(copy.problem for store in stores for copy in store.copies):
             time.sleep(AGAIN_S)  # give lagging replicas time to catch up
             copies = self._copies(running)
+            logs |= self._sleeping(periods, logs)
             stores = self._stores(pattern, copies, logs, missing)
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
             changed = (before ^ self._ready()) - logs.keys()
@@ -203,6 +208,20 @@ class Overview:
         )
         machine = node_of(self._database).machine()
         return ClusterState(self._cluster.name, tuple(nodes), stores, problem, warnings, machine)
+
+    def _sleeping(
+        self, periods: Mapping[int, Period | None], logs: Mapping[int, LogSize]
+    ) -> dict[int, LogSize]:
+        """Describe the logs that had no open period, or whose period has ended since."""
+        found: dict[int, LogSize] = {}
+        for incarnation, period in periods.items():
+            record, known = self._replication.record_of(incarnation), logs.get(incarnation)
+            if (period is None or period != record.current) and not (known and known.is_asleep):
+                last = record.periods[-1].after if record.last is None else record.last
+                found[incarnation] = LogSize(
+                    "", incarnation, last + 1, last, 0, 0, "", is_asleep=True
+                )
+        return found
 
     def _certificates(self, seen: Mapping[str, _Seen | PyesdbError]) -> dict[str, CertificateState]:
         """Return the certificate of each node that has reported a certificate, by node name."""

@@ -49,10 +49,13 @@ def compared(
         tuple(found),
         problem if log is None else _problem_of(log),
         hosts,
+        asleep=log is not None and log.is_asleep,
     )
 
 
 def _problem_of(log: LogSize) -> str:
+    if log.is_asleep:
+        return ""
     if log.full:
         return f"its log is full on {' and '.join(sorted(log.full))}: {Remedy.MAKE_ROOM}"
     if not log.leader:

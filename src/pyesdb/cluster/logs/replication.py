@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import secrets
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol
@@ -13,6 +17,7 @@ from typing import Any, NamedTuple, Protocol
 from nats.aio.msg import Msg
 
 from pyesdb.cluster.logs.full_servers import FullServers
+from pyesdb.cluster.logs.spares import Spares, Streams
 from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.cluster.nats.configuration import node_of, only_on
 from pyesdb.cluster.nats.connection import (
@@ -25,9 +30,11 @@ from pyesdb.cluster.nats.connection import (
     stored,
 )
 from pyesdb.cluster.placement import Placement
+from pyesdb.log.periods import FIRST, LogRecord, Period
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
-from pyesdb.node.replication import PlacementRules
+from pyesdb.node.log_records import ONLY_FIRST, LogRecords
+from pyesdb.node.replication import OnSpare, PlacementRules, Spare
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
@@ -60,6 +67,9 @@ _LAG_MAX = 100
 
 In a busy log, a small lag is normal.
 """
+_LACKING_US = 20_000_000
+"""How long a spare stream with too few replicas is used. The missing nodes may be back by then."""
+_UNRECORDED_MAX = 1000
 _ELECTED = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*"
 
 
@@ -90,6 +100,8 @@ class LogSize(NamedTuple):
     """The nodes among `nodes` whose servers have reached their size limit."""
     late: frozenset[str] = frozenset()
     """The nodes whose log replica does not answer, or lags too far to replace another replica."""
+    is_asleep: bool = False
+    """Whether the log has no open period, and so no leader."""
 
 
 class _Outage(NamedTuple):
@@ -124,8 +136,9 @@ class CopySource(Protocol):
 class Replication:
     """Creates, finds and deletes the logs.
 
-    A stream's name consists of `prefix` and the store's incarnation. The incarnation does not
-    change when a store is recovered under another id.
+    A stream's name consists of `prefix` and a key. The key is `Period.stream`, or the store's
+    incarnation if that is empty. The incarnation does not change when a store is recovered under
+    another id.
     """
 
     def __init__(
@@ -145,6 +158,11 @@ class Replication:
         """The logs in use, by the name of the stream."""
         self._last_entries: dict[int, int] = {}
         """By incarnation, also for the stores that have no replica on this node."""
+        self._unrecorded: dict[str, int] = {}
+        """The last message of each stream whose record has not reached this node yet, by key."""
+        self._records: LogRecords | None = None
+        self._spares: dict[int, Spares] = {}
+        """By their number of replicas."""
         self._on_entry: Callable[[int], None] = lambda _: None
         self._check_at = 0.0
         """When the logs are next checked for missed entries (monotonic seconds)."""
@@ -163,7 +181,10 @@ class Replication:
         self._connection.start(self._check_always())
 
     def close(self) -> None:
-        """Shut down the thread pool. The logs must already be closed."""
+        """Delete the spare streams, and end the threads. The logs must already be closed."""
+        for spares in list(self._spares.values()):
+            with suppress(Unavailable):
+                self._connection.call(spares.close(), _LEADER_S)
         self._pool.shutdown(wait=True)
 
     # -- for the node
@@ -190,42 +211,82 @@ class Replication:
         An existing log is left unchanged. Returns the metadata (`facts`) that the log was created
         with.
         """
-        name = self._stream_of(incarnation)
-        wanted: dict[str, Any] = {
-            "name": name,
-            "description": f"the log of store {store_id}",
-            "subjects": [f"{self._prefix}.log.{incarnation}"],
-            "retention": "limits",
-            "storage": "file",
-            "num_replicas": self.placement.log_replicas(incarnation),
-            "discard": "new",
-            "max_msg_size": _MESSAGE_BYTES_MAX,
-            "allow_direct": True,
-            "deny_delete": True,
-            "republish": {
-                "src": f"{self._prefix}.log.{incarnation}",
-                "dest": f"{self._prefix}.new.{incarnation}",
-            },
-            "metadata": {"store": store_id, **facts},
-        }
-        if self.placement.has_zones:
-            hosts = self.placement.log_hosts(incarnation, wanted["num_replicas"])
-            wanted["placement"] = only_on(hosts, self.placement.nodes)
+        name = self.stream_of(incarnation)
+        wanted = self._config(
+            str(incarnation), self.placement.log_replicas(incarnation), incarnation
+        )
+        wanted["description"] = f"the log of store {store_id}"
+        wanted["metadata"] = {"store": store_id, **facts}
         if after:
             wanted["first_seq"] = after + 1
         return self._connection.call(self._create(name, wanted), 4 * API_S)
 
+    def _config(self, key: str, replicas: int, placed_as: int) -> dict[str, Any]:
+        """The settings of a new stream. With zones, it gets the nodes of the store `placed_as`."""
+        wanted: dict[str, Any] = {
+            "name": f"{self._prefix}-{key}",
+            "description": "a period of a log",
+            "subjects": [f"{self._prefix}.log.{key}"],
+            "retention": "limits",
+            "storage": "file",
+            "num_replicas": replicas,
+            "discard": "new",
+            "max_msg_size": _MESSAGE_BYTES_MAX,
+            "allow_direct": True,
+            "deny_delete": True,
+            "republish": {"src": f"{self._prefix}.log.{key}", "dest": f"{self._prefix}.new.{key}"},
+        }
+        if self.placement.has_zones:
+            hosts = self.placement.log_hosts(placed_as, replicas)
+            wanted["placement"] = only_on(hosts, self.placement.nodes)
+        return wanted
+
+    def follow_records(self, records: LogRecords) -> None:
+        """See `node.replication.Replication`."""
+        self._records = records
+        records.listeners.append(partial(self._connection.soon, self._recorded))
+
+    def record_of(self, incarnation: int) -> LogRecord:
+        """The periods of a store's log. Until the catalog is open, only first periods are known."""
+        return self._records.of(incarnation) if self._records else ONLY_FIRST
+
+    def _newest(self, incarnation: int) -> Period:
+        """The newest period of a log that has a stream."""
+        return (FIRST, *self.record_of(incarnation).periods)[-1]
+
+    def _owner(self, name: str) -> tuple[int, Period] | None:
+        """The incarnation and the period that a stream is recorded for."""
+        prefix, _, key = name.rpartition("-")
+        if prefix != self._prefix:
+            return None
+        if key.isdecimal():
+            return (int(key), FIRST) if FIRST in self.record_of(int(key)).periods else None
+        return self._records.owner(key) if self._records else None
+
     def facts(self, incarnation: int) -> dict[str, str]:
         """Return the metadata of a store's log. Raises StreamError if the log does not exist."""
-        return dict(self._ask("INFO", incarnation)["config"].get("metadata", {}))
+        found = self._ask("INFO", self.stream_of(incarnation, self._newest(incarnation)))
+        return dict(found["config"].get("metadata", {}))
 
     def first_entry(self, incarnation: int) -> int:
         """See `node.replication.Replication`."""
-        return max(1, self._ask("INFO", incarnation)["state"]["first_seq"])
+        record = self.record_of(incarnation)
+        for period in record.periods:
+            try:
+                state = self._ask("INFO", self.stream_of(incarnation, period))["state"]
+            except StreamError as error:
+                if error.number != NO_STREAM or period == record.current:
+                    raise
+            else:
+                return period.after + max(1, state["first_seq"])
+        return (record.last or 0) + 1
 
     def last_entry(self, incarnation: int) -> int:
         """See `node.replication.Replication`."""
-        return self._last_entries.get(incarnation, 0)
+        record = self.record_of(incarnation)
+        if record.last is not None:
+            return record.last
+        return max(record.periods[-1].after, self._last_entries.get(incarnation, 0))
 
     def report_entries(self, on_entry: Callable[[int], None]) -> None:
         """See `node.replication.Replication`."""
@@ -237,11 +298,13 @@ class Replication:
 
     def stale_since(self, incarnation: int) -> int | None:
         """See `node.replication.Replication`. The settings of a store are in the catalog's log."""
-        found = [self._outages.get(self._stream_of(each)) for each in (0, incarnation)]
+        periods = {each: self.record_of(each).current for each in (0, incarnation)}
+        names = [self.stream_of(each, period) for each, period in periods.items() if period]
+        found = [self._outages.get(name) for name in names]
         return min((one.since for one in found if one and one.is_long), default=None)
 
-    def _ask(self, verb: str, incarnation: int, body: Any = None) -> dict[str, Any]:
-        asking = self._connection.ask(f"STREAM.{verb}.{self._stream_of(incarnation)}", body)
+    def _ask(self, verb: str, name: str, body: Any = None) -> dict[str, Any]:
+        asking = self._connection.ask(f"STREAM.{verb}.{name}", body)
         return self._connection.call(asking, 2 * API_S)
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
@@ -286,6 +349,9 @@ class Replication:
         except StreamError as error:
             if error.number != NO_STREAM:
                 raise
+        return await self._make_placed(wanted)
+
+    async def _make_placed(self, wanted: dict[str, Any]) -> dict[str, Any]:
         if "placement" in wanted:
             if found := await self._make(wanted):
                 return found
@@ -307,7 +373,8 @@ class Replication:
         if now - self._refused_since.setdefault(count, now) >= _SERVERS_S:
             for fewer in range(count - 1, count // 2, -1):
                 if found := await self._make({**wanted, "num_replicas": fewer}):
-                    logger.warning(
+                    logger.log(
+                        logging.WARNING if "metadata" in wanted else logging.DEBUG,
                         "%s has %d of its %d replicas until the missing nodes are back",
                         wanted["description"],
                         fewer,
@@ -329,26 +396,93 @@ class Replication:
             logger.debug("creating the log %s: %s", config["name"], error)
             return None
 
-    def log(self, store_id: str, incarnation: int) -> StreamLog:
+    def take_spare(self, incarnation: int, on_taken: OnSpare) -> None:
+        """See `node.replication.Replication`."""
+        self._connection.soon(self._spares_for(incarnation).take, on_taken)
+
+    def return_spare(self, incarnation: int, spare: Spare) -> None:
+        """See `node.replication.Replication`. If `replicas` has changed, the spare is not used."""
+        self._connection.soon(self._spares_for(incarnation).put_back, spare)
+
+    def _spares_for(self, incarnation: int) -> Spares:
+        replicas = self.placement.log_replicas(incarnation)
+        if replicas not in self._spares:
+            assert self._records is not None
+            make, is_usable = (
+                partial(self._make_spare, replicas),
+                partial(self._is_usable, replicas),
+            )
+            made = Spares(Streams(make, is_usable, self._delete), self._records.now)
+            self._spares.setdefault(replicas, made)
+        return self._spares[replicas]
+
+    async def _make_spare(self, replicas: int, key: str) -> None:
+        await self._make_placed(self._config(key, replicas, 1 + secrets.randbelow(1000)))
+
+    async def _is_usable(self, replicas: int, key: str) -> bool:
+        """Whether a spare stream has a leader, and the servers that a new stream would get."""
+        found = await self._connection.ask(f"STREAM.INFO.{self._prefix}-{key}", None, _LEADER_S / 2)
+        nodes, count = nodes_of(found), found["config"]["num_replicas"]
+        is_placed = count == replicas and not self.placement.is_crowded(nodes, count)
+        is_new = count <= replicas and now_us() - microseconds(found["created"]) < _LACKING_US
+        is_off_drained = self.placement.rules.drained.isdisjoint(nodes)
+        return has_majority(found) and is_off_drained and (is_placed or is_new)
+
+    def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> StreamLog:
         """See `node.replication.Replication`."""
         del store_id
-        name = self._stream_of(incarnation)
-        found = StreamLog(
-            self._connection, self._pool, name, f"{self._prefix}.log.{incarnation}", self._closed
-        )
+        name = self.stream_of(incarnation, period)
+        subject = f"{self._prefix}.log.{period.stream or incarnation}"
+        found = StreamLog(self._connection, self._pool, name, subject, self._closed, period.after)
         self._connection.soon(self._logs.__setitem__, name, found)
         return found
 
     def delete(self, incarnation: int) -> None:
-        """Delete the log of an erased store, if it is still there."""
+        """See `node.replication.Replication`."""
+        for period in self.record_of(incarnation).periods:
+            self.delete_stream(period.stream or str(incarnation))
+
+    def delete_stream(self, key: str) -> None:
+        """Delete a stream, if it is still there. Raises Unavailable."""
+        self._connection.call(self._delete(key), 2 * API_S)
+
+    def delete_periods(self, periods: Mapping[int, Iterable[Period]]) -> list[int]:
+        """Delete the streams of periods, by incarnation; returns the incarnations that are done."""
+
+        async def delete(incarnation: int) -> bool:
+            try:
+                for period in periods[incarnation]:
+                    await self._delete(period.stream or str(incarnation))
+            except Unavailable as error:
+                logger.debug("a stream cannot be deleted yet: %s", error)
+                return False
+            return True
+
+        async def delete_all() -> list[int]:
+            deleted = await asyncio.gather(*map(delete, periods))
+            return [one for one, is_deleted in zip(periods, deleted, strict=True) if is_deleted]
+
+        return self._connection.call(delete_all(), 4 * API_S) if periods else []
+
+    async def _delete(self, key: str) -> None:
         try:
-            self._ask("DELETE", incarnation)
+            await self._connection.ask(f"STREAM.DELETE.{self._prefix}-{key}")
         except StreamError as error:
             if error.number != NO_STREAM:
                 raise
 
+    def stream_names(self) -> list[str]:
+        """Return the keys of all streams, also of those that are not recorded."""
+        names: list[str] = []
+        while True:
+            body = {"offset": len(names), "subject": f"{self._prefix}.log.*"}
+            found = self._connection.call(self._connection.ask("STREAM.NAMES", body), 2 * API_S)
+            names += found["streams"] or []
+            if not found["streams"] or len(names) >= found["total"]:
+                return [name.rpartition("-")[2] for name in names]
+
     def sizes(self, streams: Iterable[dict[str, Any]] | None = None) -> list[LogSize]:
-        """Describe each log in `streams`, or query all logs if it is None. Raises Unavailable."""
+        """Describe the open periods among `streams`, or among all streams. Raises Unavailable."""
         found: list[LogSize] = []
         for stream in self.streams() if streams is None else streams:
             config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
@@ -356,11 +490,15 @@ class Replication:
             # in a single-node cluster, a log has no Raft group
             leader = node_of(group.get("leader", "")) if group else self.placement.own
             nodes, incarnation = nodes_of(stream), incarnation_of(stream)
+            period = self.record_of(incarnation).current
+            if period is None or config["name"] != self.stream_of(incarnation, period):
+                continue
+            named = config.get("metadata", {}).get("store")
             size = LogSize(
-                config["metadata"]["store"],
+                named or (self._records.id_of(incarnation) if self._records else ""),
                 incarnation,
-                state["first_seq"],
-                state["last_seq"],
+                period.after + state["first_seq"],
+                period.after + state["last_seq"],
                 state["bytes"],
                 began,
                 leader,
@@ -375,25 +513,32 @@ class Replication:
         return found
 
     def streams(self, *, whole: bool = False) -> list[dict[str, Any]]:
-        """Return JetStream's stream info for the logs of all stores; raises Unavailable.
+        """Return JetStream's stream info for all recorded periods; raises Unavailable.
 
         A log that does not answer is omitted. If `whole` is true, such a log raises Unavailable
         instead.
         """
         found = self._connection.call(self._list(whole=whole), 4 * API_S)
-        return [one for one in found if one["config"]["name"].startswith(f"{self._prefix}-")]
+        owned = [(one, self._owner(one["config"]["name"])) for one in found]
+        return [one | {"incarnation": owner[0]} for one, owner in owned if owner]
 
     def truncate(self, incarnation: int, first: int) -> None:
-        """Remove the entries before number `first` from the log of a store."""
-        self._ask("PURGE", incarnation, {"seq": first})
+        """Remove the entries before number `first` from the open period of a store."""
+        period = self.record_of(incarnation).current
+        if period is not None and first > period.after + 1:  # 0 would remove all messages
+            self._ask("PURGE", self.stream_of(incarnation, period), {"seq": first - period.after})
 
     def numbers_from(self, incarnation: int, first: int) -> list[int]:
         """Read a batch from one log replica, starting at `first`, and return the entry numbers."""
-        reading = self._connection.read(self._stream_of(incarnation), first)
-        return [message.number for message in self._connection.call(reading, 4 * API_S)]
+        period = self.record_of(incarnation).current
+        if period is None or first <= period.after:
+            return []
+        reading = self._connection.read(self.stream_of(incarnation, period), first - period.after)
+        return [period.after + one.number for one in self._connection.call(reading, 4 * API_S)]
 
-    def _stream_of(self, incarnation: int) -> str:
-        return f"{self._prefix}-{incarnation}"
+    def stream_of(self, incarnation: int, period: Period = FIRST) -> str:
+        """Return the name of a period's stream."""
+        return f"{self._prefix}-{period.stream or incarnation}"
 
     # -- on the connection's thread
 
@@ -401,9 +546,27 @@ class Replication:
         if self._logs.get(log.stream) is log:
             del self._logs[log.stream]
 
-    def _heard_of(self, incarnation: int, entry: int) -> None:
-        self._last_entries[incarnation] = entry
-        self._on_entry(incarnation)
+    def _heard_of(self, name: str, message: int) -> None:
+        """Report a message of a stream, if it is a new entry of an open period."""
+        incarnation, period = self._owner(name) or (0, None)
+        if period is None:
+            if len(self._unrecorded) >= _UNRECORDED_MAX:
+                self._unrecorded.clear()
+            self._unrecorded[name] = message
+        elif period == self.record_of(incarnation).current:
+            self._last_entries[incarnation] = period.after + message
+            self._on_entry(incarnation)
+
+    def _recorded(self, incarnations: Iterable[int]) -> None:
+        """Correct the last entries of logs whose periods have changed."""
+        for incarnation in incarnations:
+            if self.record_of(incarnation).last is not None:
+                self._last_entries.pop(incarnation, None)
+            name = self.stream_of(incarnation, self._newest(incarnation))
+            if name in self._unrecorded:
+                self._heard_of(name, self._unrecorded.pop(name))
+            else:
+                self._on_entry(incarnation)
 
     async def _arrived(self, message: Msg) -> None:
         """Pass an entry to its log.
@@ -411,11 +574,11 @@ class Replication:
         This must not raise, because an uncaught exception would stop the NATS client library.
         """
         try:
-            incarnation, entry = int(message.subject.rpartition(".")[2]), stored(message)
-            log = self._logs.get(self._stream_of(incarnation))
+            name, found = f"{self._prefix}-{message.subject.rpartition('.')[2]}", stored(message)
+            log = self._logs.get(name)
             if log is not None:
-                log.arrived(entry)
-            self._heard_of(incarnation, entry.number)
+                log.arrived(found._replace(number=log.after + found.number) if log.after else found)
+            self._heard_of(name, found.number)
         except Exception:  # noqa: BLE001
             logger.exception("taking an entry of %s", message.subject)
 
@@ -452,14 +615,14 @@ class Replication:
         try:
             for stream in await self._list():
                 name = stream["config"]["name"]
-                if has_majority(stream):
+                if has_majority(stream) or not self._owner(name):
                     without_majority.discard(name)
                 else:
                     without_majority.add(name)
                 self._compare_last_entry(stream)
                 log = unchecked.pop(name, None)
                 if log is not None:
-                    log.seen(stream["state"]["last_seq"])
+                    log.seen(log.after + stream["state"]["last_seq"])
                     if self._is_full(stream):
                         log.out_of_space()
                     elif "cluster" not in stream or stream["cluster"].get("leader"):
@@ -472,10 +635,10 @@ class Replication:
 
     def _compare_last_entry(self, stream: Mapping[str, Any]) -> None:
         """Report a stream's last entry if its republished message was lost."""
-        if stream["config"]["name"].startswith(f"{self._prefix}-"):
-            incarnation, last = incarnation_of(stream), stream["state"]["last_seq"]
-            if last > self.last_entry(incarnation):
-                self._heard_of(incarnation, last)
+        name, last = stream["config"]["name"], stream["state"]["last_seq"]
+        owner = self._owner(name)
+        if owner and owner[1].after + last > self.last_entry(owner[0]):
+            self._heard_of(name, last)
 
     def _is_full(self, stream: Mapping[str, Any]) -> bool:
         """True if at least half of a log's servers are full, so the others have no majority."""
@@ -505,7 +668,9 @@ class Replication:
 
 
 def incarnation_of(stream: Mapping[str, Any]) -> int:
-    """Return the incarnation of the store that a log belongs to."""
+    """Return the incarnation of the store that a stream belongs to (see `Replication.streams`)."""
+    if "incarnation" in stream:
+        return stream["incarnation"]
     return int(stream["config"]["name"].rpartition("-")[2])
 
 

@@ -1,6 +1,6 @@
-"""Implements `log.contract.Log` for one store, on a JetStream stream.
+"""Implements `log.contract.Log` on a JetStream stream, for one period of a store's log.
 
-Each batch is one message, and the message's sequence number is the entry number. The servers
+Each batch is one message, and the message's sequence number gives the entry number. The servers
 republish each committed message to the nodes. Republishing can drop a message, so gaps are filled
 by reading from the stream.
 
@@ -58,7 +58,10 @@ class _Extent(NamedTuple):
 
 
 class StreamLog:
-    """A store's log on this node. `on_closed` is called after the log is closed."""
+    """A store's log on this node. `on_closed` is called after the log is closed.
+
+    Message n of the stream is entry `after` + n. All methods take and return entry numbers.
+    """
 
     def __init__(
         self,
@@ -67,8 +70,10 @@ class StreamLog:
         stream: str,
         subject: str,
         on_closed: Callable[[StreamLog], None],
+        after: int = 0,
     ) -> None:
         self.stream = stream
+        self.after = after
         self._connection = connection
         self._pool = pool
         self._subject = subject
@@ -174,7 +179,7 @@ class StreamLog:
         if state.first > applied + 1:
             self._set_state(State.BEHIND)
             return
-        if 0 < state.first <= applied and not await self._has(applied, clock):
+        if state.first <= applied and not await self._has(applied, clock):
             self._set_state(State.DIVERGED, _other(self.stream, applied))
             return
         self._compared = True
@@ -195,7 +200,8 @@ class StreamLog:
             state = found["state"]
             last_time = c.microseconds(state["last_ts"]) if state.get("messages") else 0
             has_leader = "cluster" not in found or bool(found["cluster"].get("leader"))
-            return _Extent(state["first_seq"], state["last_seq"], last_time, has_leader)
+            first, last = self.after + max(1, state["first_seq"]), self.after + state["last_seq"]
+            return _Extent(first, last, last_time, has_leader)
         return None
 
     async def _info(self) -> dict[str, Any]:
@@ -213,13 +219,17 @@ class StreamLog:
         """
         while True:
             try:
-                return (await self._connection.read_one(self.stream, applied)).time <= clock
+                return (await self._read_one(applied)).time <= clock
             except c.StreamError as error:
                 if error.number == c.NO_MESSAGE:  # removed meanwhile
                     return True
             except Unavailable:
                 pass
             await asyncio.sleep(_AGAIN_MAX_S)
+
+    async def _read_one(self, number: int) -> c.Stored:
+        found = await self._connection.read_one(self.stream, number - self.after)
+        return found._replace(number=number)
 
     def arrived(self, message: c.Stored) -> None:
         """Accept a message that a server has republished."""
@@ -272,8 +282,9 @@ class StreamLog:
             if len(self._ready) >= _WAITING_MAX:
                 return  # `_called` resumes reading
             before = self._next
-            for message in await self._connection.read(self.stream, before):
-                self._early.setdefault(message.number, message)
+            for message in await self._connection.read(self.stream, before - self.after):
+                number = self.after + message.number
+                self._early.setdefault(number, message._replace(number=number))
             self._early = {n: found for n, found in self._early.items() if n >= self._next}
             self._advance()
             if self._next == before:  # the replica that answered may be behind, or damaged
@@ -285,7 +296,7 @@ class StreamLog:
     async def _ask_leader(self) -> bool:
         """Read the next entry from the stream's leader. Return False if the stream has lost it."""
         try:
-            message = await self._connection.read_one(self.stream, self._next)
+            message = await self._read_one(self._next)
         except c.StreamError as error:
             if error.number != c.NO_MESSAGE:
                 return True
@@ -409,7 +420,7 @@ class StreamLog:
                 if "error" not in found:
                     self._set_state(State.OPEN)
                     await asyncio.sleep(_LATE_S)
-                    self.seen(found["seq"])
+                    self.seen(self.after + found["seq"])
                     return
                 self._refused(found["error"])
             await asyncio.sleep(pause)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING
 
 from pyesdb.concurrency.background import repeating
@@ -19,6 +19,7 @@ from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.placement import Placement
+    from pyesdb.node.catalog.catalog import Record
     from pyesdb.node.node import Node
     from pyesdb.store.runtime import StoreRuntime
 
@@ -45,6 +46,7 @@ class Scrubbing:
         self._stopped = threading.Event()
         self._due: dict[int, float] = {}
         """When each recently checked replica is due again, by incarnation."""
+        self._sleeping_due = 0.0
 
     def running(self) -> AbstractContextManager[None]:
         """Check the replicas for the duration of a block."""
@@ -53,9 +55,38 @@ class Scrubbing:
     def scrub(self) -> None:
         """Check all replicas that are due."""
         node, now = self._node, time.monotonic()
-        self._due = {incarnation: due for incarnation, due in self._due.items() if due > now}
-        for copy in [node.system, *map(node.running, node.catalog.records())]:
-            if copy is None or copy.needs_copy or copy.incarnation in self._due:
+        self._scrub([node.system, *node.runtimes()])
+        if now >= self._sleeping_due:
+            self._sleeping_due = now + AGAIN_S
+            self._due = {incarnation: due for incarnation, due in self._due.items() if due > now}
+            for record in node.catalog.records().values():
+                if record.ready and node.running(record.store_id) is None:
+                    self._scrub_sleeping(record)
+            self._sleeping_due = now + EVERY_S
+
+    def _scrub_sleeping(self, record: Record) -> None:
+        """Check a replica without a runtime. It gets one only if a page looks damaged."""
+        node, path = self._node, self._node.layout.file(record.store_id)
+        if self._stopped.wait(PAUSE_S):
+            raise DatabaseClosed
+        with suppress(PyesdbError):
+            if path.exists() and not pages.damaged(path, self._pause, 1):
+                return
+        if node.reconciler is not None:  # it replaces a replica that is missing or unreadable
+            node.reconciler.check_again(record.store_id)
+        with suppress(PyesdbError):
+            if path.exists():
+                self._due.pop(record.incarnation, None)
+                self._scrub([node.runtime(record.store_id)])
+
+    def _pause(self, *_: int) -> None:
+        if self._stopped.wait(PAUSE_S):
+            raise DatabaseClosed
+
+    def _scrub(self, copies: list[StoreRuntime]) -> None:
+        for copy in copies:
+            is_due = self._due.get(copy.incarnation, 0.0) <= time.monotonic()
+            if copy.ended is not None or copy.needs_copy or not is_due:
                 continue
             self._due[copy.incarnation] = time.monotonic() + AGAIN_S
             try:

@@ -11,13 +11,15 @@ While the log is smaller than STUCK_BYTES, every running node of the store must 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING
 
 from pyesdb.concurrency.background import repeating
+from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import PyesdbError
+from pyesdb.model.names import SYSTEM
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
@@ -87,7 +89,7 @@ class Truncation:
         if not due:
             return
         self._later |= dict.fromkeys([log.incarnation for log in due], now + PAUSE_US)
-        applied = self._applied()
+        applied = self._applied(due)
         for log in due:
             hosts = self._replication.placement.hosts(log.incarnation)
             kept = 0 if now_us() - log.began > AGE_US else KEPT
@@ -101,7 +103,7 @@ class Truncation:
 
         Return the logs where that entry is still needed.
         """
-        applied = self._applied()
+        applied = self._applied(entries)
         left: list[LogSize] = []
         for log, entry in entries.items():
             hosts = self._replication.placement.hosts(log.incarnation)
@@ -126,13 +128,15 @@ class Truncation:
         turn = log.incarnation + now_us() // TURN_US
         return members[turn % len(members)] == self._cluster.node
 
-    def _applied(self) -> dict[str, dict[int, int]]:
+    def _applied(self, logs: Iterable[LogSize]) -> dict[str, dict[int, int]]:
         """Return the last applied and synced entry of each replica, by node and incarnation."""
         own: DatabaseBackend = self._database._backend  # pyright: ignore[reportPrivateUsage]
-        found = {self._cluster.node: _entries(own.administer(ListCopies(durable=True)))}
+        ids = [node_of(self._database).catalog.id_of(log.incarnation) or SYSTEM for log in logs]
+        wanted = ListCopies(durable=True, store_ids=tuple(ids))
+        found = {self._cluster.node: _entries(own.administer(wanted))}
         for member in self._cluster.others:
             with suppress(PyesdbError):
-                found[member.name] = _entries(self._peers.copies(member, durable=True))
+                found[member.name] = _entries(self._peers.copies(member, wanted))
         return found
 
 

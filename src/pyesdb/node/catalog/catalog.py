@@ -15,9 +15,10 @@ Streams `$token-<name>` have the access tokens of a server (`tokens`), `$node-<n
 a cluster that are drained, and `$zone-<name>` their zones (`nodes`).
 """
 
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import takewhile
 from typing import Any, TypeVar
 
 import msgspec
@@ -191,15 +192,44 @@ class Fold:
         self.last_text_erasure = 0
         """The position of the last StoreErased of one of these."""
         self.existing = 0
+        self.streamless: set[int] = set()
+        """The incarnations of a cluster that were created without a stream for their log."""
+        self.ids: dict[int, str] = {}
+        """The newest id of each incarnation."""
+        self.changes: dict[str, int] = {}
+        """By id, in ascending order: the position at which its record or placement last changed."""
+        self._rules: PlacementRules | None = None
 
     def add(self, event: RecordedEvent) -> None:
         """Apply an event of `$system`."""
+        self._add(event)
+        for store_id in self._concerned(event):
+            self.changes.pop(store_id, None)
+            self.changes[store_id] = event.position
+            record = self.records[store_id]
+            if event.type not in (CREATED, READY) or self._replicas(record):
+                self._rules = None
+        if not event.stream.startswith(PREFIX):
+            self._rules = None
+
+    def _concerned(self, event: RecordedEvent) -> Iterable[str]:
+        """The ids of the stores that an event may have changed or moved."""
+        if event.stream.startswith(PREFIX):
+            return self.records.keys() & {event.stream.removeprefix(PREFIX)}
+        if event.stream.startswith(TEMPLATE_PREFIX):
+            name = event.stream.removeprefix(TEMPLATE_PREFIX)
+            return [id_ for id_, record in self.records.items() if record.template == name]
+        return self.records if event.stream.startswith((NODE_PREFIX, ZONE_PREFIX)) else ()
+
+    def _add(self, event: RecordedEvent) -> None:
         if event.stream.startswith(PREFIX):
             store_id = event.stream.removeprefix(PREFIX)
             before = self.records.get(store_id)
             record = self._following(store_id, before, event)
             if record is not None:
                 self.records[store_id] = record
+                if record.exists:
+                    self.ids[record.incarnation] = store_id
                 self._note_texts(record, event)
                 self.existing += record.exists - (before is not None and before.exists)
         elif event.stream.startswith(TEMPLATE_PREFIX):
@@ -227,6 +257,10 @@ class Fold:
 
     def placement(self) -> PlacementRules:
         """What decides where the stores of a cluster are."""
+        self._rules = self._rules or self._placement()
+        return self._rules
+
+    def _placement(self) -> PlacementRules:
         records = (*self.records.values(), *self.trash.values())
         having_logs = [record for record in records if record.exists or record.in_trash]
         return PlacementRules(
@@ -248,6 +282,8 @@ class Fold:
         if event.type == CREATED or (event.type == RECOVERED and "record" in data):
             if record is not None and record.in_trash:
                 self.trash[record.incarnation] = record
+            if data.get("streamless"):
+                self.streamless.add(event.position)
             return _first(store_id, event, data)
         if record is None:
             return None
@@ -430,6 +466,8 @@ class Catalog:
         self._mutex = new_lock()
         self._fold = Fold()
         self._seen = 0
+        self.streamless: Collection[int] = self._fold.streamless
+        """See `Fold`. It is complete for every record that was returned."""
 
     def records(self) -> dict[str, Record]:
         """All records by store id, including everything committed before this call."""
@@ -438,6 +476,23 @@ class Catalog:
     def get(self, store_id: str) -> Record | None:
         """The record of a store id; None if there never was one."""
         return self._read(lambda fold: fold.records.get(store_id))
+
+    def changed_after(self, position: int) -> tuple[list[Record], int]:
+        """The stores that may have changed or moved after a position, and the newest position."""
+        with self._mutex:
+            self._update()
+            changes = self._fold.changes
+            ids = takewhile(lambda id_: changes[id_] > position, reversed(changes))
+            return [self._fold.records[id_] for id_ in ids][::-1], self._seen
+
+    def id_of(self, incarnation: int) -> str:
+        """The newest id of an incarnation, as far as the catalog was read; "" if it is unknown."""
+        return self._fold.ids.get(incarnation, "")
+
+    def is_ready(self, incarnation: int) -> bool:
+        """Whether an incarnation is a running store, as far as the catalog was read."""
+        record = self._fold.records.get(self.id_of(incarnation))
+        return record is not None and record.ready and record.incarnation == incarnation
 
     def current(self, record: Record) -> tuple[Record, Template | None]:
         """The newest record of a store and its template, both of the same moment."""

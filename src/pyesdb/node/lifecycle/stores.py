@@ -60,6 +60,8 @@ def create_store(
     data: dict[str, Any] = {"settings": wanted, "server": dict(server)}
     if template is not None:
         data["template"] = template
+    if node.periods and node.periods.is_on:  # its first command will begin a period
+        data["streamless"] = True
     made = _note_created(node, store_id, data, max_stores)
     if isinstance(made, c.Record):
         _existing(node, made, wanted, template, exist_ok=exist_ok)

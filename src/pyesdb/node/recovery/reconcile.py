@@ -162,7 +162,11 @@ def _make(node: Context, record: c.Record) -> bool:
     if record.draft:
         return _place_draft(node, record)
     if node.replication:  # first: a store whose file is there counts as made
-        node.replication.create(store_id, record.incarnation)
+        if record.incarnation not in node.catalog.streamless:
+            node.system.catch_up(node.system.config.timeout)
+            if node.catalog.get(store_id) != record:  # its stream may have been deleted long ago
+                return True
+            node.replication.create(store_id, record.incarnation)
         if not node.replication.keeps(record.incarnation):  # the others make it from its log
             return True
     make_empty(node, record, key)

@@ -8,11 +8,14 @@ A replica is moved to the trash only after it has applied that entry.
 from __future__ import annotations
 
 import time
+from contextlib import closing, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from pyesdb.log.contract import State
+from pyesdb.log.periods import LogRecord
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.commands import Seal, required
 from pyesdb.model.errors import (
@@ -31,7 +34,11 @@ from pyesdb.node.catalog import catalog as c
 from pyesdb.node.locking import locked
 from pyesdb.node.recovery import drafts, reconcile, unpacking
 from pyesdb.node.replication import StoreElsewhere
+from pyesdb.node.upkeep.stamps import content_stamp
+from pyesdb.sqlite import files
+from pyesdb.sqlite.errors import typed_errors
 from pyesdb.store.offline import commit
+from pyesdb.store.reader import Reader
 from pyesdb.store.reading import answers, progress
 from pyesdb.telemetry.log import logger
 
@@ -70,6 +77,8 @@ def make_copy(node: Context, record: c.Record, deadline: float) -> None:
             reconcile.reconcile(node, store_id, deadline)
         if is_here(node, record):
             return
+    if node.periods and is_empty(node, record):  # a catalog that is being replayed would say so
+        node.periods.catch_up_once(STEP_S)
     known = record.begins is not None and not record.draft
     if known and node.replication.first_entry(record.incarnation) == 1:
 
@@ -80,6 +89,11 @@ def make_copy(node: Context, record: c.Record, deadline: float) -> None:
         locked(node, record.store_id, deadline, make)
         return
     _fetch(node, record, deadline, again=False)
+
+
+def is_empty(node: Context, record: c.Record) -> bool:
+    """Whether a store's log has never had a period, as far as this node knows."""
+    return node.periods is not None and node.periods.records.of(record.incarnation).last == 0
 
 
 def check_copy(node: Context, store_id: str) -> None:
@@ -218,11 +232,17 @@ def _check_goes_on(node: Context, record: c.Record, first: int, draft: drafts.Dr
 
 
 def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float) -> None:
-    """Seal a removed store through its log; returns when the entry is applied here."""
+    """Seal a removed store through its log; returns when the entry is applied here.
+
+    Its period ends, too, because a replica in the trash follows no log.
+    """
     store = node.database, record.incarnation
     command = required(Seal, store, record.removal, sealed=True, revision=record.removal)
     try:
-        runtime.submit(command, max(0.0, deadline - time.monotonic()))
+        if runtime.peek(answers.sealing) < record.removal:  # a repetition would wake the store
+            runtime.submit(command, max(0.0, deadline - time.monotonic()))
+        if node.periods and node.periods.is_on and not record.purge:
+            node.periods.end(runtime, deadline)
     except StoreRemoved:
         pass  # another thread has sealed it, and moves it now
     except PyesdbError as error:
@@ -263,37 +283,90 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
 
 
 def list_copies(node: Context, wanted: ListCopies) -> list[CopyState]:
-    """List this node's replicas, of one store or of all. Missing replicas are not created."""
-    found: list[CopyState] = []
-    if wanted.store_id in (None, SYSTEM):
-        found.append(_state(node, node.system, wanted))
-    for id_, record in node.catalog.records().items():
-        if record.ready and wanted.store_id in (None, id_) and is_here(node, record):
-            try:
-                found.append(_state(node, node.runtime(id_, 0), wanted))
-            except PyesdbError as error:
-                found.append(_unreadable(id_, record.incarnation, error))
-    return found + (_removed_copies(node) if wanted.removed else [])
-
-
-def _removed_copies(node: Context) -> list[CopyState]:
-    """The replicas in the trash that can be recovered."""
-    found: list[CopyState] = []
-    for record in node.catalog.trash():
-        path, keys = (
-            reconcile.trash_folder(node, record) / "store.db",
-            node.keys.of(record.store_id),
-        )
-        if path.exists():
-            try:
-                state = commit.last_state(path, keys)
-            except PyesdbError as error:
-                found.append(CopyState(record.store_id, record.incarnation, 0, "", str(error)))
-                continue
-            chain = {state.seq: state.chain}
-            names = record.store_id, record.incarnation
-            found.append(CopyState(*names, state.seq, state.chain.hex(), marks=chain))
+    """List this node's replicas, of some stores or of all. Missing replicas are not created."""
+    ids = wanted.store_ids if wanted.store_id is None else (wanted.store_id,)
+    found = [_state(node, node.system, wanted)] if ids is None or SYSTEM in ids else []
+    records = node.catalog.records().values() if ids is None else map(node.catalog.get, ids)
+    here = [_copy(node, record, wanted) for record in records if record and record.ready]
+    found += [_checked(node, copy) for copy in here if copy is not None]
+    if wanted.removed:
+        for id_ in [None] if wanted.store_ids is None else wanted.store_ids:
+            found += _removed_copies(node, id_)
     return found
+
+
+def _copy(node: Context, record: c.Record, wanted: ListCopies) -> CopyState | None:
+    """The state of a replica. A sleeping store gets no runtime for that."""
+    sleeps = node.periods and node.periods.records.of(record.incarnation).last is not None
+    if sleeps and node.running(record.store_id) is None:
+        found = resting_state(node, record, durable=wanted.durable)
+        if found is not None:
+            return replace(found, kept=_is_kept(node, record.incarnation))
+    if not is_here(node, record):
+        return None
+    try:
+        return _state(node, node.runtime(record.store_id, 0), wanted)
+    except PyesdbError as error:
+        return _unreadable(record.store_id, record.incarnation, error)
+
+
+def resting_state(node: Context, record: c.Record, *, durable: bool = False) -> CopyState | None:
+    """The state of a replica without a runtime; None if it is missing or cannot be read.
+
+    Unless it must be `durable`, the file is read only if it has changed.
+    """
+    path = node.layout.file(record.store_id)
+    stamp = record.store_id, content_stamp(path)
+    known = node.file_states.get(record.incarnation)
+    if known is not None and known[0] == stamp and not durable:
+        return known[1]
+    try:
+        found = _file_state(record, path, durable=durable) if path.exists() else None
+    except PyesdbError:
+        return None
+    if found is not None:
+        last = {found.entry: found.marks[found.entry]}
+        node.file_states[record.incarnation] = stamp, replace(found, marks=last)
+    return found
+
+
+def _file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | None:
+    """Read the state of a replica from its file; None if the file belongs to another store."""
+    with closing(Reader(path, read_only=False, keys=None)) as reader, typed_errors(path):
+        if files.identity_of(reader.connection).get("incarnation") != record.incarnation:
+            return None
+        marks = progress.marks(reader)
+        if durable:
+            with suppress(FileNotFoundError):
+                files.sync(Path(f"{path}-wal"))
+    last = max(marks)
+    return CopyState(record.store_id, record.incarnation, last, marks[last].hex(), marks=marks)
+
+
+def _checked(node: Context, copy: CopyState) -> CopyState:
+    """Compare a replica with the chains that the catalog has recorded for the ends of periods."""
+    log = node.periods.records.of(copy.incarnation) if node.periods else LogRecord()
+    if copy.problem or not log.contradicts(copy.entry, bytes.fromhex(copy.chain)):
+        return copy
+    problem = f"its entry {copy.entry} differs from the one with which a period of its log ended"
+    return replace(copy, problem=problem, cause=CopyState.MISFIT)
+
+
+def _removed_copies(node: Context, store_id: str | None) -> list[CopyState]:
+    """The replicas in the trash that can be recovered, after a sync."""
+    found: list[CopyState | None] = []
+    for record in node.catalog.trash(store_id):
+        path = reconcile.trash_folder(node, record) / "store.db"
+        try:
+            found.append(_file_state(record, path, durable=True) if path.exists() else None)
+        except PyesdbError as error:
+            found.append(CopyState(record.store_id, record.incarnation, 0, "", str(error)))
+    return [copy for copy in found if copy is not None]
+
+
+def _is_kept(node: Context, incarnation: int) -> bool:
+    kept = node.replication is None or node.replication.keeps(incarnation)
+    return kept and incarnation not in node.leaving
 
 
 def set_aside(node: Context, store_id: str, incarnation: int) -> None:
@@ -325,8 +398,7 @@ def _state(node: Context, runtime: StoreRuntime, wanted: ListCopies) -> CopyStat
     except PyesdbError as error:
         return _unreadable(runtime.store_id, runtime.incarnation, error)
     names = runtime.store_id, runtime.incarnation
-    kept = node.replication is None or node.replication.keeps(runtime.incarnation)
-    kept = kept and runtime.incarnation not in node.leaving
+    kept = _is_kept(node, runtime.incarnation)
     problem = runtime.current_failure
     cause = _cause(runtime) if problem else ""
     return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause)

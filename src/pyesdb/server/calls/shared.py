@@ -141,9 +141,11 @@ class Shared:
             system.catch_up(timeout_s)
 
     def _forget(self) -> None:
-        """Drop removed stores from the cache. The amortized cost per new store is constant."""
+        """Drop removed and sleeping stores from the cache, at a constant amortized cost."""
+        periods = self.database.node.periods
         for store_id, store in list(self._stores.items()):
-            if store.ended is not None:
+            sleeps = periods and periods.records.of(store.incarnation).last is not None
+            if store.ended is not None or (sleeps and not store.runtime.open):
                 self._stores.pop(store_id, None)
         self._forget_at = 2 * len(self._stores) + FORGET_AT
 

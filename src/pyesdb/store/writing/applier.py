@@ -17,8 +17,10 @@ from typing import Any, NamedTuple
 
 from pyesdb.concurrency.signals import Head, Signal
 from pyesdb.log.clock import LogClock
+from pyesdb.log.periods import End
 from pyesdb.machine import Tx, apply
-from pyesdb.machine.state import DEFERS_SINCE
+from pyesdb.machine.periods import CLOSED, SUCCESSOR
+from pyesdb.machine.state import DEFERS_SINCE, State
 from pyesdb.model.commands import (
     Barrier,
     Command,
@@ -105,6 +107,9 @@ class Applier:
         self._opened_with = durability
         self._connection: files.Connection | None = None
         self._tx: Tx | None = None
+        self._last_meta: dict[str, Any] = {}
+        self._last_state = State()
+        """The table `meta` and the state when the file was last closed."""
         self._inode: tuple[int, int] = (0, 0)
         self._log_inode = 0
         """The inode of the write-ahead log. 0: there is none; -1: the file must be opened anew."""
@@ -144,6 +149,28 @@ class Applier:
         """The log's time at the last entry that is applied (us); 0 while the file is closed."""
         tx = self._tx
         return 0 if tx is None else tx.state.clock
+
+    @property
+    def _meta(self) -> dict[str, Any]:
+        tx = self._tx
+        return self._last_meta if tx is None else tx.meta
+
+    @property
+    def end(self) -> End:
+        """The last `Close` that is applied. Kept while the file is closed."""
+        meta = self._meta
+        return End(meta.get(CLOSED, 0), meta.get(SUCCESSOR, ""))
+
+    @property
+    def sealed(self) -> bool:
+        """Whether the store is sealed. Kept while the file is closed."""
+        return bool(self._meta.get("sealed"))
+
+    def chain_after(self, entry: int) -> bytes:
+        """The chain if the file ends with this entry, else b"". No entry may be in progress."""
+        tx = self._tx
+        state = self._last_state if tx is None else tx.state
+        return state.chain if state.seq == entry else b""
 
     def begin(self) -> tuple[int, int]:
         """Begin a transaction, and read what other processes committed.
@@ -312,6 +339,15 @@ class Applier:
         if wanted is not None and wanted.revision > tx.meta.get("revision", 0):
             found.append(required(Configure, tx.store, wanted.revision, *wanted))
         return found
+
+    @property
+    def needs_entry(self) -> bool:
+        """Whether a change in the catalog cannot wait for the next write: a freeze, or an index."""
+        wanted, tx = self.control, self._tx
+        if wanted is None or tx is None or wanted.revision <= tx.meta.get("revision", 0):
+            return False
+        indexed = tuple(wanted.settings.get("indexed_payload") or ())
+        return wanted.frozen != tx.frozen or indexed != tx.settings.indexed_payload
 
     def adopt(self, connection: files.Connection) -> None:
         """Use a connection that is already open."""
@@ -511,6 +547,8 @@ class Applier:
 
     def close(self) -> None:
         """Close the file. The next transaction opens it again."""
+        if (tx := self._tx) is not None:
+            self._last_meta, self._last_state = tx.meta, tx.state
         self._tx = None  # first, because it must not outlive its connection
         connection = self._connection
         if connection is not None:

@@ -36,7 +36,7 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.model.outcomes import Appended, Outcome, Refused
+from pyesdb.model.outcomes import Appended, Done, Outcome, Refused
 from pyesdb.model.refusals import not_upgraded
 from pyesdb.sqlite.errors import MovedError
 from pyesdb.sqlite.forking import in_sqlite
@@ -319,6 +319,8 @@ class Proposer(WaitingCalls):
             if not self._is_worth_an_entry(beside_another=fresh > 0):
                 return None
             calls = self._choose()
+            barriers = [call.command for call in calls if isinstance(call.command, Barrier)]
+            only_reads = 0 < len(barriers) == len(calls) and not self._applier.needs_entry
             if not calls and self._flights and not fresh:  # an entry will end the doubt about them
                 calls.append(PostedCall(with_digest(Barrier, uuid7_bytes()), lambda _: None))
             if not calls:
@@ -330,8 +332,9 @@ class Proposer(WaitingCalls):
             if shared is not None and any(call.command is shared for call in calls):
                 commands.append(shared)
             stamped(commands, now)
-            # what the catalog requires never expires
-            batch = Batch(commands, max(call.command.expires for call in calls))
+            expires = max(call.command.expires for call in calls)  # required commands never expire
+            on_current = partial(self._answer_barriers, barriers) if only_reads else None
+            batch = Batch(commands, expires, on_current)
             flight = Flight(batch, calls)
             try:
                 self._take(flight)
@@ -433,6 +436,12 @@ class Proposer(WaitingCalls):
         for flight in ended:
             self._log.settled(flight.batch)
         wake_all(answered)
+
+    def _answer_barriers(self, barriers: Sequence[Command], last: int) -> None:
+        """Answer barriers without an entry, because the log ends with entry `last`."""
+        if self._applier.newest >= last:
+            self._answer(barriers, [Done()] * len(barriers))
+            self._send_without_waiting()
 
     def _answered(self, command: Command, outcome: Outcome) -> list[PendingCall]:
         """The first call that waits for this command, and those that share its command."""
@@ -607,6 +616,11 @@ class Proposer(WaitingCalls):
         """Why entries are not applied here at the moment; None as soon as they are again."""
         unopened = None if self._follows else self._unopened
         return self.stopped or self._trouble or self._log.standing.error or unopened
+
+    @property
+    def log(self) -> Log:
+        """The store's log."""
+        return self._log
 
     @property
     def log_state(self) -> State:

@@ -1,0 +1,261 @@
+"""Puts idle stores to sleep when too many are awake, and deletes streams that no node needs.
+
+Every step can be repeated, so any node may take it. A store's first node does so at once, and each
+of its other nodes a little later.
+
+Invariants:
+- The stream of a period is deleted only after the catalog has recorded the period's end, and the
+  store's nodes have synced that entry (`is_safe`).
+- A period leaves its record only after its stream was deleted.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
+from itertools import takewhile
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from pyesdb.cluster.logs.comparison import same_history
+from pyesdb.cluster.logs.spares import recordable_until
+from pyesdb.cluster.peers import answers_of
+from pyesdb.concurrency.background import repeating
+from pyesdb.log.periods import FIRST, LogRecord, Period
+from pyesdb.model.administration import ListCopies
+from pyesdb.model.errors import DatabaseClosed, PyesdbError
+from pyesdb.node.periods.periods import log_of
+from pyesdb.node.replicas.copies import list_copies
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.cluster.members import Member
+    from pyesdb.cluster.peers import Peers
+    from pyesdb.model.results import CopyState
+    from pyesdb.node.context import Context
+    from pyesdb.store.runtime import StoreRuntime
+
+EVERY_S = 0.1
+CALM_S = 1.0
+"""The time between two rounds while there is nothing to do."""
+TURN_S = 2.0
+"""How long each node of a store waits for the node before it."""
+IDLE_S = 2.0
+"""A store that was written more recently stays awake, because it would wake again at once."""
+AWAY_S = 3600.0
+"""How long a stream waits for all nodes of its store. Then a majority is enough."""
+WAITING_MAX = 200
+"""How many streams wait for all nodes. For the older ones, a majority is enough."""
+SWEEP_S = 600.0
+"""How often to search for streams that the catalog has not recorded."""
+_ASK_S = 3.0
+_AGAIN_MAX_S = 10.0
+_ERASED = LogRecord(last=-1)
+"""No copy ends with this entry, so none can begin a period."""
+
+_Step = tuple[str, int, int]
+"""What is to be done, the store's incarnation, and the entry after which its period began."""
+
+
+def is_safe(
+    last: int, hosts: Collection[str], copies: Mapping[str, CopyState], *, needs_all: bool
+) -> bool:
+    """True if all of a store's `hosts`, or a majority, have the same history up to entry `last`.
+
+    `copies` are the synced replicas, by node.
+    """
+    found = [copies[host] for host in hosts if host in copies]
+    whole = [copy for copy in found if copy.entry >= last and not copy.problem]
+    agreeing = [sum(same_history(one, other) is not False for other in whole) for one in whole]
+    return max(agreeing, default=0) >= (len(hosts) if needs_all else len(hosts) // 2 + 1)
+
+
+class Sleeping:
+    """A thread that ends periods and deletes their streams. `others` are the other nodes."""
+
+    def __init__(
+        self, node: Context, replication: Replication, peers: Peers, others: Sequence[Member]
+    ) -> None:
+        assert node.periods is not None
+        self._node = node
+        self._periods = node.periods
+        self._records = node.periods.records
+        self._replication = replication
+        self._peers = peers
+        self._others = others
+        self._written: dict[int, tuple[int, float]] = {}
+        """The last entry of each awake store, and when it was first seen (monotonic seconds)."""
+        self._since: dict[_Step, float] = {}
+        self._due: dict[_Step, float] = {}
+        """Since when each step has been due: in the previous round, and in this round."""
+        self._again: dict[int, float] = {}
+        """When to ask again for the replicas of a store whose streams are still needed."""
+        self._writing: set[int] = set()
+        """The stores with a change of their record in flight."""
+        self._next_round = 0.0
+        self._next_sweep = time.monotonic() + SWEEP_S
+        self._changed = threading.Event()
+        self._records.listeners.append(lambda _: self._changed.set())
+
+    def running(self) -> AbstractContextManager[None]:
+        """Do the work periodically, for the duration of a block."""
+        return repeating(self._run_if_due, "pyesdb-sleeping", EVERY_S)
+
+    def _run_if_due(self) -> None:
+        now = time.monotonic()
+        if self._periods.is_on and (self._due or self._changed.is_set() or now >= self._next_round):
+            self._changed.clear()
+            self._next_round = now + CALM_S
+            self.run()
+            if now >= self._next_sweep:
+                self._next_sweep = now + SWEEP_S
+                self.sweep()
+
+    def run(self) -> None:
+        """Take the next step for each log that has a stream."""
+        self._since, self._due = self._since | self._due, {}
+        self._records.refresh()
+        logs = self._periods.with_streams()
+        for incarnation in [one for one in logs if self._node.catalog.erased(one)]:
+            self._erase(incarnation, logs.pop(incarnation))
+        self._end_periods({one: log.current for one, log in logs.items() if log.current})
+        self._delete_streams(logs)
+        self._since = {}
+
+    def _waited_s(self, step: _Step) -> float:
+        """Note that a step is due, and return for how long it has been this node's turn."""
+        now, placement = time.monotonic(), self._replication.placement
+        since = self._due[step] = self._since.get(step, now)
+        hosts = (*placement.hosts(step[1]), placement.own)
+        return now - since - TURN_S * hosts.index(placement.own)
+
+    def _write(self, incarnation: int, record: LogRecord) -> None:
+        self._writing.add(incarnation)
+        self._records.write(incarnation, record, lambda _: self._writing.discard(incarnation))
+
+    # -- ending periods
+
+    def _end_periods(self, periods: Mapping[int, Period]) -> None:
+        """Record the periods that have ended, and end those of the stores idle longest."""
+        now, awake = time.monotonic(), dict[int, tuple[int, float]]()
+        for incarnation, period in periods.items():
+            runtime = self._runtime(incarnation)
+            if runtime is not None and log_of(runtime).end.entry > period.after:
+                if self._waited_s(("record", incarnation, period.after)) >= 0:
+                    self._record_end(runtime)
+            elif self._may_sleep(incarnation):
+                entry, known = (
+                    self._replication.last_entry(incarnation),
+                    self._written.get(incarnation),
+                )
+                awake[incarnation] = known if known and known[0] == entry else (entry, now)
+        self._written, most = awake, self._periods.awake_max
+        idle_first = (
+            sorted(awake, key=lambda one: (awake[one][1], one)) if len(awake) > most else []
+        )
+        for incarnation in idle_first[: len(awake) - most]:
+            waited_s = self._waited_s(("end", incarnation, periods[incarnation].after))
+            is_idle = not most or now - awake[incarnation][1] >= IDLE_S
+            if waited_s >= 0 and is_idle and (runtime := self._runtime(incarnation)):
+                log_of(runtime).end_period()
+
+    def _may_sleep(self, incarnation: int) -> bool:
+        """A store with one replica stays awake, because its stream is its only other copy."""
+        replicas = self._replication.placement.replicas_of(incarnation)
+        return replicas > 1 and self._node.catalog.is_ready(incarnation)
+
+    def _runtime(self, incarnation: int) -> StoreRuntime | None:
+        found = self._node.running(self._node.catalog.id_of(incarnation))
+        return found if found is not None and found.incarnation == incarnation else None
+
+    def _record_end(self, runtime: StoreRuntime) -> None:
+        incarnation = runtime.incarnation
+        if incarnation in self._writing:
+            return
+        self._writing.add(incarnation)
+        try:
+            if self._periods.record_end(runtime, lambda _: self._writing.discard(incarnation)):
+                return
+        except DatabaseClosed:
+            raise
+        except PyesdbError as error:  # another node will record it
+            logger.debug("the end of a period of %s is not recorded: %s", runtime.store_id, error)
+        self._writing.discard(incarnation)
+
+    # -- deleting streams
+
+    def _delete_streams(self, logs: Mapping[int, LogRecord]) -> None:
+        """Delete the streams of the ended periods that enough replicas have synced."""
+        ended = {one: found for one, log in logs.items() if (found := log.ended())}
+        waited = {
+            (one, period): self._waited_s(("delete", one, period.after))
+            for one, periods in ended.items()
+            for period in periods
+        }
+        newest = sorted(waited, key=waited.__getitem__)[:WAITING_MAX]
+        patient = {key for key in newest if waited[key] < AWAY_S}
+        now = time.monotonic()
+        self._again = {one: at for one, at in self._again.items() if at > now}
+        mine = {one for (one, _), waited_s in waited.items() if waited_s >= 0}
+        mine -= self._writing | self._again.keys()
+        copies = self._copies(mine) if mine else {}
+        unneeded: dict[int, list[Period]] = {}
+        for one in mine:
+            hosts, ends = self._replication.placement.hosts(one), ended[one]
+            safe = {
+                period
+                for period, last in ends.items()
+                if is_safe(last, hosts, copies[one], needs_all=(one, period) in patient)
+            }
+            if found := list(takewhile(safe.__contains__, ends)):
+                unneeded[one] = found
+            else:
+                self._again[one] = now + min(waited[one, next(iter(ends))], _AGAIN_MAX_S)
+        for one in self._replication.delete_periods(unneeded):
+            record = self._records.of(one)  # a new period may have begun meanwhile
+            left = tuple([period for period in record.periods if period not in unneeded[one]])
+            self._write(one, replace(record, periods=left))
+
+    def _copies(self, incarnations: Collection[int]) -> dict[int, dict[str, CopyState]]:
+        """Make the nodes sync their replicas of some stores; returns them by store and node."""
+        ids = tuple({self._node.catalog.id_of(one) for one in incarnations})
+        wanted = ListCopies(durable=True, marks=True, removed=True, store_ids=ids)
+        answers = answers_of(self._peers, self._others, wanted, _ASK_S)
+        answers[self._replication.placement.own] = list_copies(self._node, wanted)
+        found: dict[int, dict[str, CopyState]] = {one: {} for one in incarnations}
+        for name, copies in answers.items():
+            for copy in copies:
+                found.get(copy.incarnation, {})[name] = copy
+        return found
+
+    def _erase(self, incarnation: int, log: LogRecord) -> None:
+        """Delete the streams of an erased store. A late node may have begun another period."""
+        is_mine = (
+            incarnation not in self._writing and self._waited_s(("erase", incarnation, 0)) >= 0
+        )
+        if is_mine and self._replication.delete_periods({incarnation: log.periods}):
+            self._write(incarnation, replace(_ERASED, version=log.version))
+
+    def sweep(self) -> None:
+        """Delete the streams that the catalog has not recorded, and can no longer record.
+
+        These are mostly the spares of nodes that have crashed.
+        """
+        streams = self._replication.stream_names()
+        if any(self._is_unused(stream, self._records.now()) for stream in streams):
+            self._node.system.catch_up(_ASK_S)
+            clock = self._node.system.applier.clock  # no later entry has an earlier time
+            self._records.refresh()
+            for stream in streams:
+                if self._is_unused(stream, clock):
+                    self._replication.delete_stream(stream)
+
+    def _is_unused(self, stream: str, now: int) -> bool:
+        if stream.isdecimal():
+            return FIRST not in self._records.of(int(stream)).periods and stream != "0"
+        until = recordable_until(stream)
+        return until is not None and until < now and self._records.owner(stream) is None

@@ -1,0 +1,154 @@
+"""The periods of all stores of a node: makes their logs, and ends a period on request."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from pyesdb.config.settings import EVERY
+from pyesdb.log.periods import LogRecord, PeriodLog
+from pyesdb.machine.periods import PERIODS_SINCE
+from pyesdb.model.errors import PyesdbError, StoreRemoved, Unavailable
+from pyesdb.model.mutexes import new_lock
+from pyesdb.node.log_records import ONLY_FIRST, LogRecords, OnWritten
+from pyesdb.node.periods.source import StoreSource
+from pyesdb.store.reading import progress
+from pyesdb.store.writing.proposer import Proposer
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.node.catalog.catalog import Catalog
+    from pyesdb.node.replication import Replication
+    from pyesdb.store.runtime import StoreRuntime
+
+_POLL_S = 0.005
+
+
+class Periods:
+    """The periods of a node's stores.
+
+    `runtimes()` lists the running stores, and `configure` gives one the catalog's settings.
+    """
+
+    def __init__(
+        self,
+        system: StoreRuntime,
+        catalog: Catalog,
+        replication: Replication,
+        runtimes: Callable[[], list[StoreRuntime]],
+        configure: Callable[[StoreRuntime], None],
+    ) -> None:
+        self._system = system
+        self._catalog = catalog
+        self._runtimes = runtimes
+        self._replication = replication
+        self._configure = configure
+        self.awake_max: int = EVERY["max_awake_stores"].default
+        self.records = LogRecords(system, catalog.streamless, catalog.id_of)
+        self.records.listeners.append(self._advance)
+        self._mutex = new_lock()
+        self._has_caught_up = False
+        self._position = 0
+        """The position in the catalog up to which `_unrecorded` is complete."""
+        self._unrecorded: set[int] = set()
+        """The existing stores whose logs are still in their first period, without a record."""
+
+    @property
+    def is_on(self) -> bool:
+        """Whether periods may end. Nodes of an earlier machine version cannot follow that."""
+        return self._system.applier.machine >= PERIODS_SINCE
+
+    def source(self) -> StoreSource:
+        """Return the source for the log of a new runtime."""
+        catalog = self._system.queue
+        assert isinstance(catalog, Proposer)
+        return StoreSource(self.records, self._replication, catalog.log, self._configure)
+
+    def catch_up_once(self, timeout_s: float) -> None:
+        """Apply the catalog's entries from before this process started. Raises Unavailable."""
+        if not self._has_caught_up:
+            self._system.catch_up(timeout_s)
+            self._has_caught_up = True
+
+    def with_streams(self) -> dict[int, LogRecord]:
+        """The logs that may have streams, by incarnation. It does not visit the other logs."""
+        with self._mutex:
+            changed, self._position = self._catalog.changed_after(self._position)
+            catalog, stored = self._catalog, self.records.with_streams()
+            self._unrecorded = {
+                one
+                for one in self._unrecorded.union([record.incarnation for record in changed])
+                if self.records.of(one) is ONLY_FIRST and catalog.is_ready(one)
+            }
+            having = self._unrecorded | stored
+        return {incarnation: self.records.of(incarnation) for incarnation in having}
+
+    def awake(self) -> int:
+        """How many stores have an open period."""
+        return sum(log.last is None for log in self.with_streams().values())
+
+    def _advance(self, changed: set[int]) -> None:
+        for runtime in self._runtimes():
+            if runtime.incarnation in changed:
+                try:
+                    log_of(runtime).advance()
+                except PyesdbError as error:  # the catalog is unreadable, so the node ends
+                    logger.warning("store %s cannot follow its log: %s", runtime.store_id, error)
+
+    def end(self, runtime: StoreRuntime, deadline: float) -> int:
+        """End the period that has the store's last applied entry, unless it has ended.
+
+        Returns the number of the period's last entry, once that is applied here and the catalog
+        has recorded it. Raises Unavailable at the `deadline` (monotonic).
+        """
+        entry, log = runtime.peek(progress.applied), log_of(runtime)
+        answers: SimpleQueue[bool | PyesdbError] = SimpleQueue()
+        while True:
+            record = self.records.of(runtime.incarnation)
+            ends = [*[period.after for period in record.periods], record.last or 0]
+            end = min([one for one in ends if one >= entry], default=None)
+            if end is not None and runtime.peek(progress.applied) >= end:
+                return end
+            if error := runtime.ended or runtime.problem:
+                raise error
+            if self._catalog.erased(runtime.incarnation):
+                raise StoreRemoved(f"store {runtime.store_id!r} was removed")
+            left_s = deadline - time.monotonic()
+            if left_s <= 0 or runtime.halted:
+                raise Unavailable(
+                    f"The log of store {runtime.store_id!r} does not answer. Try again later."
+                )
+            if log.end.entry < entry:
+                log.end_period()
+            if self.record_end(runtime, answers.put):
+                with suppress(Empty):
+                    answers.get(timeout=left_s)
+            time.sleep(_POLL_S)
+
+    def record_end(self, runtime: StoreRuntime, on_done: OnWritten) -> bool:
+        """Request the record that a store sleeps, if its file ends with the open period's `Close`.
+
+        Returns whether it was requested.
+        """
+        record, closed = self.records.of(runtime.incarnation), log_of(runtime).end.entry
+        if record.last is not None or not record.ends_with(closed, closed):
+            return False
+        state = runtime.peek(progress.last)
+        if state.seq != closed:
+            return False
+        asleep = replace(record, last=closed, chain=state.chain)
+        self.records.write(runtime.incarnation, asleep, on_done)
+        return True
+
+
+def log_of(runtime: StoreRuntime) -> PeriodLog:
+    """The log of a replicated store other than the catalog."""
+    queue = runtime.queue
+    assert isinstance(queue, Proposer)
+    assert isinstance(queue.log, PeriodLog)
+    return queue.log

@@ -1,0 +1,103 @@
+"""Connects the log of one store to the catalog and the streams (`log.periods.PeriodSource`)."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pyesdb.log.periods import End, LogRecord, OnDone, Period
+from pyesdb.model.errors import PyesdbError
+
+if TYPE_CHECKING:
+    from pyesdb.log.contract import Log, Standing
+    from pyesdb.model.commands import Command
+    from pyesdb.node.log_records import LogRecords
+    from pyesdb.node.replication import Replication, Spare
+    from pyesdb.store.runtime import StoreRuntime
+
+
+class StoreSource:
+    """See `log.periods.PeriodSource`. `configure` gives a store the catalog's settings."""
+
+    runtime: StoreRuntime
+    """Set before the log is started."""
+
+    def __init__(
+        self,
+        records: LogRecords,
+        replication: Replication,
+        catalog_log: Log,
+        configure: Callable[[StoreRuntime], None],
+    ) -> None:
+        self._records = records
+        self._replication = replication
+        self._catalog_log = catalog_log
+        self._configure = configure
+
+    def record(self) -> LogRecord:
+        """See `log.periods.PeriodSource`."""
+        return self._records.of(self.runtime.incarnation)
+
+    def end(self) -> End:
+        """See `log.periods.PeriodSource`."""
+        return self.runtime.applier.end
+
+    def chain(self, entry: int) -> bytes:
+        """See `log.periods.PeriodSource`."""
+        return self.runtime.applier.chain_after(entry)
+
+    def is_sealed(self) -> bool:
+        """See `log.periods.PeriodSource`."""
+        return self.runtime.applier.sealed
+
+    def due(self) -> list[Command]:
+        """See `log.periods.PeriodSource`."""
+        return self.runtime.applier.due()
+
+    def follow(self, period: Period) -> Log:
+        """See `log.periods.PeriodSource`.
+
+        A catalog that has the period also has all settings that changed while the store slept.
+        """
+        self._configure(self.runtime)
+        return self._replication.log(self.runtime.store_id, self.runtime.incarnation, period)
+
+    def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
+        """See `log.periods.PeriodSource`."""
+        taken = partial(self._record, record, after, on_done)
+        self._replication.take_spare(self.runtime.incarnation, taken)
+
+    def _record(
+        self, record: LogRecord, after: int, on_done: OnDone, spare: Spare | PyesdbError
+    ) -> None:
+        if isinstance(spare, PyesdbError):
+            on_done(spare)
+            return
+
+        def written(found: bool | PyesdbError) -> None:  # noqa: FBT001
+            if found is False:  # after an error, the catalog may still record the stream
+                self._replication.return_spare(self.runtime.incarnation, spare)
+            on_done(None if isinstance(found, bool) else found)
+
+        period = Period(spare.stream, after, record.chain or self.chain(after))
+        opened = LogRecord(record.version, (*record.periods, period), None)
+        self._records.write(self.runtime.incarnation, opened, written, spare.until)
+
+    def catch_up(self, on_done: OnDone) -> None:
+        """See `log.periods.PeriodSource`."""
+        self._records.catch_up(on_done)
+
+    @property
+    def standing(self) -> Standing:
+        """See `log.periods.PeriodSource`."""
+        return self._catalog_log.standing
+
+    def later(self, delay_s: float, function: Callable[[], None]) -> None:
+        """See `log.periods.PeriodSource`."""
+        timer = threading.Timer(delay_s, function)
+        timer.name, timer.daemon = "pyesdb-period", True
+        with suppress(RuntimeError):  # the interpreter is shutting down
+            timer.start()

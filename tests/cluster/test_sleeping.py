@@ -1,0 +1,287 @@
+"""Stores that sleep and wake, on real log servers."""
+
+from __future__ import annotations
+
+import shutil
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.cluster.logs import spares
+from pyesdb.cluster.upkeep import sleeping
+from pyesdb.embedded.database import node_of
+from pyesdb.model.commands import Barrier, with_digest
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.operations.cluster import describe
+from pyesdb.store.offline.commit import commit_into, last_entry
+from tests.support.cluster.copies import are_equal, fill, truncate
+from tests.support.cluster.lost_logs import Shop, recover
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.served import overview
+from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def upgraded(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Nodes:
+    monkeypatch.setattr(sleeping, "IDLE_S", 0.0)
+    nodes.raise_machine()
+    return nodes
+
+
+def periods(nodes: Nodes, number: int = 0) -> Any:
+    return node_of(nodes.databases[number]).periods
+
+
+def allow_awake(nodes: Nodes, most: int) -> None:
+    for number in range(len(nodes.databases)):
+        periods(nodes, number).awake_max = most
+
+
+def record(nodes: Nodes, store_id: str, number: int = 0) -> Any:
+    node: Any = node_of(nodes.databases[number])
+    node.system.catch_up(60)
+    return node.periods.records.of(node.catalog.get(store_id).incarnation)
+
+
+def put_to_sleep(nodes: Nodes) -> None:
+    """Wait until no store has a stream, on any node."""
+    allow_awake(nodes, 0)
+    nodes.catch_up()
+    until(lambda: not any(periods(nodes, n).with_streams() for n in range(len(nodes.databases))))
+    allow_awake(nodes, 200)
+
+
+def data(database: pyesdb.Database, store_id: str = "shop") -> list[Any]:
+    return [one.json() for one in database.store(store_id).read("s", consistency="linearizable")]
+
+
+def test_no_period_ends_before_the_upgrade(nodes: Nodes) -> None:
+    allow_awake(nodes, 0)
+    fill(nodes, 2)
+    incarnation = nodes.databases[0].store("shop").info().incarnation
+    for upkeep in nodes.sleeping:
+        upkeep._run_if_due()
+    assert not periods(nodes).is_on
+    assert record(nodes, "shop").version == 0
+    assert str(incarnation) in nodes.replications[0].stream_names()
+
+    nodes.raise_machine()
+    put_to_sleep(nodes)
+    assert nodes.replications[0].stream_names() == ["0"]
+    nodes.databases[1].store("shop").append("s", NewEvent("E", 3))
+    assert len(data(nodes.databases[2])) == 3
+
+
+def test_only_writes_give_a_store_a_stream(upgraded: Nodes) -> None:
+    first, second, third = upgraded.databases
+    first.save_template("plan", max_events=1)
+    first.create_store("shop", template="plan")
+    assert not second.store("shop").exists("s")
+    assert list(third.store("shop").read_all(consistency="linearizable")) == []
+    assert record(upgraded, "shop").version == 0
+    assert not record(upgraded, "shop").periods
+
+    second.store("shop").append("s", NewEvent("E", 1))
+    put_to_sleep(upgraded)
+    asleep = record(upgraded, "shop")
+    first.save_template("plan", max_events=3)
+    first.update_store("shop", max_events=2)
+    assert [data(database) for database in upgraded.databases] == [[1]] * 3
+    assert record(upgraded, "shop") == asleep
+
+    third.store("shop").append("s", NewEvent("E", 2))
+    with pytest.raises(pyesdb.LimitExceeded):
+        third.store("shop").append("s", NewEvent("E", 3))
+
+
+def test_the_stores_idle_longest_sleep_and_lose_their_runtimes(upgraded: Nodes) -> None:
+    first = upgraded.databases[0]
+    put_to_sleep(upgraded)
+    for store_id in "abc":
+        incarnation = first.create_store(store_id).append("s", NewEvent("E")).token.incarnation
+        until(lambda one=incarnation: all(one in each._written for each in upgraded.sleeping))
+    allow_awake(upgraded, 2)
+    until(lambda: not record(upgraded, "a").periods)
+    assert [record(upgraded, store_id).last for store_id in "bc"] == [None, None]
+    for database in upgraded.databases:
+        reconciler: Any = node_of(database).reconciler
+        until(lambda kept=reconciler._kept: kept.keys() == {"b", "c"})
+    stores = {one.store_id: one for one in overview(upgraded).describe("?").stores}
+    assert [(one.asleep, one.problem) for one in stores.values()] == [
+        (True, ""),
+        *[(False, "")] * 2,
+    ]
+    assert [(copy.equal, copy.problem) for copy in stores["a"].copies] == [(True, "")] * 3
+
+
+def test_a_store_with_one_copy_stays_awake(upgraded: Nodes) -> None:
+    first = upgraded.databases[0]
+    first.create_store("shop", replicas=1)
+    upgraded.catch_up()
+    incarnation = node_of(first).catalog.records()["shop"].incarnation
+    host = upgraded.names.index(upgraded.replications[0].placement.hosts(incarnation)[0])
+    upgraded.databases[host].store("shop").append("s", NewEvent("E"))
+    allow_awake(upgraded, 0)
+    first.create_store("other").append("s", NewEvent("E"))
+    until(lambda: not record(upgraded, "other").periods)
+    assert record(upgraded, "shop").last is None
+
+
+def test_a_waiting_consumer_wakes_a_store_when_an_event_is_due(upgraded: Nodes) -> None:
+    fill(upgraded, 1)
+    store = upgraded.databases[1].store("shop")
+    store.save_subscription("mail", select.stream("s"))
+    with store.consume("mail") as consumer:
+        consumer.defer(consumer.get(60), until=timedelta(seconds=3))
+        consumer.flush()
+        put_to_sleep(upgraded)
+        assert consumer.get(60).last_reason == "deferred"
+
+
+def test_a_follower_gets_the_events_of_later_periods(upgraded: Nodes) -> None:
+    fill(upgraded, 1)
+    with upgraded.databases[2].store("shop").follow() as follower:
+        assert follower.get(60) is not None
+        for number in range(3):
+            put_to_sleep(upgraded)
+            upgraded.databases[number % 2].store("shop").append("s", NewEvent("E", number))
+            assert follower.get(60).json() == number
+
+
+def test_a_store_in_the_trash_has_no_stream(upgraded: Nodes) -> None:
+    first, second, third = upgraded.databases
+    fill(upgraded, 1)
+    put_to_sleep(upgraded)
+    first.freeze_store("shop")
+    assert record(upgraded, "shop").last is None
+    with pytest.raises(pyesdb.StoreFrozen):
+        third.store("shop").append("s", NewEvent("E"))
+    first.thaw_store("shop")
+    second.remove_store("shop")
+    until(lambda: not record(upgraded, "shop").periods)
+    third.recover_store("shop", as_="again").append("s", NewEvent("E", 2))
+    assert len(data(first, "again")) == 2
+
+
+def test_a_restored_store_sleeps_and_wakes(upgraded: Nodes, tmp_path: Any) -> None:
+    first, second, _ = upgraded.databases
+    fill(upgraded, 2)
+    put_to_sleep(upgraded)
+    first.backup_store("shop", tmp_path / "backup")
+    first.restore_backup(tmp_path / "backup", as_="again").append("s", NewEvent("E"))
+    put_to_sleep(upgraded)
+    second.store("again").append("s", NewEvent("E"))
+    assert len(data(first, "again")) == 4
+
+
+def test_a_later_period_is_truncated(upgraded: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    fill(upgraded, 3)
+    put_to_sleep(upgraded)
+    fill(upgraded, 3)
+    until(lambda: are_equal(upgraded, "shop"))
+    truncate(upgraded, monkeypatch)
+    (log,) = [log for log in upgraded.replications[0].sizes() if log.store_id == "shop"]
+    assert log.first == log.last > record(upgraded, "shop").current.after + 1
+    assert upgraded.replications[1].first_entry(log.incarnation) == log.first
+
+
+def test_a_lost_copy_is_fetched_and_one_with_another_history_is_not_used(upgraded: Nodes) -> None:
+    path = upgraded.base / "c" / "stores" / "shop" / "store.db"
+    fill(upgraded, 1)
+    put_to_sleep(upgraded)
+    upgraded.close()
+    old = shutil.copytree(path.parent, upgraded.base / "old")
+    upgraded.open()
+    fill(upgraded, 1)
+    put_to_sleep(upgraded)
+    last = record(upgraded, "shop").last
+    upgraded.close()
+    shutil.rmtree(upgraded.base / "b" / "stores" / "shop")
+    shutil.rmtree(path.parent)
+    old.rename(path.parent)
+    while last_entry(path, None) < last:
+        commit_into(path, [with_digest(Barrier, uuid7_bytes())], None)
+
+    upgraded.open()
+    assert len(data(upgraded.databases[1])) == 2
+    with pytest.raises(pyesdb.StoreFailed, match="ended with a different entry"):
+        upgraded.databases[2].store("shop").append("s", NewEvent("E"))
+    (store,) = overview(upgraded).describe("shop").stores
+    assert [bool(copy.problem) for copy in store.copies] == [False, False, True]
+
+
+def test_a_stream_that_can_no_longer_be_recorded_is_deleted(
+    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    logs = upgraded.replications[0]
+    fill(upgraded, 1)
+    until(lambda: len(logs._spares[3]._ready) == spares.KEPT)
+    before = set(logs.stream_names())
+    logs._connection.call(logs._make_spare(3, "s1x" + "0" * 16), 60)
+    upgraded.sleeping[1].sweep()
+    assert set(logs.stream_names()) == before
+
+    monkeypatch.setattr(sleeping, "recordable_until", lambda _: 0)  # as in an hour
+    upgraded.sleeping[1].sweep()
+    assert not {spare.stream for spare in logs._spares[3]._ready} & set(logs.stream_names())
+    assert record(upgraded, "shop").current.stream in logs.stream_names()
+    upgraded.databases[0].create_store("other").append("s", NewEvent("E"))  # its spares are gone
+
+
+# -- real nodes
+
+
+def asleep(url: str) -> dict[str, bool]:
+    with pyesdb.open(url, timeout=60) as db:
+        return {one.store_id: one.asleep for one in describe(db, "[a-z]*").stores}
+
+
+@pytest.mark.timeout(280)
+def test_stores_wake_while_a_node_is_down_since_the_start(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYESDB_MAX_AWAKE_STORES", "0")
+    shop = Shop(cluster)
+    until(lambda: all(asleep(cluster.url("a")).values()))
+    for node in shop.nodes.values():
+        node.stop()
+    shutil.rmtree(cluster.folder / "c")  # it is replaced
+    shop.start("ab")
+    for name in "ab":
+        shop.nodes[name].wait_until_ready()
+    for number, name in enumerate("aba", 5):
+        shop.append(name, number)
+        until(lambda: all(asleep(cluster.url("a")).values()))
+    shop.start("c")
+    shop.nodes["c"].wait_until_ready()
+    wait_until_healthy(cluster.url("a"))
+    shop.check([*range(8)])
+
+
+@pytest.mark.timeout(280)
+def test_sleeping_stores_lose_nothing_with_the_logs(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The recovery begins on a node whose catalog does not know the last period."""
+    monkeypatch.setenv("PYESDB_MAX_AWAKE_STORES", "0")
+    shop = Shop(cluster)
+    shop.nodes["b"].stop()
+    shop.append("a", 5)
+    until(lambda: all(asleep(cluster.url("a")).values()))
+    shop.lose("ac", "log")
+    shutil.rmtree(cluster.folder / "b" / "log")
+    shop.start("abc")
+    for node in shop.nodes.values():
+        node.wait_until_ready()
+    recover(cluster.url("b"), "--yes")
+    shop.nodes["b"].stop()  # it ends by itself, because its catalog is too old
+    shop.start("b")
+    shop.nodes["b"].wait_until_ready()
+    shop.check([*range(6)])
+    assert recover(cluster.url("a")) == (0, {})

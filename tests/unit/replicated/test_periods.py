@@ -1,0 +1,191 @@
+"""Seeded schedules of a store that sleeps and wakes, while nodes crash and lose power."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pyesdb.cluster.upkeep import sleeping
+from pyesdb.log.periods import LogRecord, Period
+from pyesdb.model import commands as c
+from pyesdb.model.errors import DeadlineExceeded, OutcomeUnknown, PyesdbError
+from pyesdb.model.outcomes import Appended, Done
+from pyesdb.model.results import CopyState
+from pyesdb.model.versions import ANY
+from tests.support.options import chosen
+from tests.support.replicated.members import FAULTS, Call
+from tests.support.replicated.periods import STORE, SimulatedCluster, SimulatedNode
+
+SEED = int(chosen.seed or 0)
+SCHEDULES = 15
+
+
+@pytest.fixture(autouse=True)
+def simulated(monkeypatch: pytest.MonkeyPatch, unrecorded: None) -> None:
+    monkeypatch.setattr(sleeping, "TURN_S", 0.0)
+    monkeypatch.setattr(sleeping, "list_copies", SimulatedNode.copies)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[SimulatedCluster]:
+    with closing(SimulatedCluster(tmp_path, 1, FAULTS[0], is_streamless=True)) as made:
+        yield made
+
+
+def append(number: int) -> c.AppendEvents:
+    event = ("T", number.to_bytes(16), None, None, b"{}", b"", ())
+    return c.append_events(number.to_bytes(16), [c.stream_append("s", ANY, [event])])
+
+
+def read(node: SimulatedNode, stale: list[str]) -> Call:
+    """Begin a linearizable read. It must see every entry that any node has applied before."""
+    call, least = Call(node.store.queue.barrier()), len(node.cluster.entries)
+    answered = call.posted.on_done
+
+    def on_done(posted: Any) -> None:
+        if posted.error is None and node.entry < least:
+            stale.append(f"node {node.name} has read at entry {node.entry}, after entry {least}")
+        answered(posted)
+
+    call.posted.on_done = on_done
+    node.calls.append(call)
+    node.store.post(call.posted)
+    return call
+
+
+def act(cluster: SimulatedCluster, appends: list[Call], stale: list[str]) -> None:
+    random = cluster.random
+    node = random.choice(cluster.nodes)
+    match random.randrange(20):
+        case 0 | 1 | 2:
+            appends.append(node.post(append(len(appends) + 1)))
+        case 3 | 4 | 5:
+            read(node, stale)
+        case 6:  # a power cut
+            catalog = random.randint(0, node.system.applier.newest)
+            node.restart(catalog, random.choice((node.synced, node.entry)))
+        case 7:
+            cluster.away = random.choice(("", "", node.name))
+        case 8 | 9:
+            cluster.change_settings()
+        case 10:
+            cluster.copy_if_behind()
+        case _:
+            cluster.upkeep(node)
+
+
+def run(folder: Path, seed: int) -> int:
+    """Run one schedule; returns the number of its periods."""
+    rates, is_streamless = FAULTS[seed % len(FAULTS)], seed % 2 == 0
+    appends: list[Call] = []
+    stale: list[str] = []
+    with closing(SimulatedCluster(folder, seed, rates, is_streamless=is_streamless)) as cluster:
+        for _ in range(150):
+            act(cluster, appends, stale)
+            for _ in range(cluster.random.choice((0, 1, 3, 10, 40))):
+                cluster.step()
+        cluster.away = ""
+        cluster.fall_asleep()
+        assert not stale
+        check(cluster, appends)
+        return len(cluster.deleted)
+
+
+def check(cluster: SimulatedCluster, appends: list[Call]) -> None:
+    assert not cluster.streams
+    assert {node.entry for node in cluster.nodes} == {len(cluster.entries)}
+    assert all(len(call.answers) == 1 for node in cluster.nodes for call in node.calls)
+    stored = cluster.nodes[0].store.peek(
+        lambda reader: dict(reader.connection.execute("SELECT id, position FROM event").fetchall())
+    )
+    assert sorted(stored.values()) == list(range(1, len(stored) + 1))  # each at most once
+    for call in appends:
+        if isinstance(call.answer, Appended):
+            assert stored[call.command.id] == call.answer.results[0][3]
+        elif isinstance(call.answer, PyesdbError) and not isinstance(call.answer, OutcomeUnknown):
+            assert call.command.id not in stored
+    revision = 0
+    for entry in cluster.entries:
+        wanted = max([one.revision for one in cluster.revisions if one.after < entry.seq] or [0])
+        for command in entry.commands:
+            if isinstance(command, c.Configure):
+                revision = max(revision, command.revision)
+            assert revision >= wanted or not isinstance(command, c.AppendEvents), "old settings"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", range(10))
+@pytest.mark.parametrize("waiting", [0, 200], ids=["majority", "all"])
+def test_no_schedule_loses_or_forks_an_entry(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, waiting: int, part: int
+) -> None:
+    monkeypatch.setattr(sleeping, "WAITING_MAX", waiting)
+    periods = 0
+    for seed in range(SEED + part * SCHEDULES, SEED + (part + 1) * SCHEDULES):
+        try:
+            periods += run(tmp_path, seed)
+        except BaseException as error:
+            error.add_note(f"schedule {seed}")
+            raise
+    assert periods > 2 * SCHEDULES
+
+
+def test_a_read_does_not_wake_a_store_and_a_write_does(cluster: SimulatedCluster) -> None:
+    first, second, _ = cluster.nodes
+    for number in 1, 2:
+        reading = read(second, [])
+        cluster.settle()
+        assert (reading.answer, cluster.streams) == (Done(), {})
+        writing = first.post(append(number))
+        cluster.settle()
+        assert isinstance(writing.answer, Appended)
+        assert len(cluster.streams) == 1
+        cluster.fall_asleep()
+        assert second.periods.records.of(STORE).last == 2 * number  # the append, and `Close`
+
+
+def test_a_stream_waits_for_a_node_that_is_away_but_not_for_ever(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.away = "c"
+    cluster.nodes[0].post(append(1))
+    for _ in range(5):
+        cluster.settle()
+        cluster.upkeep(cluster.nodes[0])
+    assert len(cluster.streams) == 1
+    monkeypatch.setattr(sleeping, "AWAY_S", 0.0)
+    cluster.fall_asleep()
+    assert not cluster.streams
+
+
+@pytest.mark.parametrize(
+    ("copies", "of_all", "of_most"),
+    [
+        ({"a": (5, b"x"), "b": (5, b"x"), "c": (6, b"y")}, True, True),
+        ({"a": (5, b"x"), "b": (5, b"x"), "c": (4, b"w")}, False, True),
+        ({"a": (5, b"x"), "b": (5, b"x"), "c": (5, b"y")}, False, True),
+        ({"a": (5, b"x"), "b": (5, b"y"), "d": (5, b"x")}, False, False),
+    ],
+)
+def test_only_equal_copies_of_its_own_nodes_replace_a_stream(
+    copies: dict[str, tuple[int, bytes]], of_all: bool, of_most: bool
+) -> None:
+    found = {
+        node: CopyState("shop", STORE, entry, chain.hex(), marks={entry: chain})
+        for node, (entry, chain) in copies.items()
+    }
+    assert sleeping.is_safe(5, "abc", found, needs_all=True) is of_all
+    assert sleeping.is_safe(5, "abc", found, needs_all=False) is of_most
+
+
+def test_a_stream_is_not_recorded_after_its_time(cluster: SimulatedCluster) -> None:
+    """Another node may have deleted it."""
+    records, answers = cluster.nodes[0].periods.records, list[Any]()
+    records.write(STORE, LogRecord(0, (Period("late", 0),), None), answers.append, until=1)
+    cluster.settle()
+    assert [type(answer) for answer in answers] == [DeadlineExceeded]
+    assert not records.of(STORE).periods
