@@ -20,6 +20,7 @@ _random: deque[bytes] = deque()
 _BYTES, _STOCK = 8, 256
 _VARIANT = bytes(byte & 0x3F | 0x80 for byte in range(256))
 _split: Callable[[bytearray], tuple[bytes, ...]] = Struct(f"{_BYTES}s" * _STOCK).unpack
+_join = Struct(">Q8s").pack
 
 
 def _refill() -> bytes:
@@ -44,7 +45,7 @@ def uuid7_bytes() -> bytes:
         random = _refill()
     now = (time_ns() << 12) // 1_000_000  # in 1/4096 of a millisecond
     # the four version bits are between the milliseconds and their fraction
-    return (now + (now >> 12) * 0xF000 + 0x7000).to_bytes(8) + random
+    return _join(now + (now >> 12) * 0xF000 + 0x7000, random)
 
 
 def derived_uuid(time: bytes, origin: bytes, name: str, *, version: int) -> UUID:

@@ -34,6 +34,8 @@ _GAP = 8
 _CHUNK = 1 << 20
 _AHEAD = 256 << 10
 _ZEROS = bytes(4096)
+ZERO_PAGES = _AHEAD // len(_ZEROS)
+"""How many pages use up the zeros of one `write_zeros`."""
 
 
 class _Log(NamedTuple):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -193,3 +194,21 @@ def test_a_disk_without_room_for_zeros_has_room_for_commits(
     with pyesdb.open(data_dir) as db:
         log = data_dir / "stores" / "x" / "store.db-wal"
         assert len(sizes_of_a_young_log(db.create_store("x"), log)) == 60
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems check the log at every commit")
+def test_the_size_of_a_young_log_is_not_read_before_every_commit(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each `stat` of the log makes the next sync write its inode, too."""
+    names: list[object] = []
+    stat = os.stat
+    with pyesdb.open(data_dir) as db:
+        store = db.store()
+        store.append("s", NewEvent("E"))
+        monkeypatch.setattr(
+            os, "stat", lambda name, **more: names.append(name) or stat(name, **more)
+        )
+        for number in range(60):
+            store.append("s", NewEvent("E", number))
+        assert 0 < sum(str(name).endswith("-wal") for name in names) < 30

@@ -42,8 +42,8 @@ from pyesdb.sqlite.forking import in_sqlite
 from pyesdb.telemetry import clock as machine_clock
 from pyesdb.telemetry.log import logger
 
-_LOG_GROWN = 16 << 20
-"""Size at which a checkpoint lets SQLite begin the log again, in the same file."""
+_LOG_GROWN = 4000 * 4096
+"""Size at about which a checkpoint lets SQLite begin the log again, in the same file."""
 _FEW_BYTES = 64 << 10
 """What a COMMIT of a single append adds to the log at most, usually."""
 LOG_CHECK_S = 1.0
@@ -117,6 +117,8 @@ class Applier:
         """Whether COMMITs are synced, and still make the log longer."""
         self._log_size = 0
         """The size of the log before the last COMMIT, with the zeros at its end."""
+        self._zeros_end = 0
+        """The connection's `pages_written` at which the zeros at the end of the log are used up."""
         self._log_due = self._log_check_s = 0.0
         """When to check the write-ahead log again (monotonic seconds), and the interval."""
         self.on_new_log: Callable[[], None] = lambda: None
@@ -305,7 +307,7 @@ class Applier:
             # these locks stop SQLite programs; a log deleted with `rm` is still open here
             self._log_check_s = LOG_CHECK_S if self._connection.hold() else 0.0
             self._log_inode = self._found_log()
-            self._log_grows = self._opened_with == "fsync"
+            self._log_grows, self._zeros_end = self._opened_with == "fsync", 0
         except BaseException:
             self.close()
             raise
@@ -447,8 +449,8 @@ class Applier:
         except BaseException:
             self.rollback()
             raise
-        if self._log_grows:
-            self._write_zeros()
+        if self._log_grows and (written := connection.pages_written()) >= self._zeros_end:
+            self._write_zeros(written)
         return outcomes
 
     def complete(self, entry: Entry) -> None:
@@ -477,10 +479,11 @@ class Applier:
             else:
                 head.notified = position
 
-    def _write_zeros(self) -> None:
+    def _write_zeros(self, pages_written: int) -> None:
         """Before a COMMIT: make room in a young write-ahead log if the last one has used it up.
 
-        Large COMMITs would use it up each time.
+        Large COMMITs would use it up each time. This must not run before every COMMIT: after a
+        `stat`, Linux gives the next write a new timestamp, which the sync then has to write, too.
         """
         try:
             size = os.stat(self._log_name).st_size
@@ -489,6 +492,7 @@ class Applier:
             elif size != self._log_size:
                 few = 0 < size - self._log_size < _FEW_BYTES
                 self._log_size = tail.write_zeros(self._log_name, size) if few else size
+                self._zeros_end = pages_written + tail.ZERO_PAGES if few else 0
         except OSError:  # the disk is full, for example: COMMIT finds that out
             self._log_grows = False
 
