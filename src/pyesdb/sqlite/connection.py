@@ -155,10 +155,6 @@ class Connection(apsw.Connection):
         self.cursor_factory = AdaptingCursor if adapting and self.may_migrate else apsw.Cursor
         self.set_progress_handler(forking.pause_for_fork, _SELDOM)
 
-    def pages_written(self) -> int:
-        """How many pages this connection has written. It needs no system call."""
-        return self.status(apsw.SQLITE_DBSTATUS_CACHE_WRITE)[0]
-
     def impatient(self, value_bytes: int) -> int:
         """Let statements fail at a lock, and at a larger value. Returns what `patient` needs."""
         self.set_busy_timeout(0)

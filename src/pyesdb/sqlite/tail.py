@@ -36,6 +36,8 @@ _AHEAD = 256 << 10
 _ZEROS = bytes(4096)
 ZERO_PAGES = _AHEAD // len(_ZEROS)
 """How many pages use up the zeros of one `write_zeros`."""
+PAGES_WRITTEN = apsw.SQLITE_DBSTATUS_CACHE_WRITE
+"""The counter of `Connection.status` for the pages that a connection has written."""
 
 
 class _Log(NamedTuple):

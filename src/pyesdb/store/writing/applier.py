@@ -118,7 +118,7 @@ class Applier:
         self._log_size = 0
         """The size of the log before the last COMMIT, with the zeros at its end."""
         self._zeros_end = 0
-        """The connection's `pages_written` at which the zeros at the end of the log are used up."""
+        """The connection's count of written pages at which the log's zeros are used up."""
         self._log_due = self._log_check_s = 0.0
         """When to check the write-ahead log again (monotonic seconds), and the interval."""
         self.on_new_log: Callable[[], None] = lambda: None
@@ -449,8 +449,8 @@ class Applier:
         except BaseException:
             self.rollback()
             raise
-        if self._log_grows and (written := connection.pages_written()) >= self._zeros_end:
-            self._write_zeros(written)
+        if self._log_grows:
+            self._write_zeros(connection.status(tail.PAGES_WRITTEN)[0])
         return outcomes
 
     def complete(self, entry: Entry) -> None:
@@ -482,9 +482,11 @@ class Applier:
     def _write_zeros(self, pages_written: int) -> None:
         """Before a COMMIT: make room in a young write-ahead log if the last one has used it up.
 
-        Large COMMITs would use it up each time. This must not run before every COMMIT: after a
+        Large COMMITs would use it up each time. The size is not read while zeros are left: after a
         `stat`, Linux gives the next write a new timestamp, which the sync then has to write, too.
         """
+        if pages_written < self._zeros_end:
+            return
         try:
             size = os.stat(self._log_name).st_size
             if size >= _LOG_GROWN:
