@@ -8,7 +8,7 @@ import pytest
 
 from pyesdb import select
 from pyesdb.store.reading import plan, read
-from pyesdb.store.reading.read import Read
+from pyesdb.store.reading.read import AllRead
 from tests.support.contract.tools import one, positions
 
 S = select
@@ -44,9 +44,9 @@ def test_a_scan_that_finds_little_goes_in_spans_and_finds_it_all(
     monkeypatch.setattr(plan, "_NARROW", 5)
     monkeypatch.setattr(plan, "_STREAMS_MAX", 2)
     monkeypatch.setattr(plan, "_BROAD", 200)  # the prefix "b-" has more streams, and "a-" fewer
-    pieces: list[Read] = []
-    real = Read._fetch
-    monkeypatch.setattr(Read, "_fetch", lambda r, reader: (pieces.append(r), real(r, reader))[1])
+    pieces: list[AllRead] = []
+    real = AllRead._rows
+    monkeypatch.setattr(AllRead, "_rows", lambda r, *more: (pieces.append(r), real(r, *more))[1])
     chosen, right = SPARSE[case]
     wanted = [n for n in range(1, 401) if right(n)]
     assert positions(wide.read_all(select=chosen).to_list()) == wanted
