@@ -78,7 +78,7 @@ def _create(
 
 def _measure(plan: Plan, cluster: LocalCluster, appended: Counter[str], record: Record) -> None:
     _busiest(cluster)
-    _idle(cluster, 15 * plan.seconds, record)
+    measure_idle(cluster, 15 * plan.seconds, record)
     for _ in range(plan.rounds):
         for case, end in (STOPPED, cluster.terminate), (KILLED, cluster.kill):
             node = _busiest(cluster)
@@ -96,8 +96,8 @@ def _measure(plan: Plan, cluster: LocalCluster, appended: Counter[str], record: 
                     raise ValueError(f"{name} has {found} events on {node.name}, not {count}")
 
 
-def _idle(cluster: LocalCluster, seconds: float, record: Record) -> None:
-    """One sample for each node."""
+def measure_idle(cluster: LocalCluster, seconds: float, record: Record) -> None:
+    """Record the CPU time and the memory of each node with its log server."""
     pids = [[node.process.pid, *node.log_servers()] for node in cluster.nodes]
     before = [sum(map(processor, own)) for own in pids]
     time.sleep(seconds)

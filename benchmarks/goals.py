@@ -17,6 +17,7 @@ from benchmarks import (
     recovery,
     results,
     server,
+    sleeping_stores,
 )
 from benchmarks.results import Result
 
@@ -170,6 +171,18 @@ def _recovery(who: str) -> list[Goal]:
     ]
 
 
+def _sleeping() -> list[Goal]:
+    """The limits for a cluster with 10,000 stores."""
+    row, who = "sleeping_stores", sleeping_stores.WHO
+    return [
+        Goal("sleeping-create", row, failover.CREATE, who, None, 40),
+        Goal("sleeping-idle", row, failover.IDLE, who, None, 15, at_most=True),
+        Goal("sleeping-resident", row, failover.RESIDENT, who, None, 400, at_most=True),
+        Goal("sleeping-start", row, failover.START, who, None, 15_000, at_most=True),
+        Goal("sleeping-wake", row, sleeping_stores.WAKE, who, None, 100, at_most=True),
+    ]
+
+
 GOALS = [
     Goal("single-apsw", "single_writer", "1 event", "pyesdb", "apsw", 0.8),
     Goal("single-umadb", "single_writer", "1 event", "pyesdb", "umadb", 1.5),
@@ -220,6 +233,7 @@ GOALS = [
     Goal("busy-apsw", "busy_callers", busy_callers.ALONE, "pyesdb busy", "apsw busy", 0.8),
     Goal("node-stopped", "failover", failover.STOPPED, failover.FEW, None, 500, at_most=True),
     Goal("node-killed", "failover", failover.KILLED, failover.FEW, None, 10_000, at_most=True),
+    *_sleeping(),
 ]
 
 

@@ -30,6 +30,7 @@ ROWS = (
     "busy_callers",
     "start",
     "failover",
+    "sleeping_stores",
 )
 """The benchmarks in the order in which they run. Each row is a module of this package."""
 

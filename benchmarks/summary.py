@@ -13,6 +13,7 @@ from benchmarks import (
     reads,
     recovery,
     results,
+    sleeping_stores,
 )
 from benchmarks.results import Result
 from benchmarks.rounds import Case
@@ -29,6 +30,7 @@ SETUPS = {
     "console": "server",
     "cluster": "cluster",
     "failover": "cluster",
+    "sleeping_stores": "cluster",
 }
 """The setup of a row. All other rows measure the embedded library."""
 
@@ -133,6 +135,7 @@ COSTS = [
     Line(
         "slowest append when a node is killed, 50 stores", "failover", failover.KILLED, failover.FEW
     ),
+    Line("first append to a sleeping store", "sleeping_stores", sleeping_stores.WAKE),
 ]
 
 

@@ -1,0 +1,101 @@
+"""Three nodes with thousands of stores, each written once, so that most of them sleep.
+
+All nodes and their log servers run on this machine. A lost or doubled event fails the run.
+"""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import pyesdb
+from benchmarks.cluster import nodes
+from benchmarks.failover import CREATE, IDLE, PATIENCE_S, RESIDENT, START, Record, measure_idle
+from benchmarks.failover import UNITS as FAILOVER_UNITS
+from benchmarks.plan import Plan
+from benchmarks.results import QUICK
+from benchmarks.rounds import Case
+from benchmarks.sides import Missing
+from benchmarks.work import BODIES
+from pyesdb.cluster.dev import LocalCluster
+
+TITLE = "Sleeping stores on three nodes"
+WHO = "pyesdb"
+WRITE, WAKE = "write to one store after the other", "first append to a sleeping store"
+UNITS = {
+    CREATE: FAILOVER_UNITS[CREATE],
+    WRITE: "stores/s",
+    **{name: FAILOVER_UNITS[name] for name in (IDLE, RESIDENT, START)},
+    WAKE: "ms",
+}
+QUICK_STORES = 400
+WRITERS = 4
+WAKES_PER_S = 5
+SETTLE_S = 12.0
+"""How long the nodes get to delete the last streams and to close their files."""
+
+
+def run(plan: Plan) -> list[Case]:
+    """Create and write the stores, measure the idle nodes, restart each, and wake some stores."""
+    cases = {name: Case(name, unit) for name, unit in UNITS.items()}
+
+    def record(case: str, sample: float) -> None:
+        cases[case].samples.setdefault(WHO, []).append(sample)
+
+    count = min(plan.stores, QUICK_STORES) if plan.size == QUICK else plan.stores
+    names = [f"tenant-{number}" for number in range(count)]
+    try:
+        if not Path("/proc/self").exists():
+            raise Missing("it reads /proc, which only Linux has")
+        with nodes(plan.folder) as cluster:
+            _fill(cluster, names, record)
+            time.sleep(SETTLE_S * plan.seconds)
+            measure_idle(cluster, 30 * plan.seconds, record)
+            _restart_each(cluster, record)
+            _wake(cluster, names[: min(count // 4, 10 * plan.rounds)], record)
+    except Missing as reason:
+        for case in cases.values():
+            case.absent = {WHO: str(reason)}
+    return list(cases.values())
+
+
+def _append(db: pyesdb.Database, name: str, version: int) -> None:
+    db.store(name).append("order", pyesdb.NewEvent("Placed", BODIES[version]))
+
+
+def _fill(cluster: LocalCluster, names: list[str], record: Record) -> None:
+    """One caller creates the stores, and then several write to them. Each tenth is one sample."""
+    size = max(1, len(names) // 10)
+    parts = [names[start : start + size] for start in range(0, len(names), size)]
+    with pyesdb.open(cluster.url, timeout=PATIENCE_S) as db, ThreadPoolExecutor(WRITERS) as writers:
+        for part in parts:
+            start = time.perf_counter()
+            for name in part:
+                db.create_store(name)
+            record(CREATE, len(part) / (time.perf_counter() - start))
+        for part in parts:
+            start = time.perf_counter()
+            list(writers.map(partial(_append, db, version=0), part))
+            record(WRITE, len(part) / (time.perf_counter() - start))
+
+
+def _restart_each(cluster: LocalCluster, record: Record) -> None:
+    for node in list(cluster.nodes):
+        cluster.terminate(node)
+        start = time.perf_counter()
+        cluster.start_again(node)
+        cluster.wait_until_ready()
+        record(START, 1000 * (time.perf_counter() - start))
+
+
+def _wake(cluster: LocalCluster, names: list[str], record: Record) -> None:
+    """Append to the stores that were written first, which have slept longest."""
+    with pyesdb.open(cluster.url, timeout=PATIENCE_S) as db:
+        for name in names:
+            time.sleep(1 / WAKES_PER_S)
+            start = time.perf_counter()
+            _append(db, name, 1)
+            record(WAKE, 1000 * (time.perf_counter() - start))
+        for name in names:
+            if (found := len(db.store(name).read_all().to_list())) != 2:
+                raise ValueError(f"{name} has {found} events, not 2")
