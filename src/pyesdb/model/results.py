@@ -107,9 +107,9 @@ class ScavengeResult(msgspec.Struct, frozen=True):
     `held_by`: persistent subscriptions that still need hidden events, which are kept for them.
     `erased`: whether the store's files have no trace of hidden events. It is False while `held_by`
     names a subscription, while a backup or a long read needs the store's log, and for a large file
-    that was not rewritten: use `scavenge(rewrite=True)`. In a cluster it is always False, because
-    the logs keep the bytes. There `kept_by_cluster` is True once another scavenge would change
-    nothing.
+    that was not rewritten: use `scavenge(rewrite=True)`. In a cluster it covers the copies and the
+    logs of all nodes. `kept_by_cluster` is True if the scavenge is complete, but a node has not
+    confirmed that the data is gone, for example because it is down: scavenge again later.
     """
 
     events: int
@@ -218,6 +218,10 @@ class CopyState(msgspec.Struct, frozen=True):
     """Whether the node is to have it. Else it is deleted when all others have it that are."""
     cause: str = ""
     """The kind of the problem: the code of its error, or MISFIT."""
+    closed: int = 0
+    """For the catalog: the entry that ended the last period of its log; 0 if none has ended."""
+    is_clean: bool = True
+    """False if the file was read, and has not been rewritten since the last scavenge."""
 
     MISFIT: ClassVar[str] = "misfit"
     """The copy has entries that its log does not have."""
@@ -346,6 +350,8 @@ class ClusterState(msgspec.Struct, frozen=True):
     """Why it may not survive the loss of a zone, and stores with fewer copies than they ask for."""
     machine: int = 2
     """The machine version that the cluster follows."""
+    awake: int | None = None
+    """How many of all stores are awake, without the catalog; None from earlier releases."""
 
 
 class ClusterUpgrade(msgspec.Struct, frozen=True):

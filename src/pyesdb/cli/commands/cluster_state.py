@@ -83,6 +83,7 @@ def _document(found: "ClusterState") -> ClusterStatus:
     return ClusterStatus(
         cluster=found.name,
         machine=found.machine,
+        awake=found.awake,
         ok=whole and all(store.ok for store in stores),
         problem=found.problem,
         nodes=nodes,
@@ -93,9 +94,10 @@ def _document(found: "ClusterState") -> ClusterStatus:
 
 def _print(found: ClusterStatus, most: int) -> None:
     nodes, stores = found.nodes, found.stores
+    awake = "" if found.awake is None else f"; {text.counted(found.awake, 'store')} awake"
     click.echo(
         f"cluster {found.cluster}: {text.counted(len(nodes), 'node')}, "
-        f"{text.counted(len(stores), 'store')}\n"
+        f"{text.counted(len(stores), 'store')}{awake}\n"
     )
     columns = 5 if any(node.zone for node in nodes) else 4
     show.table(
@@ -109,7 +111,7 @@ def _print(found: ClusterStatus, most: int) -> None:
         (
             (
                 store.store,
-                store.leader,
+                "(asleep)" if store.asleep else store.leader,
                 store.last,
                 store.log_bytes >> 10,
                 *_cells(store, names),

@@ -169,7 +169,7 @@ class ClusterCopy(Document):
 class ClusterStore(Document):
     """A store of a cluster: the entries in its log, and the copies on the running nodes.
 
-    `hosts`: the nodes that are to have one.
+    `hosts`: the nodes that are to have one. `asleep`: it has no leader until its next write.
     """
 
     store: str
@@ -182,6 +182,7 @@ class ClusterStore(Document):
     copies: list[ClusterCopy]
     problem: str
     hosts: list[str]
+    asleep: bool
 
 
 class ClusterStatus(Document):
@@ -190,6 +191,7 @@ class ClusterStatus(Document):
     `warnings`: why it may not survive the loss of a zone, and stores with fewer copies than they
     ask for. They do not change `ok`.
     `machine`: the machine version in use.
+    `awake`: how many of all stores are awake, without the catalog; None from an earlier release.
     """
 
     cluster: str
@@ -199,6 +201,7 @@ class ClusterStatus(Document):
     stores: list[ClusterStore]
     warnings: list[str]
     machine: int
+    awake: int | None
 
 
 class StreamName(Document):
@@ -262,7 +265,7 @@ class StoreState(Document):
 class Removed(Document):
     """A store that was removed. `purged`: it cannot be recovered.
 
-    `erased`: no file of the database has its data. That is never true in a cluster.
+    `erased`: no file of the database has its data. In a cluster, all nodes have confirmed that.
     """
 
     store: str
@@ -492,8 +495,8 @@ class Unparked(Document):
 class Scavenged(Document):
     """What was removed, which subscriptions need hidden events, and whether traces are left.
 
-    `kept_by_cluster`: the scavenge is complete, but `erased` is false because a cluster's logs
-    keep the bytes.
+    `kept_by_cluster`: the scavenge is complete, but `erased` is false because a node of the
+    cluster has not confirmed that the data is gone.
     """
 
     store: str

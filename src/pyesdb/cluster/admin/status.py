@@ -206,8 +206,11 @@ class Overview:
             *self._short_of_nodes(),
             *certificate_warnings(certificates),
         )
-        machine = node_of(self._database).machine()
-        return ClusterState(self._cluster.name, tuple(nodes), stores, problem, warnings, machine)
+        own = node_of(self._database)
+        machine, awake = own.machine(), own.periods and own.periods.awake()
+        return ClusterState(
+            self._cluster.name, tuple(nodes), stores, problem, warnings, machine, awake
+        )
 
     def _sleeping(
         self, periods: Mapping[int, Period | None], logs: Mapping[int, LogSize]

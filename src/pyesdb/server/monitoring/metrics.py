@@ -153,12 +153,13 @@ def answer(
     from prometheus_client.exposition import choose_encoder
 
     own = database.figures(identity.sees)
-    clients = None
+    clients = awake = None
     if identity.sees_all:
         meter.forget({store.store_id for store in own})
-        clients = len(meter.connected)
+        clients, periods = len(meter.connected), database.node.periods
+        awake = periods and periods.awake()
     encode, content_type = choose_encoder(accept)
-    found: Any = Metrics(meter, own, str(database), clients=clients)
+    found: Any = Metrics(meter, own, str(database), clients=clients, awake=awake)
     return encode(found), content_type
 
 
@@ -166,9 +167,19 @@ class Metrics:
     """A prometheus_client collector that produces one /metrics response."""
 
     def __init__(
-        self, meter: Meter, figures: Iterable[StoreFigures], base: str, *, clients: int | None
+        self,
+        meter: Meter,
+        figures: Iterable[StoreFigures],
+        base: str,
+        *,
+        clients: int | None,
+        awake: int | None = None,
     ) -> None:
-        """`clients` is the number of connections, or None to omit the server's own metrics."""
+        """`clients` is the number of connections, or None to omit the server's own metrics.
+
+        `awake` is the number of awake stores in a cluster.
+        """
+        self._awake = awake
         self._meter = meter
         self._figures = list(figures)
         self._base = base
@@ -184,6 +195,11 @@ class Metrics:
         yield from _of_subscriptions(shown)
         if self._clients is not None:
             yield from _of_server(self._figures, self._meter, self._base, self._clients)
+        if self._awake is not None:
+            from prometheus_client.core import GaugeMetricFamily
+
+            about = "Stores of the cluster that are awake, and so have a Raft group."
+            yield GaugeMetricFamily("pyesdb_stores_awake", about, self._awake)
 
 
 def _shown(figures: list[StoreFigures], meter: Meter) -> list[StoreFigures]:
