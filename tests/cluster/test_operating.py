@@ -85,44 +85,6 @@ def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path:
     assert run("cluster", "verify", "--url", cluster.url("b")) == 0
 
 
-def test_erased_bytes_leave_the_logs_as_the_page_about_personal_data_says(
-    cluster: Cluster, tmp_path: Path
-) -> None:
-    def is_gone(text: str) -> bool:
-        try:
-            files = [path for name in "abc" for path in (tmp_path / name / "log").rglob("*.blk")]
-            return not any(text.encode() in path.read_bytes() for path in files)
-        except FileNotFoundError:  # a log is being deleted
-            return False
-
-    nodes, url, backup = cluster.start(), cluster.url("a"), tmp_path / "shop.backup"
-    append(url, "First")
-    with pyesdb.open(url, timeout=60) as db:
-        db.update_store("shop", description="Lovelace and Daughters")
-        shop = db.store("shop")
-        shop.append("customer", NewEvent("Moved", "Ada of Elm Street"), timeout=60)
-        shop.delete_stream("customer")
-        assert not shop.scavenge(rewrite=True).erased
-        assert not is_gone("Ada of Elm Street")
-        db.update_store("shop", description=None)
-        db.backup_store("shop", backup)
-        db.remove_store("shop", purge=True)
-        db.restore_backup(backup)
-    while not is_gone("Ada of Elm Street"):
-        time.sleep(0.1)
-    wait_until_healthy(url)
-    assert not is_gone("Lovelace and Daughters")
-    for node in nodes.values():
-        node.stop()
-    for name in nodes:
-        shutil.rmtree(tmp_path / name / "log")
-    cluster.start(healthy=False)
-    assert run("cluster", "recover", "--yes", "--url", url) == 0
-    wait_until_healthy(url)
-    assert is_gone("Lovelace and Daughters")
-    assert types(url) == ["First"]
-
-
 def test_clients_leave_a_node_whose_log_server_hangs(cluster: Cluster, tmp_path: Path) -> None:
     cluster.start()
     hosts = ",".join(cluster.url(name).removeprefix("pyesdb://") for name in "abc")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from pyesdb.client.calls import Value, call, call_async
@@ -183,7 +184,8 @@ class RemoteStore:
         """Decode a job's result, and correct `erased`, which older nodes set wrongly."""
         found, welcome = self._answer(job, value), self.connection.link.welcome
         if isinstance(found, ScavengeResult) and found.erased and welcome and welcome.shared:
-            return replace(found, erased=False, kept_by_cluster=True)
+            is_older = "kept_by_cluster" not in msgpack.decode(value.body)
+            return replace(found, erased=not is_older, kept_by_cluster=is_older)
         return found
 
 

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from pyesdb.api.sync.database import Database
+from pyesdb.cluster.admin.erasure import Erasure
 from pyesdb.cluster.admin.lost_logs import REPORT_EVERY_S, Recovery
 from pyesdb.cluster.admin.status import Overview
 from pyesdb.cluster.admin.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
@@ -55,7 +56,6 @@ from pyesdb.config.load import load
 from pyesdb.embedded.database import node_of, open_directory
 from pyesdb.model.errors import Corrupt, InvalidConfig, InvalidTarget, Unavailable
 from pyesdb.node import directory
-from pyesdb.node.scavenging import clean_copies
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.telemetry.log import logger
 
@@ -67,8 +67,6 @@ if TYPE_CHECKING:
 FORMING_S = 600.0
 """How long a new node waits for the others."""
 _CONNECT_S = 30.0
-CLEAN_EVERY_S = 60.0
-"""How often to check whether another node has scavenged a store."""
 
 
 class Joined(NamedTuple):
@@ -133,10 +131,7 @@ def join(
             logger.info("waiting for the other nodes of cluster %s", cluster.name)
             server.wait_until_formed(FORMING_S, checks.check)
             checks.check_clock()
-        replication = Replication(connection, placement, peers)
-        replication.start()
-        replication.full_servers.start(cluster.node, lambda: server.is_full)
-        stack.callback(replication.close)
+        replication = _replicate(server, connection, placement, peers, stack)
         if taken is not None:
             check_new(replication, connection, cluster, base)
             taken.finish()
@@ -160,12 +155,12 @@ def join(
         recovery = Recovery(cluster, server, connection, replication, peers, database)
         catalog, zones = CatalogWatch(node, cluster.others, peers), Zones(cluster, placement, node)
         moving = MovingLogs(server, connection, replication, node)
+        node.erasure = erasure = Erasure(node, server, replication, peers)
         for name, duty, every_s in (
             ("compare nodes", checks.report, EVERY_S),
             ("clock", partial(_watch_clock, checks, heartbeats, moving), CLOCK_EVERY_S),
             ("move logs", moving.move, MOVE_EVERY_S),
             ("zones", zones.check, ZONE_EVERY_S),
-            ("clean copies", partial(clean_copies, node), CLEAN_EVERY_S),
             ("lost logs", recovery.report, REPORT_EVERY_S),
         ):
             node.duties.add(name, duty, every_s)
@@ -173,6 +168,7 @@ def join(
             database,
             catalog.running(has_log=has_log),
             truncation.running(),
+            erasure.running(),
             Sleeping(node, replication, peers, cluster.others).running(),
             LogScrubbing(replication, truncation).running(),
             Scrubbing(node, placement).running(),
@@ -255,6 +251,21 @@ def _connect(server: LogServer, stack: ExitStack) -> NatsConnection:
     stack.callback(connection.close)
     server.check_sync()
     return connection
+
+
+def _replicate(
+    server: LogServer,
+    connection: NatsConnection,
+    placement: Placement,
+    peers: Peers,
+    stack: ExitStack,
+) -> Replication:
+    """Start receiving the entries of the logs."""
+    replication = Replication(connection, placement, peers)
+    replication.start()
+    replication.full_servers.start(server.cluster.node, lambda: server.is_full)
+    stack.callback(replication.close)
+    return replication
 
 
 def _find_logs(

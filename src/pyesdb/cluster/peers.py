@@ -22,11 +22,13 @@ from pyesdb.concurrency.threads import start_thread
 from pyesdb.model.access import Secret
 from pyesdb.model.administration import ListCopies, Request
 from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState
 from pyesdb.telemetry.log import logger
 
 T = TypeVar("T")
 _TIMEOUT_S = 15.0
+_SOON_S = 2.0
 _POLL_S = 0.05
 _LEFT_ALONE = 3
 """After a failed request, a node is skipped for this many times as long as the request took."""
@@ -74,6 +76,10 @@ class Peers:
             self._silent[member.name] = ended + _LEFT_ALONE * (ended - began)
             raise
 
+    def stop_skipping(self) -> None:
+        """Send the next requests also to nodes that were down a moment ago."""
+        self._silent.clear()
+
     def _is_connected(self, member: Member) -> bool:
         found = self._open.get(member.name)
         return found is not None and found.connection.link.connected
@@ -81,6 +87,11 @@ class Peers:
     def copies(self, member: Member, wanted: ListCopies) -> list[CopyState]:
         """List replicas of another node. Raises the same errors as `ask`."""
         return self.ask(member, wanted)
+
+    def catalogs(self) -> dict[str, CopyState]:
+        """Return the usable catalog of each other node that answers soon, by node."""
+        found = answers_of(self, self._cluster.others, ListCopies(SYSTEM), _SOON_S)
+        return {name: copy for name, copies in found.items() for copy in copies if not copy.problem}
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
         """Write a backup of another node's replica into a new file; raises Unavailable."""

@@ -13,6 +13,7 @@ from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import DatabaseClosed, OutcomeUnknown, PyesdbError, RequestError
+from pyesdb.model.names import check_store_id
 from pyesdb.model.results import ServerState, StoreFigures, StoreReport
 from pyesdb.node.catalog.catalog import CREATE_FAILED
 from pyesdb.node.copies import backup, copy, restore
@@ -161,6 +162,11 @@ class EmbeddedDatabase:
                 return stores.recover_store(node, request.store_id, request.as_, *limits)
             case a.EraseFromTrash():
                 return stores.erase_from_trash(node, request.store_id, request.incarnation)
+            case a.FinishErasure() | a.EraseTraces() if node.erasure is not None:
+                check_store_id(request.store_id)
+                if isinstance(request, a.EraseTraces):
+                    return node.erasure.erase_traces(request)
+                return node.erasure.finish_purge(request.store_id)
             case a.ListTrash():
                 return listing.trash(node)
             case a.ListStores():
@@ -223,6 +229,8 @@ class EmbeddedDatabase:
                 | a.PlanRecovery()
                 | a.RecoverLogs()
                 | a.SetCopyAside()
+                | a.FinishErasure()
+                | a.EraseTraces()
             ):
                 raise RequestError(
                     "this database does not belong to a cluster: use the address of a node, "

@@ -343,6 +343,28 @@ class SetCopyAside(Request[None], frozen=True):
     incarnation: int
 
 
+class FinishErasure(Request[bool], frozen=True):
+    """Wait briefly until no node has data of the purged stores of an id. True if none has."""
+
+    CHANGES: ClassVar[bool] = False
+    LONG: ClassVar[bool] = True
+
+    store_id: str
+
+
+class EraseTraces(Request[str], frozen=True):
+    """Remove what one node still has of erased data. The answer says what is left; "": nothing."""
+
+    CHANGES: ClassVar[bool] = False
+    LONG: ClassVar[bool] = True
+
+    store_id: str
+    incarnation: int = 0
+    """The store that was scavenged; 0 for the purged stores of the id."""
+    last: int = 0
+    """The last entry of the period in which the scavenge ended."""
+
+
 class VerifyCopy(Request[VerifyResult], frozen=True):
     """Whether the file of a store on one node of a cluster says what was written."""
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from pyesdb.log.catalog_periods import period_of, record_of
 from pyesdb.log.periods import FIRST, LogRecord, OnDone, Period
 from pyesdb.machine.periods import LOG_RECORDS
 from pyesdb.model.commands import Command, RecordLog, with_digest
@@ -56,12 +57,15 @@ class LogRecords:
 
     def of(self, incarnation: int) -> LogRecord:
         """The record of a store's log. It does not block."""
+        if incarnation == 0:
+            return record_of(self._system.applier.end)
         found = self._records.get(incarnation)
         return found or (NEVER_WRITTEN if incarnation in self._streamless else ONLY_FIRST)
 
     def owner(self, stream: str) -> tuple[int, Period] | None:
         """The incarnation and the period that a stream is recorded for. It does not block."""
-        return self._owners.get(stream)
+        catalog = period_of(self._system.applier.end)
+        return (0, catalog) if stream == catalog.stream else self._owners.get(stream)
 
     def with_streams(self) -> set[int]:
         """The incarnations whose stored records have periods."""

@@ -5,11 +5,13 @@ It owns the lock files, the runtimes of the stores, the catalog and small pools 
 
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 from pyesdb.concurrency.threads import start_thread
 from pyesdb.config import settings as table
 from pyesdb.config.keys import KeySource
+from pyesdb.log.catalog_periods import CatalogLog
 from pyesdb.log.periods import PeriodLog
 from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.machine.transaction import newer_machine
@@ -37,13 +39,14 @@ from pyesdb.node.directory import (
 from pyesdb.node.duties import Duties
 from pyesdb.node.keyring import Keyring
 from pyesdb.node.periods.periods import Periods
+from pyesdb.node.periods.source import call_later
 from pyesdb.node.recovery import purging, reconcile, upgrade
 from pyesdb.node.recovery.startup import settle
 from pyesdb.node.recovery.system_store import lost, make_system
 from pyesdb.node.replicas import copies
 from pyesdb.node.replicas.catalog import renew_catalog
 from pyesdb.node.replicas.reconciler import Reconciler
-from pyesdb.node.replication import Replication
+from pyesdb.node.replication import Erasure, Replication
 from pyesdb.node.upkeep.poller import Poller
 from pyesdb.node.watching.store_watch import StoreWatch
 from pyesdb.sqlite import replace_directory
@@ -98,6 +101,8 @@ class Node(Context):
         self.poller = Poller(needed=not exclusive)
         self.watch = StoreWatch(self)
         self.reconciler: Reconciler | None = None
+        self.erasure: Erasure | None = None
+        """Set when the node has joined its cluster."""
         self.has_removed_tokens = False
         """Whether its catalog is stuck with access tokens that other nodes no longer have."""
         self._missing: set[int] = set()
@@ -206,9 +211,10 @@ class Node(Context):
         path, keys = self.layout.file(store_id), self.keys.of(store_id)
         lock = None if self.read_only else self.lock_file(store_id)
         source = self.periods.source() if self.periods else None  # the catalog has none
-        log = (
-            self.replication.log(store_id, incarnation) if self.replication and not source else None
-        )
+        log = None
+        if self.replication and not source:
+            follow = partial(self.replication.log, SYSTEM, 0)
+            log = CatalogLog(lambda: made.applier.end, follow, call_later)
         made = StoreRuntime(
             store_id=store_id,
             incarnation=incarnation,

@@ -6,10 +6,12 @@ from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 from pyesdb.log.contract import Log
-from pyesdb.log.periods import FIRST, Period
+from pyesdb.log.periods import FIRST, LogRecord, Period
+from pyesdb.model.administration import EraseTraces
 from pyesdb.model.errors import PyesdbError, StoreStarting
 from pyesdb.model.results import CopyState
 from pyesdb.node.log_records import LogRecords
+from pyesdb.store.runtime import StoreRuntime
 
 
 class StoreElsewhere(StoreStarting):
@@ -42,6 +44,22 @@ class Spare(NamedTuple):
 
 
 OnSpare = Callable[[Spare | PyesdbError], None]
+
+
+class Erasure(Protocol):
+    """Removes erased data from the logs and from the files of all nodes."""
+
+    def finish_scavenge(self, runtime: StoreRuntime) -> bool:
+        """After a scavenge has cleaned this node's copy: return whether no node has the data."""
+        ...
+
+    def finish_purge(self, store_id: str) -> bool:
+        """Return whether no node has data of the purged stores of an id."""
+        ...
+
+    def erase_traces(self, request: EraseTraces) -> str:
+        """Remove what this node has of the data. Returns what is left, or ""."""
+        ...
 
 
 class Replication(Protocol):
@@ -113,8 +131,18 @@ class Replication(Protocol):
         """From now on, call `on_entry(incarnation)` whenever `last_entry` has changed."""
         ...
 
-    def first_entry(self, incarnation: int) -> int:
-        """The number of the first entry that the log of a store still has, or will have."""
+    def first_entry(self, incarnation: int, record: LogRecord | None = None) -> int:
+        """The number of the first entry that the log of a store still has, or will have.
+
+        `record` describes the log before the catalog is open.
+        """
+        ...
+
+    def catalog_closes(self, after: int) -> list[int]:
+        """The last `Close` in the catalog of each other node that answers.
+
+        It may be empty if no period has ended after the entry `after`. Raises Unavailable.
+        """
         ...
 
     def catalog_begins(self) -> int:

@@ -4,8 +4,8 @@ Commands remove the events in small steps. SQLite leaves their bytes in the file
 the file is rewritten, for which writers must wait. So a large file is rewritten only on request;
 otherwise its free pages are returned in small steps.
 
-Invariant: a result never reports data as erased that is still there. The shared log of a
-replicated store keeps the bytes of its entries until it is deleted, so there `erased` is False.
+Invariant: a result never reports data as erased that is still there. In a cluster, that
+includes the logs and the copies of all nodes (`replication.Erasure`).
 """
 
 import time
@@ -19,7 +19,7 @@ from pyesdb.model.errors import DiskFull, PyesdbError, Unavailable
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.results import ScavengeResult
-from pyesdb.node.copies.backup import check_identity, cleaned_here, cleaned_mark
+from pyesdb.node.copies.backup import check_identity
 from pyesdb.node.full_disk import retry_with_room, using_reserve
 from pyesdb.node.locking import while_quiet
 from pyesdb.node.node import Node
@@ -30,6 +30,7 @@ from pyesdb.sqlite import files
 from pyesdb.sqlite.compacting import Compacting
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.store import leftovers
+from pyesdb.store.leftovers import cleaned_here, cleaned_mark
 from pyesdb.store.reading.answers import hidden_events
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.telemetry.log import logger
@@ -70,10 +71,11 @@ def scavenge(
         erased = _Emptying(node, runtime, going, rewrite=rewrite).run()
     given_back = max(0, before - files.size_with_log(runtime.path))
     held_by = runtime.ask(leftovers.holders)
-    is_done, is_shared = erased and not held_by, node.replication is not None
-    return ScavengeResult(
-        events, given_back, held_by, is_done and not is_shared, is_done and is_shared
-    )
+    is_done = erased and not held_by
+    is_kept = is_done and node.replication is not None
+    if is_kept and node.erasure is not None:
+        is_kept = not node.erasure.finish_scavenge(runtime)
+    return ScavengeResult(events, given_back, held_by, is_done and not is_kept, is_kept)
 
 
 def is_worthwhile(runtime: StoreRuntime) -> bool:

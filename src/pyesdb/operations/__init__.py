@@ -16,6 +16,7 @@ from pyesdb.operations.backup_files import backups_in
 from pyesdb.operations.backups import BackedUp, back_up, newest_backups
 from pyesdb.operations.catalog import Rebuilt, rebuild_catalog, verify_catalog
 from pyesdb.operations.cleanup import Cleaned, CleanUp, clean_up
+from pyesdb.operations.cluster import finish_erasure
 from pyesdb.operations.diagnosis import Diagnosis, Finding
 from pyesdb.operations.doctor import doctor
 from pyesdb.operations.schedule import every
@@ -34,6 +35,7 @@ __all__ = [
     "clean_up",
     "doctor",
     "every",
+    "finish_erasure",
     "newest_backups",
     "rebuild_catalog",
     "remove_token",

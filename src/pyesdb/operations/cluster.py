@@ -10,12 +10,15 @@ from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.administration import (
     DescribeCluster,
     DrainNode,
+    FinishErasure,
     ListCopies,
     PlanRecovery,
     RecoverLogs,
     UpgradeCluster,
     VerifyCopy,
 )
+from pyesdb.model.errors import RequestError
+from pyesdb.model.names import check_store_id
 from pyesdb.model.results import ClusterState, ClusterUpgrade, CopyState, LogRecovery
 
 if TYPE_CHECKING:
@@ -56,6 +59,20 @@ def upgrade(db: pyesdb.Database) -> ClusterUpgrade:
     """
     backend = db._backend  # pyright: ignore[reportPrivateUsage]
     return backend.administer(UpgradeCluster())
+
+
+def finish_erasure(db: pyesdb.Database, store_id: str) -> bool:
+    """After a purge: wait briefly until no file of any node has the store's data.
+
+    Returns False if a node has not confirmed that, for example because it is down. The nodes
+    continue in the background, so a later call returns True.
+    """
+    backend = db._backend  # pyright: ignore[reportPrivateUsage]
+    check_store_id(store_id)
+    try:
+        return not is_cluster(db) or backend.administer(FinishErasure(store_id))
+    except RequestError:  # a node of an earlier release, whose logs keep the data
+        return False
 
 
 def verify_copy(

@@ -4,6 +4,8 @@ subscription still needs.
 These are read only. The machine checks each item again before it erases it.
 """
 
+from pathlib import Path
+
 from pyesdb.machine.forgetting import CLEAN, FORGOTTEN, names_deleted_stream, quotes_text
 from pyesdb.machine.scavenge import record_of
 from pyesdb.machine.still_needed import NeededEvents
@@ -55,6 +57,19 @@ def quoting_records(
 def cleaned(reader: Reader) -> int:
     """How much had been removed when the file was last rewritten after a scavenge."""
     return int(dict(reader.all("meta")).get(CLEAN, 0))
+
+
+def cleaned_mark(path: Path) -> Path:
+    """The file in which a node of a cluster records `cleaned_here` for the store's file `path`."""
+    return path.with_name("cleaned")
+
+
+def cleaned_here(path: Path) -> int:
+    """How much had been removed from a store when this node last rewrote its own replica."""
+    try:
+        return int(cleaned_mark(path).read_bytes() or 0)
+    except (FileNotFoundError, ValueError):
+        return 0
 
 
 def removed(reader: Reader) -> tuple[int, bool]:

@@ -205,7 +205,7 @@ def _checked(request: Request) -> Request:  # noqa: C901, PLR0912 (one case for 
         case a.EraseFromTrash():
             check_store_id(request.store_id)
             check_optional_int(request.incarnation, "incarnation")
-        case a.RemoveStore() | a.DescribeStore() | a.SetFrozen():
+        case a.RemoveStore() | a.DescribeStore() | a.SetFrozen() | a.FinishErasure():
             _check_id(request.store_id)
         case _:
             pass

@@ -35,6 +35,7 @@ from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
 from pyesdb.node import directory
 from pyesdb.node.copies.backup import write_backup
+from pyesdb.node.replicas.copies import list_copies
 from tests.support.cluster.ports import free_ports
 from tests.support.options import chosen
 
@@ -173,6 +174,10 @@ class Nodes:
 
     def copies(self, member: Member, wanted: ListCopies) -> list[Any]:
         return list(self.database(member).administer(wanted))
+
+    def catalogs(self) -> dict[str, CopyState]:
+        opened = zip(self.names, self.databases, strict=False)
+        return {name: list_copies(node_of(one), ListCopies("$system"))[0] for name, one in opened}
 
     def _having(self, store_id: str, incarnation: int, hosts: Collection[str] = NAMES) -> list[Any]:
         found: list[Any] = []

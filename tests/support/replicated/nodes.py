@@ -78,10 +78,13 @@ class Replicated:
     def report_entries(self, on_entry: Any) -> None:
         pass
 
-    def first_entry(self, incarnation: int) -> int:
+    def first_entry(self, incarnation: int, record: Any = None) -> int:
         if incarnation in self.logs:
             return self.logs[incarnation].after + 1
         return self._records.of(incarnation).first + 1
+
+    def catalog_closes(self, after: int) -> list[int]:
+        return []
 
     def catalog_begins(self) -> int:
         return 0

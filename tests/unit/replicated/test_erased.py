@@ -1,4 +1,4 @@
-"""A shared log keeps the bytes of erased data, so nothing reports that data as erased."""
+"""Without a confirmation from all nodes of a cluster, nothing reports data as erased."""
 
 from __future__ import annotations
 
@@ -46,7 +46,8 @@ def test_a_scavenge_is_complete_but_has_not_erased(node: Any) -> None:
 def test_a_client_corrects_a_node_of_an_earlier_release(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(scavenging, "ScavengeResult", lambda *_: pyesdb.ScavengeResult(1, 0))
+    released = {"events": 1, "bytes": 0, "held_by": (), "erased": True}
+    monkeypatch.setattr(scavenging, "ScavengeResult", lambda *_: released)
     with pyesdb.open(url) as db:
         done = db.store("shop").scavenge()
     assert (done.events, done.erased, done.kept_by_cluster) == (1, False, True)
@@ -55,13 +56,12 @@ def test_a_client_corrects_a_node_of_an_earlier_release(
 def test_the_command_line_says_what_stays(node: Any, url: str) -> None:
     node.store("shop").delete_stream("customer")
     said = run_here("store", "scavenge", "shop", "--url", url).out
-    assert "logs of the cluster still have" in said
-    assert "again" not in said
+    assert "a node may still have the removed data" in said
     [scavenged] = run_here("store", "scavenge", "shop", "--url", url, "--json").documents
     assert (scavenged["erased"], scavenged["kept_by_cluster"]) == (False, True)
 
     purge = "store", "remove", "shop", "--purge", "--missing-ok", "--url", url
-    assert "erased" not in run_here(*purge).out
+    assert "is erased" not in run_here(*purge).out
     [removed] = run_here(*purge, "--json").documents
     assert (removed["purged"], removed["erased"]) == (True, False)
 

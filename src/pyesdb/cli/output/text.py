@@ -26,6 +26,14 @@ _STYLES = {
 """The colour of a word that is a whole cell."""
 
 
+def not_erased(store_id: str) -> str:
+    """The end of the sentence about a purge that not all nodes of a cluster have confirmed."""
+    return (
+        "a node may still have its data. When all nodes run, check with "
+        f"`pyesdb store erase {store_id} --missing-ok`"
+    )
+
+
 def one_line(stored: bytes) -> str:
     """Stored JSON on one line. It is unchanged unless it has line breaks or tabs."""
     if b"\n" in stored or b"\r" in stored or b"\t" in stored:

@@ -32,7 +32,7 @@ from pyesdb.cluster.logs.catalog_log import DATABASE, others_with_stores
 from pyesdb.cluster.logs.comparison import same_history
 from pyesdb.cluster.peers import ask_each
 from pyesdb.embedded.database import node_of
-from pyesdb.log.periods import LogRecord
+from pyesdb.log.periods import FIRST, LogRecord
 from pyesdb.model.administration import (
     DescribeLogs,
     ListCopies,
@@ -225,7 +225,8 @@ class Recovery:
     def _begin(self, log: NewLog) -> None:
         self._set_aside(log)
         facts = {DATABASE: node_of(self._database).database} if log.store_id == SYSTEM else {}
-        self._replication.create(log.store_id, log.incarnation, log.entry, facts)
+        period = self._replication.record_of(log.incarnation).current or FIRST
+        self._replication.create(log.store_id, log.incarnation, log.entry, facts, period)
         logger.warning("store %s has a new log, after entry %d", log.store_id, log.entry)
 
     def _ask(self, name: str, request: SetCopyAside) -> None:
@@ -301,6 +302,7 @@ class Recovery:
         """Return each node's store replicas, after the node has synced them to disk."""
         wanted = ListCopies(durable=True, marks=True, removed=True)
         having = others_with_stores(self._connection, self._cluster, _ANSWER_S)
+        self._peers.stop_skipping()
         answers = ask_each(
             [member for member in self._cluster.others if member.name in having],
             lambda member: self._peers.ask(member, wanted, _COPIES_S),

@@ -15,6 +15,8 @@ import msgspec
 
 from pyesdb.cluster.logs.replication import BEGINS
 from pyesdb.cluster.nats.connection import API_S, NO_STREAM, NatsConnection, StreamError
+from pyesdb.log.catalog_periods import SUCCESSOR
+from pyesdb.log.periods import FIRST, Period
 from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
@@ -88,17 +90,26 @@ def _others(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> l
             )
 
 
+def catalog_streams(replication: Replication) -> list[str]:
+    """Return the `Period.stream` of each stream of the catalog. Raises Unavailable."""
+    keys = replication.stream_names()
+    return [*(FIRST.stream for key in keys if key == "0"), *filter(SUCCESSOR.fullmatch, keys)]
+
+
 def find_catalog(replication: Replication) -> dict[str, str] | None:
-    """Return the metadata of the catalog's log, or None if it does not exist.
+    """Return the metadata of a stream of the catalog, or None if there is none.
 
     Raises Unavailable.
     """
-    try:
-        return replication.facts(0)
-    except StreamError as error:
-        if error.number != NO_STREAM:
-            raise
-        return None
+    streams = [FIRST.stream]
+    while streams:
+        try:
+            return replication.facts(0, Period(streams[0], 0))
+        except StreamError as error:
+            if error.number != NO_STREAM:
+                raise
+        streams = [stream for stream in catalog_streams(replication) if stream != streams[0]]
+    return None
 
 
 def left_logs(replication: Replication) -> list[LogSize]:

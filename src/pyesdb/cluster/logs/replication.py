@@ -30,6 +30,7 @@ from pyesdb.cluster.nats.connection import (
     stored,
 )
 from pyesdb.cluster.placement import Placement
+from pyesdb.log.catalog_periods import made_after
 from pyesdb.log.periods import FIRST, LogRecord, Period
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
@@ -128,6 +129,10 @@ class CopySource(Protocol):
         """Wait until `count` of the other nodes in `hosts` have a replica; raises Unavailable."""
         ...
 
+    def catalogs(self) -> dict[str, CopyState]:
+        """Return the usable catalog of each other node that answers soon, by node."""
+        ...
+
     def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
         """True if every other node in `hosts` keeps a replica with all entries of `copy`."""
         ...
@@ -205,20 +210,19 @@ class Replication:
         incarnation: int,
         after: int = 0,
         facts: Mapping[str, str] = MappingProxyType({}),
+        period: Period = FIRST,
     ) -> dict[str, str]:
-        """Create the log of a new store. Its first entry will have the number `after` + 1.
+        """Create the stream of a period. Its first entry will have the number `after` + 1.
 
         An existing log is left unchanged. Returns the metadata (`facts`) that the log was created
         with.
         """
-        name = self.stream_of(incarnation)
-        wanted = self._config(
-            str(incarnation), self.placement.log_replicas(incarnation), incarnation
-        )
+        name, key = self.stream_of(incarnation, period), period.stream or str(incarnation)
+        wanted = self._config(key, self.placement.log_replicas(incarnation), incarnation)
         wanted["description"] = f"the log of store {store_id}"
         wanted["metadata"] = {"store": store_id, **facts}
-        if after:
-            wanted["first_seq"] = after + 1
+        if after > period.after:
+            wanted["first_seq"] = after - period.after + 1
         return self._connection.call(self._create(name, wanted), 4 * API_S)
 
     def _config(self, key: str, replicas: int, placed_as: int) -> dict[str, Any]:
@@ -263,14 +267,17 @@ class Replication:
             return (int(key), FIRST) if FIRST in self.record_of(int(key)).periods else None
         return self._records.owner(key) if self._records else None
 
-    def facts(self, incarnation: int) -> dict[str, str]:
-        """Return the metadata of a store's log. Raises StreamError if the log does not exist."""
-        found = self._ask("INFO", self.stream_of(incarnation, self._newest(incarnation)))
+    def facts(self, incarnation: int, period: Period | None = None) -> dict[str, str]:
+        """Return the metadata of a period's stream, by default of the newest one.
+
+        Raises StreamError if the stream does not exist.
+        """
+        found = self._ask("INFO", self.stream_of(incarnation, period or self._newest(incarnation)))
         return dict(found["config"].get("metadata", {}))
 
-    def first_entry(self, incarnation: int) -> int:
+    def first_entry(self, incarnation: int, record: LogRecord | None = None) -> int:
         """See `node.replication.Replication`."""
-        record = self.record_of(incarnation)
+        record = record or self.record_of(incarnation)
         for period in record.periods:
             try:
                 state = self._ask("INFO", self.stream_of(incarnation, period))["state"]
@@ -291,6 +298,13 @@ class Replication:
     def report_entries(self, on_entry: Callable[[int], None]) -> None:
         """See `node.replication.Replication`."""
         self._on_entry = on_entry
+
+    def catalog_closes(self, after: int) -> list[int]:
+        """See `node.replication.Replication`. Nodes that start together cannot answer yet."""
+        with suppress(StreamError):
+            if all(made_after(key) < after for key in self.stream_names()):
+                return []
+        return [copy.closed for copy in self._peers.catalogs().values()]
 
     def catalog_begins(self) -> int:
         """See `node.replication.Replication`."""

@@ -18,10 +18,12 @@ from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
+from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
 from pyesdb.cluster.peers import answers_of
 from pyesdb.concurrency.background import repeating
+from pyesdb.log.catalog_periods import has_missed_close
 from pyesdb.log.contract import State
-from pyesdb.model.administration import ListCopies, ListTokens
+from pyesdb.model.administration import ListTokens
 from pyesdb.model.errors import PyesdbError, StoreFailed, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.node.lifecycle.tokens import list_tokens
@@ -31,6 +33,7 @@ from pyesdb.telemetry.log import logger
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Member
     from pyesdb.cluster.peers import Peers
+    from pyesdb.model.results import CopyState
     from pyesdb.node.node import Node
 
 EVERY_S = 2.0
@@ -52,8 +55,8 @@ class CatalogWatch:
         self._peers = peers
         self._reason: PyesdbError | None = None
         """The error that requires the process to exit."""
-        self._entries: dict[str, int] = {}
-        """The last catalog entry that each other node had applied at the previous check."""
+        self._catalogs: dict[str, CopyState] = {}
+        """The catalog of each other node at the previous check."""
         self._follows = True
 
     @contextmanager
@@ -104,7 +107,7 @@ class CatalogWatch:
         node, system = self._node, self._node.system
         if newer := system.newer_entry:
             return newer
-        if system.needs_copy or not node.layout.file(SYSTEM).exists():
+        if system.needs_copy or self._is_stream_deleted() or not node.layout.file(SYSTEM).exists():
             return Unavailable(
                 "the catalog of this node is too old: restart the node, and it will copy the "
                 "catalog from another node"
@@ -121,11 +124,25 @@ class CatalogWatch:
             )
         return system.stopped
 
+    def _is_stream_deleted(self) -> bool:
+        """True if other nodes have ended the period that this node follows, and deleted it."""
+        node, closes = self._node, [copy.closed for copy in self._catalogs.values()]
+        applied = node.system.applier.newest
+        if node.replication is None or not has_missed_close(applied, closes):
+            return False
+        try:
+            node.replication.first_entry(0)
+        except Unavailable as error:
+            is_missing = isinstance(error, StreamError) and error.number == NO_STREAM
+            return is_missing and node.system.applier.newest == applied
+        return False
+
     def _has_removed_tokens(self) -> bool:
         """True if the local catalog cannot catch up, and has a token that a newer catalog lacks."""
-        earlier, self._entries = self._entries, self._entries_of_others()
+        earlier, self._catalogs = self._catalogs, self._peers.catalogs()
         applied = self._node.system.peek(answers.applied)
-        ahead = [one for one in self._others if earlier.get(one.name, 0) > applied]
+        names = {name for name, copy in earlier.items() if copy.entry > applied}
+        ahead = [one for one in self._others if one.name in names]
         suspected = self._node.has_removed_tokens or (bool(ahead) and self._differs_from(ahead))
         return suspected and not self._catches_up()
 
@@ -134,15 +151,6 @@ class CatalogWatch:
         own = set(list_tokens(self._node))
         found = answers_of(self._peers, others, ListTokens(), ASK_S)
         return any(own.difference(tokens) for tokens in found.values())
-
-    def _entries_of_others(self) -> dict[str, int]:
-        found = answers_of(self._peers, self._others, ListCopies(SYSTEM), ASK_S)
-        return {
-            name: copy.entry
-            for name, copies in found.items()
-            for copy in copies
-            if not copy.problem
-        }
 
     def _catches_up(self) -> bool:
         """Try to apply all entries that are now in the catalog's log. Return True on success."""

@@ -1,8 +1,8 @@
 """Truncates the logs, removing entries that the nodes have already applied.
 
 A log only transports entries to the stores, so it is truncated when it grows large. It is also
-truncated once a day, because it may contain events that were since erased from the stores.
-Truncation makes erased events unreadable, but their bytes may remain in nats-server's files. The
+truncated once a day, so that deleted and expired events cannot be read from it for long. Their
+bytes may remain in nats-server's files until the stream is deleted (`admin.erasure`). The
 catalog's log is not truncated while it is small, so that a new node can replay it from the start.
 
 Invariant: an entry is removed only after a majority of the store's nodes has applied and synced it.

@@ -29,6 +29,7 @@ from pyesdb.sqlite import archive, backup, cipher, files, new_file, other_progra
 from pyesdb.sqlite.backup import FileSnapshot, Progress
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.store.checking.repair import repaired
+from pyesdb.store.leftovers import cleaned_here
 from pyesdb.store.reading.answers import applied
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.telemetry.clock import now_us
@@ -168,19 +169,6 @@ def copy_of(node: Node, moment: FileSnapshot, target: Path, on_progress: Progres
     cleaned = cleaned_here(moment.path) if node.replication else meta.get(CLEAN, 0)
     if reclaimed + meta.get(FORGOTTEN, 0) != cleaned:
         backup.clean(target, moment.key)
-
-
-def cleaned_mark(path: Path) -> Path:
-    """The file in which a node of a cluster records `cleaned_here` for the store's file `path`."""
-    return path.with_name("cleaned")
-
-
-def cleaned_here(path: Path) -> int:
-    """How much had been removed from a store when this node last rewrote its own replica."""
-    try:
-        return int(cleaned_mark(path).read_bytes() or 0)
-    except (FileNotFoundError, ValueError):
-        return 0
 
 
 def check_identity(identity: Mapping[str, object], runtime: StoreRuntime) -> None:

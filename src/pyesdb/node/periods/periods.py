@@ -147,7 +147,7 @@ class Periods:
 
 
 def log_of(runtime: StoreRuntime) -> PeriodLog:
-    """The log of a replicated store other than the catalog."""
+    """The log of a replicated store."""
     queue = runtime.queue
     assert isinstance(queue, Proposer)
     assert isinstance(queue.log, PeriodLog)

@@ -97,7 +97,12 @@ class StoreSource:
 
     def later(self, delay_s: float, function: Callable[[], None]) -> None:
         """See `log.periods.PeriodSource`."""
-        timer = threading.Timer(delay_s, function)
-        timer.name, timer.daemon = "pyesdb-period", True
-        with suppress(RuntimeError):  # the interpreter is shutting down
-            timer.start()
+        call_later(delay_s, function)
+
+
+def call_later(delay_s: float, function: Callable[[], None]) -> None:
+    """Call a function after a delay, on a new thread."""
+    timer = threading.Timer(delay_s, function)
+    timer.name, timer.daemon = "pyesdb-period", True
+    with suppress(RuntimeError):  # the interpreter is shutting down
+        timer.start()

@@ -1,7 +1,9 @@
 """Rebuilds a cluster node's catalog if its file is missing, damaged or too old.
 
 The catalog is rebuilt from its log if the log still has all events, and otherwise copied from
-another node. A log lacks the first events after a take-over of a directory, or after truncation.
+another node. A log lacks the first events after a take-over of a directory, after truncation, and
+after the end of a period. A node that has missed the end of a period copies the catalog, because
+only the file of another node says which stream is the current one.
 
 In a new cluster, entry 1 sets the catalog's first position. No command does that, so each node
 writes this entry itself and the log begins with entry 2. Nodes of earlier releases copy the catalog
@@ -12,8 +14,10 @@ from __future__ import annotations
 
 import shutil
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pyesdb.log.catalog_periods import has_missed_close, record_of
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.node.recovery import reconcile, unpacking
@@ -24,6 +28,8 @@ from pyesdb.store.offline import commit
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from pyesdb.node.context import Context
     from pyesdb.node.replication import Replication
 
@@ -43,7 +49,9 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
     if path.exists():
         whole = bool(repaired(path))
         try:
-            first = replication.first_entry(0)
+            if whole and _copy_if_period_missed(node, replication, path):
+                return False
+            first = _first_entry(replication, path) if whole else _first_to_replay(replication)
         except Unavailable as error:
             if not whole:
                 logger.error("%s is damaged, and cannot be rebuilt yet: %s", path, error)
@@ -58,6 +66,25 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
     return has_stores and has_log
 
 
+def _copy_if_period_missed(node: Context, replication: Replication, path: Path) -> bool:
+    """Copy the catalog if another node has ended the file's period. Raises Unavailable."""
+    closes = replication.catalog_closes(commit.last_end(path).entry)
+    is_missed = has_missed_close(commit.last_entry(path, None), closes)
+    if is_missed:
+        _fetch(node, replication)
+    return is_missed
+
+
+def _first_entry(replication: Replication, path: Path) -> int:
+    """The first entry in the stream that a catalog's file follows. Raises Unavailable."""
+    return replication.first_entry(0, record_of(commit.last_end(path)))
+
+
+def _first_to_replay(replication: Replication) -> int:
+    """The first entry of the first stream; 0 if its period has ended. Raises Unavailable."""
+    return 0 if any(replication.catalog_closes(0)) else replication.first_entry(0)
+
+
 def _fetch_unless_whole(node: Context, replication: Replication, deadline: float) -> bool:
     """Copy the catalog from another node, unless its log has everything.
 
@@ -65,7 +92,7 @@ def _fetch_unless_whole(node: Context, replication: Replication, deadline: float
     """
     while True:
         try:
-            first = replication.first_entry(0)
+            first = _first_to_replay(replication)
             begins = replication.catalog_begins() if first == 2 else 0
         except Unavailable:
             first = begins = 0
@@ -80,8 +107,10 @@ def _fetch_unless_whole(node: Context, replication: Replication, deadline: float
                 raise
             logger.debug("the catalog cannot be copied yet: %s", error)
             time.sleep(_AGAIN_S)
-        else:
-            return first > 0
+            continue
+        with suppress(Unavailable):
+            return _first_entry(replication, node.layout.file(SYSTEM)) > 0
+        return False
 
 
 def _begin_again(node: Context, begins: int) -> None:
@@ -99,6 +128,9 @@ def _fetch(node: Context, replication: Replication) -> None:
     replication.fetch(SYSTEM, 0, backup)
     unpacking.unpack(backup, path)
     backup.unlink()
+    if commit.incarnation_of(path, None, node.database) != 0:
+        shutil.rmtree(draft)
+        raise Unavailable("the catalog of the other nodes belongs to another database")
     files.sync(path)
     files.sync(draft)
     reconcile.place_copy(node, SYSTEM, draft)

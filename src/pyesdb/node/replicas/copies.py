@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from pyesdb.log.contract import State
 from pyesdb.log.periods import LogRecord
+from pyesdb.machine.forgetting import CLEAN
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.commands import Seal, required
 from pyesdb.model.errors import (
@@ -37,6 +38,7 @@ from pyesdb.node.replication import StoreElsewhere
 from pyesdb.node.upkeep.stamps import content_stamp
 from pyesdb.sqlite import files
 from pyesdb.sqlite.errors import typed_errors
+from pyesdb.store.leftovers import cleaned_here
 from pyesdb.store.offline import commit
 from pyesdb.store.reader import Reader
 from pyesdb.store.reading import answers, progress
@@ -333,14 +335,19 @@ def resting_state(node: Context, record: c.Record, *, durable: bool = False) -> 
 def _file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | None:
     """Read the state of a replica from its file; None if the file belongs to another store."""
     with closing(Reader(path, read_only=False, keys=None)) as reader, typed_errors(path):
-        if files.identity_of(reader.connection).get("incarnation") != record.incarnation:
+        meta = files.identity_of(reader.connection)
+        if meta.get("incarnation") != record.incarnation:
             return None
         marks = progress.marks(reader)
         if durable:
             with suppress(FileNotFoundError):
                 files.sync(Path(f"{path}-wal"))
     last = max(marks)
-    return CopyState(record.store_id, record.incarnation, last, marks[last].hex(), marks=marks)
+    names, is_clean = (
+        (record.store_id, record.incarnation),
+        meta.get(CLEAN, 0) == cleaned_here(path),
+    )
+    return CopyState(*names, last, marks[last].hex(), marks=marks, is_clean=is_clean)
 
 
 def _checked(node: Context, copy: CopyState) -> CopyState:
@@ -401,7 +408,8 @@ def _state(node: Context, runtime: StoreRuntime, wanted: ListCopies) -> CopyStat
     kept = _is_kept(node, runtime.incarnation)
     problem = runtime.current_failure
     cause = _cause(runtime) if problem else ""
-    return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause)
+    closed = runtime.applier.end.entry if runtime is node.system else 0
+    return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause, closed)
 
 
 def _unreadable(store_id: str, incarnation: int, error: PyesdbError) -> CopyState:

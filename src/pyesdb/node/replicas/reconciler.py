@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import OrderedDict
+from contextlib import suppress
 from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,7 @@ from pyesdb.node.catalog import catalog as c
 from pyesdb.node.locking import locked
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import copies
+from pyesdb.store import leftovers
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
@@ -173,16 +175,23 @@ class Reconciler:
                 logger.warning("store %s cannot leave this node yet: %r", store_id, error)
 
     def _rests(self, record: c.Record) -> bool:
-        """Whether a store sleeps, and this node has all of it and is to keep it."""
+        """Whether a store sleeps, and this node has all of it and is to keep it.
+
+        A replica with scavenged data keeps its runtime until `scavenging.clean_copies` rewrites it.
+        """
         last = self._records.of(record.incarnation).last
         if last is None or not self._keeps(record):
             return False
         running = self._node.running(record.store_id)
         if running is None:
             found = copies.resting_state(self._node, record)
-            return found is not None and found.entry >= last
+            return found is not None and found.entry >= last and found.is_clean
         is_whole = running.incarnation == record.incarnation and not running.halted
-        return is_whole and running.applier.newest >= last
+        if not is_whole or running.applier.newest < last:
+            return False
+        with suppress(PyesdbError):
+            return running.peek(leftovers.cleaned) == leftovers.cleaned_here(running.path)
+        return False
 
     def _let_go(self, store_id: str) -> None:
         """Close the files of a sleeping store. Its runtime ends with its last handle."""

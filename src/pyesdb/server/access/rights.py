@@ -121,6 +121,7 @@ def _of_request(request: a.Request[Any]) -> list[Need]:
             | a.UpdateStore(store_id=store_id)
             | a.RemoveStore(store_id=store_id)
             | a.EraseFromTrash(store_id=store_id)
+            | a.FinishErasure(store_id=store_id)
             | a.SetFrozen(store_id=store_id)
         ):
             return [("manage", store_id)]

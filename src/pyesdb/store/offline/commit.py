@@ -7,6 +7,7 @@ is not at the store's path.
 from contextlib import closing
 from pathlib import Path
 
+from pyesdb.log.periods import End
 from pyesdb.machine.state import State, decode_state, newest_state
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import PyesdbError
@@ -16,7 +17,7 @@ from pyesdb.sqlite.cipher import Keys
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.store.checking.repair import repairing
 from pyesdb.store.reader import Reader
-from pyesdb.store.writing.applier import Applier
+from pyesdb.store.writing.applier import Applier, end_in
 
 
 def commit_into(
@@ -43,6 +44,11 @@ def last_state(path: Path, keys: Keys | None) -> State:
     """The state after the last entry of a file that is not open."""
     with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
         return newest_state(reader.all)
+
+
+def last_end(path: Path) -> End:
+    """The last `Close` of a replica that is not open."""
+    return end_in(_identity_of(path, None))
 
 
 def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:

@@ -59,6 +59,11 @@ class Control(NamedTuple):
     frozen: bool
 
 
+def end_in(meta: dict[str, Any]) -> End:
+    """The last `Close` that the table `meta` of a file records."""
+    return End(meta.get(CLOSED, 0), meta.get(SUCCESSOR, ""))
+
+
 class CommitInDoubtError(Exception):
     """COMMIT failed, so it is not known whether the entry is stored.
 
@@ -160,8 +165,7 @@ class Applier:
     @property
     def end(self) -> End:
         """The last `Close` that is applied. Kept while the file is closed."""
-        meta = self._meta
-        return End(meta.get(CLOSED, 0), meta.get(SUCCESSOR, ""))
+        return end_in(self._meta)
 
     @property
     def sealed(self) -> bool:

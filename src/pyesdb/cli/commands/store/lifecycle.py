@@ -2,12 +2,13 @@
 
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
-from pyesdb import StoreStatus
+from pyesdb import StoreNotFound, StoreStatus
 from pyesdb.cli import exits
 from pyesdb.cli.commands.store.choosing import ChosenStores, store_or_filter
 from pyesdb.cli.options.completing import removed_ids, template_names
@@ -56,20 +57,22 @@ def recover(store_id: str, as_: str | None) -> None:
     metavar="N",
     help="Erase only the store with this incarnation, which `store trash --json` shows.",
 )
+@click.option("--missing-ok", is_flag=True, help="No error if the trash has no such store.")
 @click.option("--yes", is_flag=True, help="Do not ask before erasing.")
 @database_options
-def erase(store_id: str, incarnation: int | None, yes: bool) -> None:
+def erase(store_id: str, incarnation: int | None, missing_ok: bool, yes: bool) -> None:
     """Erase a removed store from the trash. A live store with the same id is not affected."""
-    from pyesdb.operations.cluster import is_cluster
+    from pyesdb.operations.cluster import finish_erasure
 
     what = store_id if incarnation is None else f"incarnation {incarnation} of {store_id}"
     show.confirm(f"Erase {what} from the trash permanently?", yes=yes)
     with database() as db:
-        db.erase_from_trash(store_id, incarnation=incarnation)
-        erased = not is_cluster(db)
+        with suppress(*([StoreNotFound] if missing_ok else [])):
+            db.erase_from_trash(store_id, incarnation=incarnation)
+        erased = finish_erasure(db, store_id)
     summary = f"{what} is erased from the trash"
     if not erased:
-        summary += '. Nodes can keep traces: see "Delete, expire and erase data" in the manual'
+        summary = f"{what} is removed from the trash, but {text.not_erased(store_id)}"
     show.say(summary, Removed(store=store_id, removed=True, purged=True, erased=erased))
 
 

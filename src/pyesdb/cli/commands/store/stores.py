@@ -33,7 +33,6 @@ from pyesdb.cli.output.progress import progress
 from pyesdb.model.names import check_store_id
 
 STATUS = click.Choice([str(status) for status in pyesdb.StoreStatus])
-_SEE_MANUAL = 'see "Delete, expire and erase data" in the manual'
 
 
 @click.group()
@@ -76,19 +75,16 @@ def create(store_id: str, exist_ok: bool, template: str | None) -> None:
 @database_options
 def remove(store_id: str, missing_ok: bool, purge: bool, yes: bool) -> None:
     """Remove an event store. Its data goes to the trash, or is erased."""
-    from pyesdb.operations.cluster import is_cluster
+    from pyesdb.operations.cluster import finish_erasure
 
     if purge:
         show.confirm(f"Erase store {store_id} permanently?", yes=yes)
     with database() as db:
         db.remove_store(store_id, missing_ok=missing_ok, purge=purge)
-        erased = purge and not is_cluster(db)
+        erased = purge and finish_erasure(db, store_id)
     summary = f"{store_id} is {'erased' if erased else 'in the trash'}"
     if purge and not erased:
-        summary = (
-            f"{store_id} is removed permanently. Each node deletes its data when it receives the "
-            f"removal. The log of the catalog keeps its description and tags: {_SEE_MANUAL}"
-        )
+        summary = f"{store_id} is removed permanently, but {text.not_erased(store_id)}"
     show.say(summary, Removed(store=store_id, removed=True, purged=purge, erased=erased))
 
 
@@ -189,7 +185,7 @@ def _scavenge(db: pyesdb.Database, store_id: str, rewrite: bool | None) -> None:
             "these events, or see `pyesdb sub status`, `sub discard`, `sub remove`)"
         )
     elif done.kept_by_cluster:
-        summary += f"; the logs of the cluster still have the removed data: {_SEE_MANUAL}"
+        summary += "; a node may still have the removed data: repeat this when all nodes run"
     elif not done.erased:
         summary += (
             "; traces of removed events are left in the store's files: run it again with "

@@ -162,8 +162,8 @@ async def scavenge(visit: Visit) -> Question:
         message = f"Removed {counted(result.events, 'event')}, and freed {freed}."
         if result.held_by:
             message += f" Hidden events are kept for: {', '.join(result.held_by)}."
-        elif visit.options.nodes:
-            message += " The logs of the cluster may still have the removed data."
+        elif result.kept_by_cluster:
+            message += " A node may still have the removed data. Scavenge again when all nodes run."
         elif not result.erased:
             message += " The file still has traces of hidden events. Scavenge again with a rewrite."
         return Done(message, _page_of(visit))

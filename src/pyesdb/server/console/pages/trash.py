@@ -80,7 +80,8 @@ async def erase(visit: Visit) -> Question:
 
     async def submit(_: Form) -> Done:
         await visit.db.erase_from_trash(store.store_id, incarnation=store.incarnation)
-        return Done(f"Erased the store {store.store_id}.", back)
+        rest = " Each node deletes its files when it is running." if visit.options.nodes else ""
+        return Done(f"Erased the store {store.store_id}.{rest}", back)
 
     return Question(
         f"Erase {store.store_id}, which was removed {formats.ago(store.removed)}?",

@@ -144,7 +144,7 @@ class Scavenged(msgspec.Struct):
     bytes: Annotated[int, doc("By how much the files shrank.")]
     held_by: Annotated[list[str], doc("The subscriptions that still need hidden events.")]
     erased: Annotated[bool, doc("True if the files have no trace of hidden events.")]
-    kept_by_cluster: Annotated[bool, doc("True if only the cluster's logs still have traces.")]
+    kept_by_cluster: Annotated[bool, doc("True if it is done, but a node may have traces.")]
 
 
 @routes.add(

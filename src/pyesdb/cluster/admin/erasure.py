@@ -1,0 +1,239 @@
+"""Completes a scavenge or a purge on all nodes, and finds out whether any file still has the data.
+
+Erased data leaves a log only with its stream, so an erasure ends the period. Each node then
+examines its own files, because no other node knows what it has.
+
+Invariant: data is reported as erased only if every node of the cluster has confirmed that.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.nats import leftovers
+from pyesdb.cluster.peers import answers_of, ask_each
+from pyesdb.cluster.upkeep.catalog_periods import CatalogPeriods
+from pyesdb.concurrency.background import repeating
+from pyesdb.log.periods import Period
+from pyesdb.model.administration import DescribeServer, EraseTraces
+from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
+from pyesdb.model.limits import POSITION_MAX
+from pyesdb.model.names import SYSTEM
+from pyesdb.node.recovery import drafts, reconcile
+from pyesdb.node.recovery.redacting import clean_catalog_copy
+from pyesdb.node.replicas import copies
+from pyesdb.node.scavenging import clean_copies, clean_copy
+from pyesdb.sqlite.errors import typed_errors
+from pyesdb.store.offline import commit
+from pyesdb.store.reading import progress
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.cluster.members import Member
+    from pyesdb.cluster.nats.supervisor import LogServer
+    from pyesdb.cluster.peers import Peers
+    from pyesdb.node.node import Node
+    from pyesdb.store.runtime import StoreRuntime
+
+EVERY_S = 5.0
+"""How often a node checks whether another node has erased something."""
+WAIT_S = 15.0
+"""How long an erasure waits for each step, such as the deletion of a stream."""
+_ANSWER_S = 2.0
+"""A node that does not answer within this time is away, so the erasure does not wait for it."""
+_POLL_S = 0.05
+
+
+class Erasure:
+    """Implements `node.replication.Erasure`."""
+
+    def __init__(
+        self, node: Node, server: LogServer, replication: Replication, peers: Peers
+    ) -> None:
+        self._node = node
+        self._server = server
+        self._replication = replication
+        self._peers = peers
+        self._catalog = CatalogPeriods(node, replication, peers, server.cluster.others)
+        assert node.periods is not None
+        self._periods = node.periods
+
+    def running(self) -> AbstractContextManager[None]:
+        """Finish erasures that no caller waits for, for the duration of a block."""
+        return repeating(self._continue, "pyesdb-erasure", EVERY_S)
+
+    def _continue(self) -> None:
+        clean_copies(self._node)
+        self._catalog.drop_erased_texts()
+
+    # -- on the node that the client has called
+
+    def finish_scavenge(self, runtime: StoreRuntime) -> bool:
+        """See `node.replication.Erasure`."""
+
+        def finish() -> None:
+            last = self._periods.end(runtime, time.monotonic() + WAIT_S)
+            self._check_all_answer()
+            self._erase_everywhere(EraseTraces(runtime.store_id, runtime.incarnation, last))
+
+        return self._succeeds(runtime.store_id, finish)
+
+    def finish_purge(self, store_id: str) -> bool:
+        """See `node.replication.Erasure`."""
+
+        def finish() -> None:
+            self._check_all_answer()
+            if any(self._purged(store_id).values()):
+                _wait(self._catalog.drop_erased_texts, "the catalog's log has its description")
+            self._erase_everywhere(EraseTraces(store_id))
+
+        return self._succeeds(store_id, finish)
+
+    def _succeeds(self, store_id: str, finish: Callable[[], None]) -> bool:
+        try:
+            if not self._periods.is_on:
+                raise Unavailable("the logs keep it until you run `pyesdb cluster upgrade`")
+            finish()
+        except DatabaseClosed:
+            raise
+        except PyesdbError as error:
+            logger.warning("the cluster still has erased data of store %s: %s", store_id, error)
+            return False
+        return True
+
+    def _check_all_answer(self) -> None:
+        others = self._server.cluster.others
+        self._peers.stop_skipping()
+        found = answers_of(self._peers, others, DescribeServer(), _ANSWER_S)
+        if away := [member.name for member in others if member.name not in found]:
+            raise Unavailable(f"no answer from node {' and '.join(away)}")
+
+    def _erase_everywhere(self, request: EraseTraces) -> None:
+        cluster = self._server.cluster
+
+        def ask(member: Member) -> str:
+            if member.name == cluster.node:
+                return self.erase_traces(request)
+            return self._peers.ask(member, request, 2 * WAIT_S)
+
+        for name, left in ask_each(cluster.members, ask, 2 * WAIT_S).items():
+            if left:
+                raise Unavailable(f"node {name}: {left}")
+
+    # -- on each node
+
+    def erase_traces(self, request: EraseTraces) -> str:
+        """See `node.replication.Erasure`.
+
+        The order follows the data: from a log or a draft, it may still get into a copy.
+        """
+        node = self._node
+        try:
+            node.system.catch_up(WAIT_S)
+            purged = {} if request.incarnation else self._purged(request.store_id)
+            last = dict.fromkeys(purged, POSITION_MAX)
+            self._wait_for_logs(last or {request.incarnation: request.last})
+            self._wait_for_drafts()
+            if request.incarnation:
+                _wait(partial(self._clean_copy, request), "its copy is not rewritten yet")
+            else:
+                _wait(partial(self._is_gone, request.store_id, purged), "it has a copy")
+            names = dict.fromkeys(filter(None, [request.incarnation, *purged]), request.store_id)
+            if any(purged.values()):
+                _wait(partial(clean_catalog_copy, node), "its catalog is not rewritten yet")
+                names[0] = SYSTEM
+            self._check_trash(names)
+        except Unavailable as error:
+            return str(error)
+        return ""
+
+    def _purged(self, store_id: str) -> dict[int, bool]:
+        """Delete the files of the purged stores of an id; returns `Catalog.erased_under`."""
+        node = self._node
+        reconcile.reconcile(node, store_id, time.monotonic() + WAIT_S)
+        reconcile.sweep(node)
+        return node.catalog.erased_under(store_id)
+
+    def _wait_for_logs(self, last: dict[int, int]) -> None:
+        """Wait until the log server has no entry up to `last`, which is given by incarnation."""
+        replication, server = self._replication, self._server
+        former = {
+            period.stream or str(incarnation)
+            for incarnation, entry in last.items()
+            for period in self._periods.records.of(incarnation).periods
+            if period.after < entry
+        }
+        _wait(lambda: former.isdisjoint(replication.stream_names()), "a stream is not deleted yet")
+        left = leftovers.folders(server)
+
+        def are_gone() -> bool:
+            nonlocal left
+            names = {replication.stream_of(0, Period(key, 0)) for key in replication.stream_names()}
+            in_use = leftovers.folders_in_use(server, names)
+            now = leftovers.folders(server).items()
+            left = {key: path for key, path in now if key in left and path.name not in in_use}
+            return not left
+
+        try:
+            _wait(are_gone, "its log server has files of a deleted stream")
+        except Unavailable as error:
+            raise Unavailable(f"{error}: {', '.join(map(str, left.values()))}") from None
+
+    def _wait_for_drafts(self) -> None:
+        """Wait for the temporary copies that exist now. They may be copies of any store."""
+        drafts.sweep(self._node)
+        with typed_errors(self._node.layout.drafts):
+            found = [path for path in self._node.layout.drafts.iterdir() if path.is_dir()]
+        _wait(lambda: not any(map(os.path.exists, found)), "a backup or a copy is in progress")
+
+    def _clean_copy(self, request: EraseTraces) -> bool:
+        node = self._node
+        record = node.catalog.get(request.store_id)
+        if record is None or not record.ready or record.incarnation != request.incarnation:
+            raise Unavailable("the store was removed meanwhile")
+        if not copies.is_here(node, record):
+            return True
+        runtime = node.runtime(record.store_id, WAIT_S)
+        return runtime.peek(progress.applied) >= request.last and clean_copy(node, runtime)
+
+    def _is_gone(self, store_id: str, purged: Collection[int]) -> bool:
+        """Whether no purged store is in the place of the id, which a new store may have taken."""
+        path = self._node.layout.file(store_id)
+        return not path.exists() or commit.incarnation_of(path, None) not in (*purged, None)
+
+    def _check_trash(self, names: dict[int, str]) -> None:
+        """Raise Unavailable if the trash has a copy of a store in `names`, by incarnation.
+
+        A copy that was set aside may have events that no other node has, so an operator decides.
+        """
+        reconcile.sweep(self._node)
+        with typed_errors(self._node.layout.trash):
+            places = list(self._node.layout.trash.iterdir())
+        prefixes = tuple(f"{name}." for name in names.values())
+        for place in places:
+            number = place.name.rpartition(".")[2]
+            is_removed = number.isdecimal()
+            found = int(number) if is_removed else commit.incarnation_of(place / "store.db", None)
+            if found in names or (found is None and place.name.startswith(prefixes)):
+                raise Unavailable(f"it has a copy in {place}, which you must delete")
+
+
+def _wait(is_done: Callable[[], bool], otherwise: str) -> None:
+    """Repeat a step until it succeeds. Raises Unavailable with the last reason why it did not."""
+    deadline = time.monotonic() + WAIT_S
+    while True:
+        try:
+            if is_done():
+                return
+            reason = otherwise
+        except Unavailable as error:  # for example, during an election
+            reason = str(error)
+        if time.monotonic() >= deadline:
+            raise Unavailable(reason)
+        time.sleep(_POLL_S)

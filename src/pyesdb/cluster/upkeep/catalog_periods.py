@@ -1,0 +1,102 @@
+"""Ends the period of the catalog's log after an erasure, and deletes its former streams.
+
+The log has the description and the tags of every store that was created or changed in its period.
+Any node may take each step, and repeat it. `log.catalog_periods` has the rules.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.logs.catalog_log import DATABASE, catalog_streams
+from pyesdb.cluster.peers import answers_of
+from pyesdb.cluster.upkeep import sleeping
+from pyesdb.log.catalog_periods import CatalogLog
+from pyesdb.log.periods import Period
+from pyesdb.model.administration import ListCopies
+from pyesdb.model.names import SYSTEM
+from pyesdb.node.periods.periods import log_of
+from pyesdb.node.replicas.copies import list_copies
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.cluster.members import Member
+    from pyesdb.cluster.peers import Peers
+    from pyesdb.node.node import Node
+
+_ERASURE = "after erasure"
+"""A key in the metadata of a successor: the last erasure that the catalog had when it was made."""
+_ASK_S = 3.0
+
+
+class CatalogPeriods:
+    """Removes erased texts from the catalog's log. It is a `log.catalog_periods.CatalogStreams`."""
+
+    def __init__(
+        self, node: Node, replication: Replication, peers: Peers, others: Sequence[Member]
+    ) -> None:
+        log = log_of(node.system)
+        assert isinstance(log, CatalogLog)
+        assert node.periods is not None
+        self._node, self._periods, self._log = node, node.periods, log
+        self._replication = replication
+        self._peers = peers
+        self._others = others
+        self._mutex = threading.Lock()
+        self._done = 0, 0
+        """The last erasure and the last `Close` for which nothing was left to do."""
+        self._waiting_since: dict[int, float] = {}
+        """Since when (monotonic seconds) the streams before a `Close` have waited for a node."""
+
+    def drop_erased_texts(self) -> bool:
+        """Take the next step; returns whether no stream has texts of erased stores.
+
+        While a former stream waits for a node, no further period ends, so streams do not pile up.
+        """
+        with self._mutex:
+            state = self._node.catalog.last_text_erasure(), self._log.end.entry
+            if state == self._done:
+                return True
+            if not self._periods.is_on or not self._log.delete_former_streams(
+                self, self._is_synced
+            ):
+                return False
+            if state[0] > int(self._replication.facts(0).get(_ERASURE, 0)):
+                self._log.begin_next_period(self)
+                self._node.system.catch_up(_ASK_S)
+            elif state[1] == self._node.system.applier.end.entry == self._log.end.entry:
+                self._done = state
+            return state == self._done
+
+    def _is_synced(self, entry: int) -> bool:
+        """Whether enough nodes have synced a `Close`, by the rule for the streams of stores."""
+        wanted, placement = (
+            ListCopies(SYSTEM, durable=True, marks=True),
+            self._replication.placement,
+        )
+        answers = answers_of(self._peers, self._others, wanted, _ASK_S)
+        answers[placement.own] = list_copies(self._node, wanted)
+        copies = {name: found[0] for name, found in answers.items() if found}
+        since = self._waiting_since.get(entry, time.monotonic())
+        self._waiting_since = {entry: since}
+        needs_all = time.monotonic() - since < sleeping.AWAY_S
+        return sleeping.is_safe(entry, placement.hosts(0), copies, needs_all=needs_all)
+
+    def names(self) -> list[str]:
+        """See `log.catalog_periods.CatalogStreams`."""
+        return catalog_streams(self._replication)
+
+    def make(self, stream: str) -> None:
+        """See `log.catalog_periods.CatalogStreams`."""
+        facts = {
+            DATABASE: self._node.database,
+            _ERASURE: str(self._node.catalog.last_text_erasure()),
+        }
+        self._replication.create(SYSTEM, 0, 0, facts, Period(stream, 0))
+
+    def delete(self, stream: str) -> None:
+        """See `log.catalog_periods.CatalogStreams`."""
+        self._replication.delete_stream(stream or "0")

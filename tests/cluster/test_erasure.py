@@ -1,0 +1,223 @@
+"""Erased data leaves every file of every node. The tests share one cluster of real processes."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.cluster.nats.process import process_of
+from pyesdb.operations import finish_erasure
+from pyesdb.operations.cluster import describe
+from tests.support.cli.fixtures import run_here
+from tests.support.cluster.serving import Cluster, Node, wait_until_healthy
+from tests.support.contract.erasing import found
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+class Running:
+    """A cluster, and the process of each node."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.nodes: dict[str, Node] = cluster.start()
+        self.url = cluster.url("a")
+
+    def start(self, name: str, *wrapper: str) -> None:
+        self.nodes[name] = self.cluster.begin(name, wrapper=wrapper)
+        self.nodes[name].wait_until_ready()
+
+    def restart(self, name: str, module: str = "sleeping", assignment: str = "") -> None:
+        """Restart a node, with other constants in a module of `cluster.upkeep`."""
+        code = (
+            f"import sys, pyesdb.cli; from pyesdb.cluster.upkeep import {module}; "
+            f"exec({assignment!r}, vars({module})); del sys.argv[1:4]; sys.exit(pyesdb.cli.main())"
+        )
+        self.nodes[name].stop()
+        self.start(name, sys.executable, "-c", code)
+        wait_until_healthy(self.url)
+
+    def kill(self, name: str) -> None:
+        """Kill a node and its log server."""
+        log_server = process_of(self.cluster.folder / name / "log")
+        assert log_server is not None
+        self.nodes[name].stop(signal.SIGKILL)
+        os.kill(log_server, signal.SIGKILL)
+
+    def files_with(self, text: str, names: str = "abc") -> list[str]:
+        while True:
+            try:
+                return list(found(*[self.cluster.folder / name for name in names], marker=text))
+            except FileNotFoundError:  # a file was deleted or moved during the search
+                continue
+
+    def wait_until_erased(self, text: str, names: str = "abc") -> None:
+        """It searches twice, because a file that is being moved can escape one search."""
+        while self.files_with(text, names) or self.files_with(text, names):
+            time.sleep(0.5)
+
+
+@pytest.fixture(scope="module")
+def running(program: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
+    del program  # nats-server, which it skips without
+    cluster = Cluster(tmp_path_factory.mktemp("erasure"))
+    try:
+        yield Running(cluster)
+    finally:
+        cluster.stop()
+
+
+@pytest.fixture
+def db(running: Running) -> Iterator[pyesdb.Database]:
+    with pyesdb.open(running.url, timeout=60) as database:
+        yield database
+
+
+def with_deleted_customer(db: pyesdb.Database, running: Running, name: str) -> pyesdb.Store:
+    """Create a store whose customer has the store's id in its data and in its stream's name."""
+    store = db.create_store(name.lower())
+    store.append(f"customer-{name}", NewEvent("Moved", {"name": name}))
+    store.append("order-1", NewEvent("OrderPlaced", {"total": 30}))
+    store.delete_stream(f"customer-{name}")
+    until(lambda: all(running.files_with(name, node) for node in "abc"))
+    return store
+
+
+def types(store: pyesdb.Store) -> list[str]:
+    return [event.type for event in store.read("order-1", consistency="linearizable")]
+
+
+def test_a_scavenged_stream_is_in_no_file(db: pyesdb.Database, running: Running) -> None:
+    store = with_deleted_customer(db, running, "Ada-of-Elm-Street")
+    result = store.scavenge(rewrite=True)
+    assert (result.erased, result.kept_by_cluster) == (True, False)
+    assert running.files_with("Ada-of-Elm-Street") == []
+    store.append("order-1", NewEvent("OrderPaid"))
+    assert types(store) == ["OrderPlaced", "OrderPaid"]
+
+
+def test_the_bytes_of_a_truncated_log_are_erased(db: pyesdb.Database, running: Running) -> None:
+    store = with_deleted_customer(db, running, "Bob-of-Oak-Street")
+    running.restart("c", "truncation", "AGE_US, EVERY_S, TURN_US, PAUSE_US = 1, 0.2, 200_000, 1")
+    last = store.append("order-1", NewEvent("OrderPaid")).token.applied
+    until(lambda: describe(db, store.info().store_id).stores[0].first >= last)
+    running.restart("c")
+    assert running.files_with("Bob-of-Oak-Street")
+    assert store.scavenge(rewrite=True).erased
+    assert running.files_with("Bob-of-Oak-Street") == []
+
+
+def test_a_purged_tenant_is_in_no_file(db: pyesdb.Database, running: Running) -> None:
+    texts = "Lovelace-and-Daughters", "a-tag-of-the-tenant", "an-event-of-the-tenant"
+    store = db.create_store("tenant-4711", description=texts[0])
+    store.append("s", NewEvent("A", {"note": texts[2]}))
+    db.update_store("tenant-4711", tags=[texts[1]])
+    assert all(map(running.files_with, texts))
+    purge = "store", "remove", "tenant-4711", "--purge", "--yes", "--json", "--url", running.url
+    assert run_here(*purge).documents[0]["erased"] is True
+    assert [running.files_with(text) for text in texts] == [[], [], []]
+    db.create_store("tenant-4711").append("s", NewEvent("A"))
+    wait_until_healthy(running.url)
+
+
+def test_the_nodes_finish_a_purge_by_themselves(db: pyesdb.Database, running: Running) -> None:
+    db.create_store("quiet", description="Babbage-and-Sons").append("s", NewEvent("Babbage-wrote"))
+    db.remove_store("quiet", purge=True)
+    running.wait_until_erased("Babbage-")
+
+
+def test_a_node_that_was_down_loses_the_bytes(db: pyesdb.Database, running: Running) -> None:
+    store = with_deleted_customer(db, running, "Cy-of-Ash-Street")
+    db.create_store("gone", description="Cy-of-Ash-Street Ltd").append("s", NewEvent("Cy-of-Ash"))
+    wait_until_healthy(running.url)
+    running.kill("c")
+    result = store.scavenge(rewrite=True)
+    db.remove_store("gone", purge=True)
+    assert (result.erased, result.kept_by_cluster) == (False, True)
+    assert not finish_erasure(db, "gone")
+    check = "store", "erase", "gone", "--missing-ok", "--yes", "--url", running.url
+    assert "a node may still have its data" in run_here(*check).out
+    assert running.files_with("Cy-of-Ash", "c")
+
+    running.start("c")
+    running.wait_until_erased("Cy-of-Ash")
+    wait_until_healthy(running.url)
+    assert store.scavenge().erased
+    assert run_here(*check, "--json").documents[0]["erased"] is True
+
+
+def test_a_node_returns_after_its_streams_were_deleted(
+    db: pyesdb.Database, running: Running
+) -> None:
+    for name in "ab":
+        running.restart(name, "sleeping", "AWAY_S = 0")
+    store = with_deleted_customer(db, running, "Di-of-Fir-Street")
+    db.create_store("left", description="Di-of-Fir-Street Ltd").append("s", NewEvent("Di-of-Fir"))
+    wait_until_healthy(running.url)
+    running.kill("c")
+    assert not store.scavenge(rewrite=True).erased
+    db.remove_store("left", purge=True)
+    running.wait_until_erased("Di-of-Fir", "ab")
+
+    running.start("c")
+    running.wait_until_erased("Di-of-Fir")
+    wait_until_healthy(running.url)
+    assert store.scavenge().erased
+    assert finish_erasure(db, "left")
+    assert "the catalog was copied" in running.nodes["c"].said
+
+
+def test_a_copy_that_was_set_aside_is_reported(db: pyesdb.Database, running: Running) -> None:
+    store = with_deleted_customer(db, running, "Ed-of-Yew-Street")
+    folder = running.cluster.folder / "b"
+    aside = folder / "trash" / f"{store.info().store_id}.unknown.{'a' * 32}"
+    shutil.copytree(folder / "stores" / store.info().store_id, aside)
+    assert store.scavenge(rewrite=True).kept_by_cluster
+    assert str(aside) in running.nodes["a"].said
+    shutil.rmtree(aside)
+    assert store.scavenge().erased
+    assert running.files_with("Ed-of-Yew-Street") == []
+
+
+def end_period_of_catalog(db: pyesdb.Database) -> None:
+    db.create_store("described", description="Some tenant")
+    db.remove_store("described", purge=True)
+    until(lambda: finish_erasure(db, "described"))
+
+
+def test_a_replaced_node_finds_the_catalog(db: pyesdb.Database, running: Running) -> None:
+    end_period_of_catalog(db)
+    running.nodes["c"].stop()
+    shutil.rmtree(running.cluster.folder / "c")
+    running.start("c")
+    wait_until_healthy(running.url)
+    with pyesdb.open(running.cluster.url("c"), timeout=60) as other:
+        other.create_store("through-c").append("order-1", NewEvent("OrderPlaced"))
+    assert types(db.store("through-c")) == ["OrderPlaced"]
+
+
+def test_recovery_continues_the_period_of_the_catalog(running: Running) -> None:
+    with pyesdb.open(running.url, timeout=60) as db:
+        db.create_store("before").append("order-1", NewEvent("OrderPlaced"))
+        end_period_of_catalog(db)
+    wait_until_healthy(running.url)
+    for name, node in running.nodes.items():
+        node.stop()
+        shutil.rmtree(running.cluster.folder / name / "log")
+    running.nodes = running.cluster.start(healthy=False)
+    assert run_here("cluster", "recover", "--yes", "--url", running.url).code == 0
+    wait_until_healthy(running.url)
+    with pyesdb.open(running.url, timeout=60) as db:
+        db.store("before").append("order-1", NewEvent("OrderPaid"))
+        end_period_of_catalog(db)
+        assert types(db.store("before")) == ["OrderPlaced", "OrderPaid"]
