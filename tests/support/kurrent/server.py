@@ -13,9 +13,11 @@ from typing import Any
 import pytest
 
 import pyesdb
+from benchmarks.idle_server import processor
 from pyesdb import operations
+from tests.support.cluster.authority import Authority
 from tests.support.programs import library
-from tests.support.server.serve_command import COMMAND, make_certificate
+from tests.support.server.serve_command import COMMAND
 
 _numbers = itertools.count()
 
@@ -41,9 +43,15 @@ class KurrentServer:
         with pyesdb.open(self.data, durability="os") as db:
             if tls:
                 self.token = operations.add_token(db, "admin", stores=["*"], may=["admin"])
-                self.certificate, key = make_certificate(folder, "server")
-                self._options = ["--tls-cert", str(self.certificate), "--tls-key", str(key)]
+                self._authority = Authority(folder / "authority")  # Rust refuses a self-signed one
+                self.certificate = self._authority.ca
+                cert, key = self.new_certificate()
+                self._options = ["--tls-cert", str(cert), "--tls-key", str(key)]
         self.start()
+
+    def new_certificate(self) -> tuple[Path, Path]:
+        """Write the server's certificate and key."""
+        return self._authority.sign("server", "IP:127.0.0.1,DNS:localhost")
 
     def start(self) -> None:
         """Start the process. After a stop, it gets the same port."""
@@ -58,8 +66,8 @@ class KurrentServer:
         self.port = int(line.rpartition(":")[2])
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
-        self.process.send_signal(number)
-        self.process.communicate()
+        with self.process:
+            self.process.send_signal(number)
 
     def open(self) -> pyesdb.Database:
         """The database through the native protocol, as an administrator. Close it."""
@@ -80,6 +88,10 @@ class KurrentServer:
         """The official client for a store. Close it."""
         trusted = self.certificate and self.certificate.read_text()
         return official().KurrentDBClient(self.address(store, token), root_certificates=trusted)
+
+    def cpu_s(self) -> float:
+        """The CPU time that the process has used so far."""
+        return processor(self.process.pid)
 
     def resident_bytes(self) -> int:
         """The most memory that the process has used so far."""

@@ -28,10 +28,9 @@ if TYPE_CHECKING:
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEADER_BYTES_MAX = 16 << 10
-"""The decoded headers of one call."""
-UNPARSED_BYTES_MAX = 48 << 10
-"""How much a client may send without an effect. h2 would buffer a frame of 16 MiB, and a header
-block of 1 MiB, before it refuses them."""
+"""The headers of one call, encoded and decoded."""
+FRAME_BYTES_MAX = 16 << 10
+"""The default of HTTP/2."""
 UNSENT_BYTES_MAX = 2 << 20
 """Trailers and the answers to pings have no flow control, so this limits them."""
 IDLE_FRAMES_MAX, IDLE_FRAMES_UNAUTHENTICATED_MAX = 4 * limits.CLIENT_CALLS_MAX, 100
@@ -42,8 +41,7 @@ CHECK_S, PING_S = 5.0, 20.0
 """The interval between checks, and the silence after which the client gets a ping."""
 _MESSAGE_BYTES_MIN = 16
 """A DATA frame with fewer bytes counts as a frame without a message."""
-_STEP_BYTES = 1 << 10
-"""How much of an unauthenticated connection is parsed before its frames are counted."""
+_FRAME_HEAD_BYTES, _DATA, _HEADERS, _PUSH_PROMISE, _CONTINUATION = 9, 0, 1, 5, 9
 _GOAWAY = struct.Struct(">3sBB4xII")
 _CONFIGURATION = H2Configuration(
     client_side=False,
@@ -57,6 +55,37 @@ _CONFIGURATION = H2Configuration(
 
 class _H2(H2Connection):
     MAX_CLOSED_STREAMS = 2 * limits.CLIENT_CALLS_MAX  # the default would take megabytes
+
+
+class _FrameCounter:
+    """Checks the heads of a client's frames before h2 gets them.
+
+    h2 would buffer a frame of 16 MiB before it refuses it, and it reports only some frames.
+    """
+
+    def __init__(self) -> None:
+        self._idle = self._header_bytes = 0
+        self._skip = len(PREFACE)
+        """The bytes until the next frame."""
+        self._head = b""
+        """The start of a frame's head, which the next bytes complete."""
+
+    def accept(self, data: bytes, idle_max: int, *, counts_data: bool) -> bool:
+        """Return False if a frame or a header block is too large, or too many frames are idle."""
+        data, at = self._head + data, self._skip
+        while at + _FRAME_HEAD_BYTES <= len(data):
+            size, kind = int.from_bytes(data[at : at + 3]), data[at + 3]
+            if kind in (_HEADERS, _PUSH_PROMISE, _CONTINUATION):
+                self._header_bytes = size + (self._header_bytes if kind == _CONTINUATION else 0)
+            self._idle += counts_data or kind != _DATA or size < _MESSAGE_BYTES_MIN
+            if size > FRAME_BYTES_MAX or self._header_bytes > HEADER_BYTES_MAX:
+                return False
+            at += _FRAME_HEAD_BYTES + size
+        self._skip, self._head = max(0, at - len(data)), data[at:]
+        return self._idle <= idle_max
+
+    def forgive(self, count: int) -> None:
+        self._idle = max(0, self._idle - count)
 
 
 class Http2Connection(asyncio.Protocol):
@@ -78,7 +107,8 @@ class Http2Connection(asyncio.Protocol):
         self._is_admitted = self._is_flush_due = False
         self._last_stream_id: int | None = None
         """Set once the client was told to use another connection for further calls."""
-        self._idle_frames = self._unparsed = self._unflushed = self._window_used = 0
+        self._frames = _FrameCounter()
+        self._unflushed = self._window_used = 0
         self._heard_at = self._used_at = self._loop.time()
         self._paused_at: float | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -138,27 +168,22 @@ class Http2Connection(asyncio.Protocol):
                 return
             self._begin()
         self._heard_at = self._loop.time()
-        step = len(data) if self._is_admitted else _STEP_BYTES
-        for start in range(0, len(data), step):
-            if not self._transport.is_closing():
-                self._parse(data[start : start + step])
-        self._flush_soon()
-
-    def _parse(self, data: bytes) -> None:
+        most = IDLE_FRAMES_MAX if self._is_admitted else IDLE_FRAMES_UNAUTHENTICATED_MAX
+        if self._transport.is_closing():
+            return
+        if not self._frames.accept(data, most, counts_data=not self._is_admitted):
+            self.close(ErrorCodes.ENHANCE_YOUR_CALM)
+            return
         try:
             found = self._h2.receive_data(data)
         except Exception:  # noqa: BLE001  (h2 also raises ValueError and others for bad frames)
             self.close(ErrorCodes.PROTOCOL_ERROR)
             return
-        self._unparsed = 0 if found else self._unparsed + len(data)
-        self._idle_frames += len(found)
-        most = IDLE_FRAMES_MAX if self._is_admitted else IDLE_FRAMES_UNAUTHENTICATED_MAX
-        if self._idle_frames > most or self._unparsed > UNPARSED_BYTES_MAX:
-            self.close(ErrorCodes.ENHANCE_YOUR_CALM)
-        elif any(isinstance(event, events.ConnectionTerminated) for event in found):
+        if any(isinstance(event, events.ConnectionTerminated) for event in found):
             self.close()
         else:
             self._handle(found)
+            self._flush_soon()
 
     def _handle(self, found: list[events.Event]) -> None:
         reset = {event.stream_id for event in found if isinstance(event, events.StreamReset)}
@@ -193,8 +218,6 @@ class Http2Connection(asyncio.Protocol):
             self.calls[stream_id] = call, self._loop.create_task(call.run(self._handler))
 
     def _receive(self, event: events.DataReceived) -> None:
-        if len(event.data) >= _MESSAGE_BYTES_MIN and self._is_admitted:
-            self._idle_frames -= 1
         if found := self.calls.get(event.stream_id):
             found[0].data_received(event.data, event.flow_controlled_length)
         # The windows of the calls limit what is buffered, so one call cannot block the others.
@@ -212,7 +235,7 @@ class Http2Connection(asyncio.Protocol):
     def forgive(self, sent: int) -> None:
         """Allow the frames with which a client reacts to `sent` bytes: windows, a ping, a reset."""
         if self._is_admitted:
-            self._idle_frames = max(0, self._idle_frames - 8 - sent // 2048)
+            self._frames.forgive(8 + sent // 2048)
 
     def _cancel(self, stream_id: int) -> None:
         if found := self.calls.pop(stream_id, None):
@@ -288,7 +311,7 @@ class Http2Connection(asyncio.Protocol):
     def _check(self) -> None:
         """Ping a silent client, and end a connection that is dead, stalled or unused."""
         self._timer = self._loop.call_later(CHECK_S, self._check)
-        self._idle_frames = max(0, self._idle_frames - IDLE_FRAMES_PER_CHECK)
+        self._frames.forgive(IDLE_FRAMES_PER_CHECK)
         now = self._loop.time()
         stuck_s = now - min(self._heard_at, self._paused_at or now)
         is_busy = bool(self.calls) and self._is_admitted

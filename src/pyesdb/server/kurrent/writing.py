@@ -11,7 +11,7 @@ from uuid import UUID
 from pyesdb.model import errors as e
 from pyesdb.model import limits
 from pyesdb.model.refusals import over_limit
-from pyesdb.model.results import AppendManyResult
+from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent.status import Code, Failure, denied
 from pyesdb.server.web.steps import in_steps
@@ -19,6 +19,7 @@ from pyesdb.server.web.steps import in_steps
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from pyesdb.api.aio.store import AsyncStore
     from pyesdb.model.appends import Append
     from pyesdb.server.kurrent import messages as m
     from pyesdb.server.kurrent.request import Request
@@ -126,15 +127,15 @@ async def store_once(request: Request, parts: Sequence[Append]) -> list[Stored]:
     if written and all(part.expected in (StreamState.ANY, StreamState.EXISTS) for part in written):
         command_id = _command_id(written)
         try:
-            return _results(await request.store.append_many(parts, command_id=command_id))
+            return _results(await _append(request.store, parts, command_id))
         except e.CommandMismatch:
             earlier = await request.store.outcome(command_id)
-            if isinstance(earlier, AppendManyResult) and len(earlier.results) == len(parts):
+            if earlier not in (None, "not applied") and len(_results(earlier)) == len(parts):
                 return _results(earlier)
         except (e.WrongExpectedVersion, e.StreamDeleted, e.LimitExceeded):
             pass  # a refusal is recorded under the command id, too, and may be out of date
     try:
-        return _results(await request.store.append_many(parts))
+        return _results(await _append(request.store, parts, None))
     except e.WrongExpectedVersion:
         if written and request.may_read and (found := await _find_stored(request, parts)):
             return found
@@ -154,8 +155,20 @@ def _command_id(parts: Sequence[Append]) -> UUID:
     return UUID(bytes=b"\0" + digest.digest())
 
 
-def _results(result: AppendManyResult) -> list[Stored]:
-    return [(part.version, part.position) for part in result.results]
+async def _append(
+    store: AsyncStore, parts: Sequence[Append], command_id: UUID | None
+) -> AppendResult | AppendManyResult:
+    if len(parts) > 1:
+        return await store.append_many(parts, command_id=command_id)
+    [part] = parts  # a store has a faster path for this call
+    return await store.append(
+        part.stream, part.events, expected=part.expected, command_id=command_id
+    )
+
+
+def _results(result: AppendResult | AppendManyResult) -> list[Stored]:
+    parts = (result,) if isinstance(result, AppendResult) else result.results
+    return [(part.version, part.position) for part in parts]
 
 
 async def _find_stored(request: Request, parts: Sequence[Append]) -> list[Stored] | None:

@@ -1,0 +1,142 @@
+"""Catch-up subscriptions with the official Python client."""
+
+from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from tests.support.kurrent.server import KurrentServer, new_store, official
+
+kurrent = official()
+errors = kurrent.exceptions
+
+
+def fill(store: pyesdb.Store, stream: str, count: int, type_: str = "Happened") -> None:
+    store.append(stream, [NewEvent(type_) for _ in range(count)])
+
+
+def take(subscription: Any, count: int, number: str = "stream_position") -> list[Any]:
+    """The next items: a number for an event, and the name of its class for any other item."""
+    return [
+        getattr(item, number) if type(item) is kurrent.RecordedEvent else type(item).__name__
+        for item in islice(subscription, count)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("start", "existing", "new"),
+    [
+        ({}, [1, 2], [3, 4]),
+        ({"stream_position": 1}, [2], [3, 4]),
+        ({"stream_position": 3}, [], [4]),
+        ({"from_end": True}, [], [3, 4]),
+    ],
+)
+def test_a_subscription_to_a_stream(
+    client: Any, native: pyesdb.Store, start: Any, existing: list[int], new: list[int]
+) -> None:
+    fill(native, "a", 3)
+    native.truncate_stream("a", before_version=1)
+    with client.subscribe_to_stream("a", include_caught_up=True, **start) as subscription:
+        assert take(subscription, len(existing) + 1) == [*existing, "CaughtUp"]
+        fill(native, "b", 1)
+        fill(native, "a", 2)
+        assert take(subscription, len(new)) == new
+
+
+def test_a_subscription_waits_for_its_stream_and_ends_at_a_tombstone(
+    client: Any, native: pyesdb.Store
+) -> None:
+    with client.subscribe_to_stream("a") as subscription:
+        fill(native, "a", 1)
+        assert take(subscription, 1) == [0]
+        native.tombstone_stream("a")
+        with pytest.raises(errors.StreamIsDeletedError):
+            next(subscription)
+
+
+@pytest.mark.parametrize(
+    ("start", "existing"),
+    [
+        ({}, [1, 2]),
+        ({"filter_exclude": ()}, [0, 1, 2]),
+        ({"commit_position": 1}, [2]),
+        ({"from_end": True}, []),
+    ],
+)
+def test_a_subscription_to_all(
+    client: Any, native: pyesdb.Store, start: Any, existing: list[int]
+) -> None:
+    fill(native, "a", 2)
+    with client.subscribe_to_all(include_caught_up=True, **start) as subscription:
+        assert take(subscription, len(existing) + 1, "commit_position") == [*existing, "CaughtUp"]
+        fill(native, "b", 1)
+        assert take(subscription, 1, "commit_position") == [3]
+
+
+def test_a_checkpoint_of_another_database_is_refused(client: Any) -> None:
+    with pytest.raises(errors.KurrentDBClientError, match="invalid position"):
+        client.subscribe_to_all(commit_position=4711)
+
+
+@pytest.mark.parametrize("by_prefix", [False, True])
+def test_checkpoints_pass_the_events_that_a_filter_skips(
+    client: Any, native: pyesdb.Store, by_prefix: bool
+) -> None:
+    options = {"filter_by_prefix": by_prefix, "window_size": 5, "checkpoint_interval_multiplier": 2}
+    fill(native, "a", 25)
+    fill(native, "a", 1, "Wanted")
+    with client.subscribe_to_all(
+        filter_include=["Wanted"], include_checkpoints=True, **options
+    ) as subscription:
+        items = [next(subscription)]
+        while items[-1].type != "Wanted":
+            items.append(next(subscription))
+        fill(native, "a", 20)
+        while items[-1].commit_position < 36:
+            items.append(next(subscription))
+    positions = [item.commit_position for item in items]
+    assert positions == sorted(positions)
+    assert [i.commit_position for i in items if not isinstance(i, kurrent.Checkpoint)] == [26]
+
+
+def test_a_subscription_to_a_category_skips_deleted_events_and_resumes(
+    client: Any, native: pyesdb.Store
+) -> None:
+    for stream in ("order-1", "user-1", "order-2", "order-3"):
+        fill(native, stream, 1)
+    native.delete_stream("order-2")
+    with client.subscribe_to_stream("$ce-order", resolve_links=True) as subscription:
+        first, second = islice(subscription, 2)
+    assert (first.stream_name, second.stream_name) == ("order-1", "order-3")
+    with client.subscribe_to_stream(
+        "$ce-order", stream_position=second.link.stream_position, resolve_links=True
+    ) as subscription:
+        fill(native, "order-4", 1)
+        assert next(subscription).stream_name == "order-4"
+
+
+def test_no_event_is_lost_between_catching_up_and_following(
+    client: Any, native: pyesdb.Store
+) -> None:
+    fill(native, "a", 2000)
+    with ThreadPoolExecutor(1) as pool:
+        writing = pool.submit(lambda: [fill(native, "a", 10) for _ in range(100)])
+        with client.subscribe_to_stream("a") as one, client.subscribe_to_all() as everything:
+            assert take(one, 3000) == take(everything, 3000) == list(range(3000))
+        writing.result()
+
+
+def test_a_subscription_does_not_continue_in_a_new_store_with_the_same_id(
+    open_server: KurrentServer,
+) -> None:
+    with open_server.open() as db:
+        store = new_store(db)
+        with open_server.client(store.id) as client, client.subscribe_to_all() as subscription:
+            db.remove_store(store.id, purge=True)
+            fill(db.create_store(store.id), "a", 1)
+            with pytest.raises(errors.AccessDeniedError):
+                next(subscription)
