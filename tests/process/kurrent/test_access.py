@@ -114,8 +114,9 @@ def test_a_removed_token_ends_its_subscriptions(
 
 def test_only_discovery_needs_no_token(tls_server: KurrentServer) -> None:
     with tls_server.client(token="wrong") as client:
-        with pytest.raises(errors.UnauthenticatedError, match="password is the access token"):
-            client.get_stream("a")
+        for _ in range(50):
+            with pytest.raises(errors.UnauthenticatedError, match="password is the access token"):
+                client.get_stream("a")
         (member,) = client.read_gossip()
         assert (member.state, member.address, member.port) == (
             "NODE_STATE_LEADER",

@@ -22,7 +22,7 @@ m = messages()
 READ, APPEND, BATCH = (STREAMS + method for method in ("Read", "Append", "BatchAppend"))
 V2 = "/kurrentdb.protocol.v2.streams.StreamsService/"
 INVALID, DEADLINE, EXHAUSTED, ABORTED, UNIMPLEMENTED, INTERNAL = 3, 4, 8, 10, 12, 13
-PROTOCOL_ERROR, CALM = 1, 11
+PROTOCOL_ERROR, FRAME_SIZE_ERROR = 1, 6
 MEMORY_BYTES_MAX = 400 << 20
 CPU_MAX_S = 10.0
 """For one test, including the calls of its neighbour."""
@@ -151,16 +151,23 @@ def test_an_endless_frame_or_header_block_is_not_buffered(connect: Connect, star
     raw = admitted(connect())
     raw.write(start + frame(h2.CONTINUATION, 0, 101, bytes(16_000)) * 10)
     raw.wait_until_closed()
-    assert raw.goaway in (CALM, None)
+    assert raw.goaway in (FRAME_SIZE_ERROR, None)
 
 
 def test_a_busy_client_is_no_flood(connect: Connect) -> None:
     raw = admitted(connect())
     reaction = frame(h2.PING, 0, 0, bytes(8)) + frame(h2.WINDOW_UPDATE, 0, 0, (32).to_bytes(4)) * 5
-    for _ in range(7):
+    for _ in range(11):
         streams = [raw.start(READ, read_of(stream={"stream": {"name": "a"}})) for _ in range(100)]
         raw.write(reaction * len(streams))
         assert {raw.response(stream).status for stream in streams} == {(0, "")}
+
+
+def test_many_calls_at_the_start_of_a_connection_are_no_flood(connect: Connect) -> None:
+    raw, read = connect(), read_of(stream={"stream": {"name": "a"}})
+    heads = [raw.head(READ) for _ in range(400)]
+    raw.write(b"".join(head + frame(h2.DATA, h2.END_STREAM, n, read) for n, head in heads))
+    assert {raw.response(stream).status for stream, _ in heads} == {(0, "")}
 
 
 def test_data_for_a_call_that_has_ended_is_no_flood(connect: Connect) -> None:
@@ -314,6 +321,9 @@ def test_regular_expressions_that_explode(connect: Connect, store: pyesdb.Store)
         assert status(harmless) == 0
     for refused in ("(a{1000}){1000}", r"\pL{1000}", "a" * 20_000, "(" * 8000, "^(?!a)" * 9):
         assert status(refused) == INVALID
+    for slow_to_compile in ("(?i)" + r"\PL" * 5000, "(a{1,1000})" * 1400):
+        request = read_of(all={}, filter={"type": {"regex": slow_to_compile}})
+        assert "Use a simpler one" in raw.call(READ, request).status[1]
 
 
 @pytest.mark.slow

@@ -210,6 +210,7 @@ def test_a_deleted_stream_continues_its_revisions(client: Any) -> None:
 def test_a_tombstone_is_final(client: Any, count: int) -> None:
     append(client, "a", [event()] * count)
     client.tombstone_stream("a", current_version=ANY)
+    client.set_stream_metadata("a", metadata={"never": "readable"})
     for call in (
         lambda: client.get_stream("a"),
         lambda: append(client, "a", event()),
@@ -220,8 +221,6 @@ def test_a_tombstone_is_final(client: Any, count: int) -> None:
     ):
         with pytest.raises(errors.StreamIsDeletedError):
             call()
-    with pytest.raises(errors.FailedPreconditionError, match="is deleted"):
-        client.set_stream_metadata("a", metadata={})
 
 
 def test_metadata_is_retention_and_custom_data(client: Any, native: pyesdb.Store) -> None:

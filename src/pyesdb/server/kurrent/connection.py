@@ -33,7 +33,7 @@ FRAME_BYTES_MAX = 16 << 10
 """The default of HTTP/2."""
 UNSENT_BYTES_MAX = 2 << 20
 """Trailers and the answers to pings have no flow control, so this limits them."""
-IDLE_FRAMES_MAX, IDLE_FRAMES_UNAUTHENTICATED_MAX = 4 * limits.CLIENT_CALLS_MAX, 100
+IDLE_FRAMES_MAX, IDLE_FRAMES_UNAUTHENTICATED_MAX = 6 * limits.CLIENT_CALLS_MAX, 100
 """How many frames a client may send that carry no message, beyond those that its calls need."""
 IDLE_FRAMES_PER_CHECK = 100
 """How many of these frames are forgiven at each check of the connection."""
@@ -41,6 +41,8 @@ CHECK_S, PING_S = 5.0, 20.0
 """The interval between checks, and the silence after which the client gets a ping."""
 _MESSAGE_BYTES_MIN = 16
 """A DATA frame with fewer bytes counts as a frame without a message."""
+_STEP_BYTES = 1 << 10
+"""How much of an unauthenticated connection is parsed before its frames are counted again."""
 _FRAME_HEAD_BYTES, _DATA, _HEADERS, _PUSH_PROMISE, _CONTINUATION = 9, 0, 1, 5, 9
 _GOAWAY = struct.Struct(">3sBB4xII")
 _CONFIGURATION = H2Configuration(
@@ -64,28 +66,30 @@ class _FrameCounter:
     """
 
     def __init__(self) -> None:
-        self._idle = self._header_bytes = 0
+        self.idle = 0
+        """The number of frames without a message that were not forgiven."""
+        self._header_bytes = 0
         self._skip = len(PREFACE)
         """The bytes until the next frame."""
         self._head = b""
         """The start of a frame's head, which the next bytes complete."""
 
-    def accept(self, data: bytes, idle_max: int, *, counts_data: bool) -> bool:
-        """Return False if a frame or a header block is too large, or too many frames are idle."""
+    def count(self, data: bytes, *, counts_data: bool) -> bool:
+        """Count the idle frames. Returns False if a frame or a header block is too large."""
         data, at = self._head + data, self._skip
         while at + _FRAME_HEAD_BYTES <= len(data):
             size, kind = int.from_bytes(data[at : at + 3]), data[at + 3]
             if kind in (_HEADERS, _PUSH_PROMISE, _CONTINUATION):
                 self._header_bytes = size + (self._header_bytes if kind == _CONTINUATION else 0)
-            self._idle += counts_data or kind != _DATA or size < _MESSAGE_BYTES_MIN
+            self.idle += counts_data or kind != _DATA or size < _MESSAGE_BYTES_MIN
             if size > FRAME_BYTES_MAX or self._header_bytes > HEADER_BYTES_MAX:
                 return False
             at += _FRAME_HEAD_BYTES + size
         self._skip, self._head = max(0, at - len(data)), data[at:]
-        return self._idle <= idle_max
+        return True
 
     def forgive(self, count: int) -> None:
-        self._idle = max(0, self._idle - count)
+        self.idle = max(0, self.idle - count)
 
 
 class Http2Connection(asyncio.Protocol):
@@ -108,6 +112,7 @@ class Http2Connection(asyncio.Protocol):
         self._last_stream_id: int | None = None
         """Set once the client was told to use another connection for further calls."""
         self._frames = _FrameCounter()
+        self._unparsed = b""
         self._unflushed = self._window_used = 0
         self._heard_at = self._used_at = self._loop.time()
         self._paused_at: float | None = None
@@ -145,6 +150,7 @@ class Http2Connection(asyncio.Protocol):
             self._h2.increment_flow_control_window(4 * WINDOW_BYTES + self._window_used)
             self._window_used = 0
             self._flush_soon()
+            self._loop.call_soon(self._continue_parsing)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel all calls."""
@@ -168,11 +174,34 @@ class Http2Connection(asyncio.Protocol):
                 return
             self._begin()
         self._heard_at = self._loop.time()
-        most = IDLE_FRAMES_MAX if self._is_admitted else IDLE_FRAMES_UNAUTHENTICATED_MAX
-        if self._transport.is_closing():
-            return
-        if not self._frames.accept(data, most, counts_data=not self._is_admitted):
-            self.close(ErrorCodes.ENHANCE_YOUR_CALM)
+        self._unparsed += data
+        self._parse()
+
+    def _parse(self) -> None:
+        """Parse what has arrived, unless the first calls must show their token first.
+
+        A client may start many calls at once. Until its token is accepted, that looks like a flood.
+        """
+        while self._unparsed and not self._transport.is_closing():
+            most = IDLE_FRAMES_MAX if self._is_admitted else IDLE_FRAMES_UNAUTHENTICATED_MAX
+            if self._frames.idle > most:
+                if self.calls and not self._is_admitted:
+                    self._transport.pause_reading()
+                else:
+                    self.close(ErrorCodes.ENHANCE_YOUR_CALM)
+                return
+            size = len(self._unparsed) if self._is_admitted else _STEP_BYTES
+            data, self._unparsed = self._unparsed[:size], self._unparsed[size:]
+            self._parse_part(data)
+
+    def _continue_parsing(self) -> None:
+        if self._unparsed and not self._transport.is_closing():
+            self._transport.resume_reading()
+            self._parse()
+
+    def _parse_part(self, data: bytes) -> None:
+        if not self._frames.count(data, counts_data=not self._is_admitted):
+            self.close(ErrorCodes.FRAME_SIZE_ERROR)
             return
         try:
             found = self._h2.receive_data(data)
@@ -279,6 +308,10 @@ class Http2Connection(asyncio.Protocol):
         if call.traffic is not None:
             self._used_at = self._loop.time()
             self.forgive(0)
+        elif not (self._is_admitted or self.calls):
+            if self._frames.idle > IDLE_FRAMES_UNAUTHENTICATED_MAX // 2:
+                self.go_away()  # a client with a wrong token then sees no other error
+            self._continue_parsing()
 
     def _flush_soon(self) -> None:
         """Write once in each turn of the event loop, for all calls together."""

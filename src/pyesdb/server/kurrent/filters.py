@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
@@ -23,6 +24,9 @@ REGEX_CHARACTERS_MAX = 16 << 10
 REGEX_BYTES_MAX = 256 << 10
 """The memory of one compiled expression. It also bounds the time for one name."""
 LOOK_AHEADS_MAX = 4
+UNICODE_CLASSES_MAX, REPETITIONS_MAX = 20, 2000
+"""RE2 expands \\p classes and counted repetitions before it checks its memory, which is slow."""
+_REPETITION = re.compile(r"\{(?:[0-9]{1,4},)?([0-9]{1,4}),?\}")
 _OPTIONS: Any = re2.Options()
 _OPTIONS.log_errors, _OPTIONS.never_capture, _OPTIONS.max_mem = False, True, REGEX_BYTES_MAX
 
@@ -99,9 +103,17 @@ def selection_of_stream(stream: str) -> Selection | None:
 @lru_cache(128)
 def _matcher(regex: str) -> Callable[[str], bool]:
     """Compile an expression. Calls do not keep the result, so this cache bounds the memory."""
-    if len(regex) > REGEX_CHARACTERS_MAX:
-        text = f"A regular expression may have {REGEX_CHARACTERS_MAX:,} characters. Use prefixes."
-        raise Failure(Code.INVALID_ARGUMENT, text)
+    if (
+        len(regex) > REGEX_CHARACTERS_MAX
+        or regex.lower().count("\\p") > UNICODE_CLASSES_MAX
+        or sum(map(int, _REPETITION.findall(regex))) > REPETITIONS_MAX
+    ):
+        raise Failure(
+            Code.INVALID_ARGUMENT,
+            f"A regular expression may have {REGEX_CHARACTERS_MAX:,} characters, "
+            f"{UNICODE_CLASSES_MAX} Unicode classes, and counted repetitions that add up to "
+            f"{REPETITIONS_MAX:,}. Use a simpler one, or prefixes.",
+        )
     try:
         tests: list[tuple[Any, bool]] = [
             (re2.compile(part, _OPTIONS), wanted) for part, wanted in _without_look_ahead(regex)

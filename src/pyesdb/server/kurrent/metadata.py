@@ -82,6 +82,8 @@ async def write_metadata(
             expected_revision=revision if revision >= 0 else None,
             missing_ok=True,
         )
+    except e.StreamTombstoned:  # KurrentDB accepts this metadata, although it can never be read
+        return max(0, (await store.stream_info(stream)).revision - 1)
     except e.WrongExpectedRevision as error:
         actual = error.actual_revision - 1 if error.actual_revision else StreamState.NO_STREAM
         raise e.WrongExpectedVersion(stream=name, expected=expected, actual=actual) from None

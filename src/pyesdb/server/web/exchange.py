@@ -78,7 +78,7 @@ class BaseExchange(ABC):
 
         The request must not wait for room: it would keep its memory, and so would all others.
         """
-        if self.traffic is None:
+        if self.traffic is None or self._is_over:
             return
         share = self.traffic.share
         if share.taken + size > limits.TOKEN_BYTES_MAX:
