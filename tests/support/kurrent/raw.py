@@ -148,7 +148,6 @@ class RawClient:
     def response(self, stream: int) -> Response:
         """Wait until a call has ended."""
         while not self.responses[stream].is_over:
-            assert not self.is_closed, "the server has closed the connection"
             self.read()
         return self.responses[stream]
 
@@ -160,8 +159,16 @@ class RawClient:
         while not self.is_closed:
             self.read()
 
+    def wait_until_refused(self) -> None:
+        """Wait until the server closes the connection for an error, and not for its silence."""
+        while not self.is_closed:
+            self.read()
+            assert not self.pings
+        assert self.goaway != 0  # it is None if a reset of the socket has overtaken the frame
+
     def read(self) -> None:
         """Wait for bytes, and handle their frames."""
+        assert not self.is_closed, "the server has closed the connection"
         try:
             data = self.socket.recv(1 << 20)
         except (ConnectionError, ssl.SSLError):
