@@ -13,7 +13,6 @@ from benchmarks import (
     reads,
     recovery,
     results,
-    sleeping_stores,
 )
 from benchmarks.results import Result
 from benchmarks.rounds import Case
@@ -135,7 +134,6 @@ COSTS = [
     Line(
         "slowest append when a node is killed, 50 stores", "failover", failover.KILLED, failover.FEW
     ),
-    Line("first append to a sleeping store", "sleeping_stores", sleeping_stores.WAKE),
 ]
 
 
