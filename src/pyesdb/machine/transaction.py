@@ -41,8 +41,6 @@ _RECENT_BYTES = 1024
 """Larger events are indexed at once, because an index run writes each event again."""
 _RECENT_TAGS = 8
 """Events with more tags are indexed at once, so that an index run stays short."""
-_KEY_BYTES = 32
-"""The id and the digest of a record, as the view `recent_records` expects them."""
 _BUFFERED = (
     ("add_streams", 7),
     ("add_types", 2),
@@ -306,10 +304,9 @@ class Tx:
         events, recent = self.new_events, self.has_recent and self._pays_to_defer()
         if not recent:
             self.insert("add_events", EVENT_COLUMNS, events)
-        elif with_records and (carrying := self._carrying_records()):
-            self.insert("add_recent_events_with_records", EVENT_COLUMNS + 1, carrying)
-            events.clear()
-            self.new_records.clear()
+        elif with_records:
+            self._carry_records()
+            self.insert("add_recent_events_with_records", EVENT_COLUMNS + 1, events)
         else:
             self.insert("add_recent_events", EVENT_COLUMNS, events)
         if self.new_event_tags:
@@ -333,24 +330,12 @@ class Tx:
     def _run_is_due(self) -> bool:
         return self._begun_at // RUN != self.state.position // RUN
 
-    def _carrying_records(self) -> list[Any] | None:
-        """The buffered events, each with one buffered record; None if that does not work out."""
+    def _carry_records(self) -> None:
+        """Move a buffered record into each buffered event, as one more column, if any is left."""
         events, records = self.new_events, self.new_records
-        if len(records) // 4 > len(events) // EVENT_COLUMNS:
-            return None
-        values: list[Any] = []
-        at = 0
-        for start in range(0, len(events), EVENT_COLUMNS):
-            values += events[start : start + EVENT_COLUMNS]
-            if at < len(records):
-                key = records[at] + records[at + 1]
-                if len(key) != _KEY_BYTES:
-                    return None
-                values.append(key + records[at + 3])
-                at += 4
-            else:
-                values.append(None)
-        return values
+        for end in range(len(events), 0, -EVENT_COLUMNS):
+            events.insert(end, records[-4] + records[-3] + records[-1] if records else None)
+            del records[-4:]
 
     def index_recent(self) -> None:
         """Do an index run, so that no written event is recent."""

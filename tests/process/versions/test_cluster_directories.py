@@ -189,6 +189,7 @@ def test_a_subscription_continues_while_the_nodes_are_upgraded(cluster: Mixed) -
     cluster.running.pop("c").stop()
     released = cluster.begin("c", wrapper=cluster.wrapper("latest"))
     assert released.process.wait() != 0
-    assert "follows machine version 3" in released.said
+    assert "NewerFormat" in released.said
+    assert "has format 3, this pyesdb knows 1: upgrade pyesdb" in released.said
     cluster.run("today", "c")
     cluster.check()

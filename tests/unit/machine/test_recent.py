@@ -15,6 +15,7 @@ from pyesdb.model import commands as c
 from pyesdb.model.errors import NewerFormat
 from pyesdb.model.outcomes import Appended
 from pyesdb.model.versions import ANY
+from pyesdb.sqlite.statements import statement
 from pyesdb.store.checking.verify import verify_file
 from pyesdb.store.offline import fork
 from pyesdb.store.reader import Reader
@@ -230,8 +231,16 @@ def test_verify_checks_the_index_of_recent_events(new: Lab) -> None:
 
 @pytest.mark.parametrize(
     ("condition", "search"),
-    [("stream = 's'", "event_by_stream (stream=?)"), ("type = 'T'", "event_by_type (type=?)")],
+    [("stream = 's'", "event_by_stream (stream=?"), ("type = 'T'", "event_by_type (type=?)")],
 )
-def test_the_view_of_events_uses_the_indexes(new: Lab, condition: str, search: str) -> None:
+@pytest.mark.parametrize("sandbox", [False, True])
+@pytest.mark.usefixtures("unrecorded")
+def test_the_view_of_events_uses_the_indexes(
+    new: Lab, condition: str, search: str, sandbox: bool
+) -> None:
+    if sandbox:
+        ((definition,),) = new.rows(statement("sandbox_events"))
+        new.rows(statement("sandbox_views"))
+        new.rows(definition.replace("CREATE VIEW", "CREATE TEMP VIEW"))
     plan = new.rows(f"EXPLAIN QUERY PLAN SELECT * FROM events WHERE {condition}")
     assert any(search in row[3] for row in plan), plan

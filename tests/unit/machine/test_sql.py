@@ -269,7 +269,8 @@ PICKS = {
 @pytest.mark.parametrize("name", PICKS)
 def test_walks_of_a_selector_seek_and_come_in_order(planned: Any, name: str, order: str) -> None:
     walk = StreamWalk if name == "pick_stream" else Walk
-    plan = planned(f"{statement(name)} ORDER BY d.{walk.order} {order} LIMIT 10")
+    filters = " ".join(statement(part) for part in ("and_tag", "and_type"))
+    plan = planned(f"{statement(name)} {filters} ORDER BY d.{walk.order} {order} LIMIT 10")
     assert any(PICKS[name] in line for line in plan), plan
     assert not any("TEMP B-TREE" in line for line in plan), plan
 
