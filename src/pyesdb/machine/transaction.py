@@ -32,6 +32,8 @@ CACHE_MAX = 100_000
 TIDY = "tidy "
 """The beginning of the keys in `meta` that say what is left to do (`machine.tidy`)."""
 EVENT_COLUMNS = 13
+_BARE = ((10, b""), (9, b""), (7, None), (6, None))
+"""The columns of an event without tags, metadata, content type and time, from right to left."""
 RUN = 1024
 """An index run is due at each multiple of this position. It is small, because an entry waits for
 the run, and because searches by type and for a recorded outcome scan all recent events."""
@@ -303,7 +305,7 @@ class Tx:
     def _write_events(self, *, with_records: bool) -> None:
         events, recent = self.new_events, self.has_recent and self._pays_to_defer()
         if not recent:
-            self.insert("add_events", EVENT_COLUMNS, events)
+            self._write_indexed_events()
         elif with_records:
             self._carry_records()
             self.insert("add_recent_events_with_records", EVENT_COLUMNS + 1, events)
@@ -311,6 +313,19 @@ class Tx:
             self.insert("add_recent_events", EVENT_COLUMNS, events)
         if self.new_event_tags:
             self.insert("add_recent_tags" if recent else "add_event_tags", 2, self.new_event_tags)
+
+    def _write_indexed_events(self) -> None:
+        """Write the buffered events into all indexes. Many bare events need fewer parameters."""
+        events = self.new_events
+        count = len(events) // EVENT_COLUMNS
+        if count >= ROWS and all(
+            events[column::EVENT_COLUMNS].count(value) == count for column, value in _BARE
+        ):
+            for removed, (column, _) in enumerate(_BARE):
+                del events[column :: EVENT_COLUMNS - removed]
+            self.insert("add_bare_events", EVENT_COLUMNS - len(_BARE), events)
+        else:
+            self.insert("add_events", EVENT_COLUMNS, events)
 
     def _pays_to_defer(self) -> bool:
         """Whether the buffered events cost less as recent events.

@@ -57,6 +57,11 @@ INSERT OR FAIL INTO event (position, stream, version, type, id, created, time, c
     tags, digest, entry)
 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?);
 
+-- name: add_bare_events
+INSERT OR FAIL INTO event (position, stream, version, type, id, created, data, metadata, tags, digest,
+    entry)
+VALUES (?, ?, ?, ?, ?, ?, ?, X'', X'', ?, ?);
+
 -- name: add_event_tags
 INSERT OR FAIL INTO event_tag (tag, position) VALUES (?, ?);
 
