@@ -243,6 +243,41 @@ def test_update_drops_connections_and_delete_ends_them(client: Any, native: Any)
     assert native.subscriptions() == []
 
 
+def test_a_later_start_skips_nothing_once_the_group_has_progress(client: Any, native: Any) -> None:
+    native.append("s", numbered(0, 1))
+    client.create_subscription_to_stream("g", "s")
+    with client.read_subscription_to_stream("g", "s") as group:
+        assert taken(group, 1, "park") == [(0, 0)]
+        until(lambda: figures(native, "s::g") == (0, 0, 1))
+    native.append("s", numbered(1, 4))
+    client.update_subscription_to_stream("g", "s", stream_position=2)
+    with client.read_subscription_to_stream("g", "s") as group:
+        assert taken(group, 1) == [(1, 0)]
+        assert taken(group, 2) == [(2, 0), (3, 0)]
+        client.replay_parked_events("g", "s")
+        assert taken(group, 1) == [(0, 0)]
+
+
+def test_a_reset_delivers_the_events_before_the_start(client: Any, native: Any) -> None:
+    native.append("s", numbered(0, 2))
+    client.create_subscription_to_stream("g", "s", stream_position=1)
+    native.reset_subscription("s::g", after=0)
+    with client.read_subscription_to_stream("g", "s") as group:
+        assert taken(group, 1) == [(0, 0)]
+
+
+def test_the_removal_of_the_store_ends_its_connections(
+    open_server: KurrentServer, client: Any, native: Any
+) -> None:
+    native.append("s", numbered(0, 1))
+    client.create_subscription_to_stream("g", "s")
+    with client.read_subscription_to_stream("g", "s") as group, open_server.open() as db:
+        next(group)
+        db.remove_store(native.id)
+        with pytest.raises(errors.AccessDeniedError):
+            next(group)
+
+
 def test_lists_have_only_groups(client: Any, native: Any) -> None:
     native.save_subscription("s::native", select.everything, custom={"kurrent": {"start": "x"}})
     client.create_subscription_to_stream("g", "s")

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, get_args
 from uuid import uuid4
 
 import msgspec
+from msgspec.structs import replace
 
 from pyesdb.model import limits
 from pyesdb.model.errors import SubscriptionNotFound
@@ -67,6 +68,8 @@ class Group(msgspec.Struct, frozen=True):
     """Changes with each update, so that all nodes notice it."""
     after: _Position = 0
     """The position of the subscription before it has delivered anything."""
+    first_version: _Position = 0
+    """Past `after`, lower versions are skipped, because the stream was shorter than its start."""
 
     @property
     def name(self) -> str:
@@ -132,7 +135,8 @@ def requested_group(options: m.SaveGroupOptions) -> Group:
     if not options.group or "::" in options.group:
         raise failed(source, options.group, "A group needs a name without two adjacent colons.")
     settings = _settings_of(options.settings, source, options.group)
-    return Group(source, options.group, min(start, END), settings, selection, uuid4().hex)
+    group = Group(source, options.group, min(start, END), settings, selection, uuid4().hex)
+    return group if group.has_positions or start >= END else replace(group, first_version=start)
 
 
 def _settings_of(given: m.GroupSettings, source: str, group: str) -> Settings:

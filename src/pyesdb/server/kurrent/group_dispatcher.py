@@ -28,7 +28,6 @@ from pyesdb.model.errors import (
 from pyesdb.model.queries import from_any_copy
 from pyesdb.server.calls.shares import SMALL_BYTES, STEP_S
 from pyesdb.server.kurrent.group import ALL, dropped, load, missing
-from pyesdb.server.kurrent.request import END
 from pyesdb.server.kurrent.status import Failure, failure_of
 from pyesdb.server.web.exchange import EXCHANGE, SCOPE_KEY, BaseExchange
 
@@ -226,8 +225,8 @@ class Dispatcher(BaseExchange):
 
     def _is_selected(self, event: DeliveredEvent) -> bool:
         group = self.group
-        if not group.has_positions:  # the stream may have been shorter than the start
-            return group.start == END or event.version >= group.start
+        if not group.has_positions:  # a position up to `after` is delivered only after a reset
+            return event.version >= group.first_version or event.position <= group.after
         if not group.selection.needs_test:
             return True
         is_selected = group.selection.matches(event)

@@ -94,9 +94,11 @@ class Groups:
             store = request.store
             before, info = await load(store, wanted.source, wanted.group)
             group = replace(wanted, selection=before.selection, after=before.after)
-            if group.start != before.start and info.position <= before.after:  # else progress wins
+            if group.start != before.start and info.position <= before.after:
                 group = replace(group, after=await _position_before(request, group))
                 await store.reset_subscription(group.name, after=group.after)
+            else:  # the progress wins, so a later start must skip nothing
+                group = replace(group, first_version=min(group.first_version, before.first_version))
             settings = group.subscription_settings()
             await store.update_subscription(group.name, custom=group.custom(), **settings)
             self._end(request, before, dropped(group))
