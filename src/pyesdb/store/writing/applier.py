@@ -120,7 +120,7 @@ class Applier:
         """The inode of the write-ahead log. 0: there is none; -1: the file must be opened anew."""
         self._log_grows = False
         """Whether COMMITs are synced, and still make the log longer."""
-        self._log_size = 0
+        self._log_size: int = 0
         """The size of the log before the last COMMIT, with the zeros at its end."""
         self._zeros_end = 0
         """The connection's count of written pages at which the log's zeros are used up."""
