@@ -29,7 +29,7 @@ def test_the_example_runs_unchanged(cluster: Cluster, tmp_path: Path) -> None:
         db.create_store("hall-basel", timeout=90)
     with ExitStack() as stack:
         booking = Booking(tmp_path, [{"PYESDB_URL": cluster.url(name)} for name in "abc"], stack)
-        assert not check_the_life_of_a_booking(booking)  # the logs keep the erased bytes
+        assert check_the_life_of_a_booking(booking)  # no node has the erased bytes
         check_twenty_callers_and_200_places(booking)
 
 

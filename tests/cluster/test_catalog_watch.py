@@ -8,14 +8,15 @@ import urllib.request
 from collections.abc import Iterator
 from importlib import import_module
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
 import pyesdb
 from pyesdb import DiskFull, NewerFormat, NewEvent, PyesdbError, StoreFailed, Unavailable
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.upkeep import catalog_watch
+from pyesdb.cluster.upkeep import catalog_watch, sleeping
+from pyesdb.cluster.upkeep.catalog_periods import CatalogPeriods
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
 from pyesdb.log.contract import State
@@ -91,7 +92,7 @@ def test_a_node_ends_if_the_cause_does_not_pass(
     if state is None:
         watched.queue._stop(error)
     else:
-        log = watched.queue._log
+        log = watched.queue.log._stream
         log._connection.soon(log._fail, error, state)
     until(lambda: watched.node.system.halted)
     assert watched.status("/metrics", watched.token) == 503  # also before the next check
@@ -137,7 +138,7 @@ def test_a_node_without_its_log_serves_until_a_token_is_removed(
         watched.watch.check()
         return watched.node.follows_catalog
 
-    log = watched.queue._log
+    log = watched.queue.log._stream
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(log, "_call", lambda: None)  # no entry is delivered
         patch.setattr(catalog_watch, "ASK_S", 0.5)
@@ -152,3 +153,28 @@ def test_a_node_without_its_log_serves_until_a_token_is_removed(
     log._connection.soon(log._call)
     until(follows_after_a_check)
     assert (watched.status("/metrics", watched.token), watched.signals) == (401, [])
+
+
+def test_a_node_ends_if_the_others_have_deleted_its_stream(
+    nodes: Nodes, watched: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes.raise_machine()
+    database, peers = nodes.databases[0], cast("Any", nodes)
+    database.create_store("tenant", description="Some tenant")
+    database.remove_store("tenant", purge=True)
+    nodes.catch_up()
+    others = [Member("b", "127.0.0.1", 1, 2)]
+    periods = CatalogPeriods(node_of(database), nodes.replications[0], peers, others)
+    monkeypatch.setattr(watched.queue.log._stream, "_call", lambda: None)  # no entry is delivered
+    monkeypatch.setattr(watched.watch, "_differs_from", lambda _: False)
+    until(lambda: periods.drop_erased_texts() or node_of(database).system.applier.end.entry)
+    for _ in range(3):
+        assert not periods.drop_erased_texts()
+        watched.watch.check()
+    assert not watched.signals
+
+    monkeypatch.setattr(sleeping, "AWAY_S", 0.0)
+    until(periods.drop_erased_texts)
+    until(lambda: watched.watch.check() or watched.signals)
+    with pytest.raises(Unavailable, match="too old: restart the node"):
+        watched.watch.raise_reason()

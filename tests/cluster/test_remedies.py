@@ -265,7 +265,7 @@ def test_a_problem_that_has_passed_goes_away(nodes: Nodes) -> None:
     fill(nodes, 2)
     last_entry(nodes, "shop")
     runtime: Any = node_of(nodes.databases[2]).runtime("shop")
-    shared = runtime.queue._log
+    shared = runtime.queue.log._stream
     shared._connection.soon(shared._fail, pyesdb.StoreFailed("the log has lost entries"))
     until(lambda: runtime.failure != "")
     assert "the log has lost entries" in advised(nodes, Remedy.RESTART_NODE)

@@ -162,11 +162,13 @@ class EmbeddedDatabase:
                 return stores.recover_store(node, request.store_id, request.as_, *limits)
             case a.EraseFromTrash():
                 return stores.erase_from_trash(node, request.store_id, request.incarnation)
-            case a.FinishErasure() | a.EraseTraces() if node.erasure is not None:
+            case a.FinishErasure() if node.erasure is not None:
+                return node.erasure.finish_purge(check_store_id(request.store_id))
+            case a.FinishErasure():
+                return node.replication is None
+            case a.EraseTraces() if node.erasure is not None:
                 check_store_id(request.store_id)
-                if isinstance(request, a.EraseTraces):
-                    return node.erasure.erase_traces(request)
-                return node.erasure.finish_purge(request.store_id)
+                return node.erasure.erase_traces(request)
             case a.ListTrash():
                 return listing.trash(node)
             case a.ListStores():
@@ -229,7 +231,6 @@ class EmbeddedDatabase:
                 | a.PlanRecovery()
                 | a.RecoverLogs()
                 | a.SetCopyAside()
-                | a.FinishErasure()
                 | a.EraseTraces()
             ):
                 raise RequestError(

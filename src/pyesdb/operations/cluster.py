@@ -17,7 +17,7 @@ from pyesdb.model.administration import (
     UpgradeCluster,
     VerifyCopy,
 )
-from pyesdb.model.errors import RequestError
+from pyesdb.model.errors import NewerFormat
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import ClusterState, ClusterUpgrade, CopyState, LogRecovery
 
@@ -71,7 +71,7 @@ def finish_erasure(db: pyesdb.Database, store_id: str) -> bool:
     check_store_id(store_id)
     try:
         return not is_cluster(db) or backend.administer(FinishErasure(store_id))
-    except RequestError:  # a node of an earlier release, whose logs keep the data
+    except NewerFormat:  # a node of an earlier release, whose logs keep the data
         return False
 
 

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
+from pyesdb.embedded.database import node_of
 from pyesdb.node import scavenging
+from pyesdb.operations import finish_erasure
 from tests.support.cli.fixtures import run_here
 from tests.support.replicated.nodes import replicate
 from tests.support.server.tools import serving
@@ -51,6 +54,17 @@ def test_a_client_corrects_a_node_of_an_earlier_release(
     with pyesdb.open(url) as db:
         done = db.store("shop").scavenge()
     assert (done.events, done.erased, done.kept_by_cluster) == (1, False, True)
+
+
+def test_a_node_of_an_earlier_release_cannot_confirm_a_purge(
+    node: Any, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_: str) -> bool:
+        raise pyesdb.NewerFormat("The server is too old for the call FinishErasure.")
+
+    monkeypatch.setattr(node_of(node), "erasure", SimpleNamespace(finish_purge=refuse))
+    with pyesdb.open(url) as db:
+        assert not finish_erasure(db, "shop")
 
 
 def test_the_command_line_says_what_stays(node: Any, url: str) -> None:
