@@ -510,3 +510,35 @@ def test_forks_in_a_loop_a_handler_and_at_the_end(data_dir: Path) -> None:
     with pyesdb.open(data_dir) as db:
         found = {name: db.store().version(name) for name in ("in-loop", "in-handler", "atexit")}
         assert found == {"in-loop": 0, "in-handler": 2, "atexit": 0}
+
+
+SWEEPS = """
+import asyncio
+stop, busy = threading.Event(), threading.Event()
+
+async def write(store, stream):
+    while not stop.is_set():
+        if (await store.append(stream, NewEvent("T"))).version > 3:
+            busy.set()
+
+async def serve():
+    async with pyesdb.open_async(base) as db:
+        stores = [await db.create_store(f"t{n}") for n in range(20)]
+        await asyncio.gather(*(write(stores[n % 20], f"s{n}") for n in range(30)))
+
+def append_to_all():
+    with pyesdb.open(base) as own:
+        for n in range(20):
+            own.store(f"t{n}").append("child", NewEvent("T"), timeout=30)
+
+thread = threading.Thread(target=lambda: asyncio.run(serve()))
+thread.start()
+busy.wait()
+print(ended(*[child(append_to_all) for _ in range(6)]))
+stop.set()
+thread.join()
+"""
+
+
+def test_a_fork_while_many_stores_are_committed_together(data_dir: Path) -> None:
+    assert output_of(TOOLS + SWEEPS, str(data_dir)).splitlines() == [str([0] * 6)]
