@@ -105,7 +105,8 @@ def test_the_stores_idle_longest_sleep_and_lose_their_runtimes(upgraded: Nodes) 
     put_to_sleep(upgraded)
     for store_id in "abc":
         incarnation = first.create_store(store_id).append("s", NewEvent("E")).token.incarnation
-        until(lambda one=incarnation: all(one in each._written for each in upgraded.sleeping))
+        for upkeep in upgraded.sleeping:  # until it has seen the append
+            until(lambda one=incarnation, each=upkeep: each._written.get(one, [0])[0] == 1)
     allow_awake(upgraded, 2)
     until(lambda: not record(upgraded, "a").periods)
     assert [record(upgraded, store_id).last for store_id in "bc"] == [None, None]

@@ -344,14 +344,13 @@ class PeriodLog:
     def _note_state(self, record: LogRecord) -> None:
         now = now_us()
         self._batches = {batch: batch for batch in self._batches if batch.expires >= now}
-        if self._standing.error is not None:
-            return
         if record.contradicts(self._applied, self._source.chain(self._applied)):
-            self._standing = Standing(State.DIVERGED, time.monotonic(), _other(self._applied))
+            if self._standing.state is not State.DIVERGED:
+                self._standing = Standing(State.DIVERGED, time.monotonic(), _other(self._applied))
         elif self._applied < record.first:
             if self._standing.state is not State.BEHIND:
                 self._standing = Standing(State.BEHIND, time.monotonic())
-        elif not self._batches or self._standing.state is State.BEHIND:
+        elif not self._batches or self._standing.state is not State.NO_LEADER:
             self._standing = _OPEN  # otherwise no batch would come that ends an outage
 
     def _next_request(self, record: LogRecord) -> Callable[[], None] | None:

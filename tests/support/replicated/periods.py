@@ -173,9 +173,6 @@ class SimulatedNode:
     def return_spare(self, incarnation: int, spare: Spare) -> None:
         self.cluster.returned.append(spare)
 
-    def last_entry(self, incarnation: int) -> int:
-        return self.entry
-
     def delete_periods(self, periods: Mapping[int, Iterable[Period]]) -> list[int]:
         if self.cluster.random.random() < self.cluster.rates.lost:
             return []

@@ -14,6 +14,7 @@ from pyesdb import NewEvent, StoreRemoved, Unavailable
 from pyesdb.embedded.database import node_of
 from pyesdb.node import scavenging
 from pyesdb.node.node import Node
+from pyesdb.node.periods.periods import Periods
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import copies, reconciler
 from tests.support.replicated.nodes import replicate
@@ -57,6 +58,7 @@ def test_a_creation_that_was_cut_short_makes_the_log(
             raise Killed
 
     with monkeypatch.context() as patch:
+        patch.setattr(Periods, "is_on", False)  # as before the upgrade
         patch.setattr(reconcile, "hook", hook)
         with pytest.raises(Killed):
             database.create_store("shop")

@@ -50,6 +50,8 @@ AWAY_S = 3600.0
 """How long a stream waits for all nodes of its store. Then a majority is enough."""
 WAITING_MAX = 200
 """How many streams wait for all nodes. For the older ones, a majority is enough."""
+OPEN_S = 5.0
+"""How long an idle store keeps its files open, in a cluster with more stores than may be awake."""
 SWEEP_S = 600.0
 """How often to search for streams that the catalog has not recorded."""
 _ASK_S = 3.0
@@ -109,8 +111,10 @@ class Sleeping:
         now = time.monotonic()
         if self._periods.is_on and (self._due or self._changed.is_set() or now >= self._next_round):
             self._changed.clear()
-            self._next_round = now + CALM_S
             self.run()
+            if now >= self._next_round:
+                self._next_round = now + CALM_S
+                self._close_files()
             if now >= self._next_sweep:
                 self._next_sweep = now + SWEEP_S
                 self.sweep()
@@ -125,6 +129,16 @@ class Sleeping:
         self._end_periods({one: log.current for one, log in logs.items() if log.current})
         self._delete_streams(logs)
         self._since = {}
+
+    def _close_files(self) -> None:
+        """Close the files of idle stores early, because they take most of a large node's memory."""
+        node, before = self._node, time.monotonic() - OPEN_S
+        for runtime in (
+            node.opened.all() if node.catalog.count()[0] > self._periods.awake_max else ()
+        ):
+            _, written = self._written.get(runtime.incarnation, (0, before))
+            if max(runtime.used, written) <= before:
+                node.opened.close(runtime)
 
     def _waited_s(self, step: _Step) -> float:
         """Note that a step is due, and return for how long it has been this node's turn."""
@@ -144,14 +158,13 @@ class Sleeping:
         now, awake = time.monotonic(), dict[int, tuple[int, float]]()
         for incarnation, period in periods.items():
             runtime = self._runtime(incarnation)
+            # read first, so that a `Close` does not count as a write
+            entry = runtime.applier.newest if runtime else self._replication.last_entry(incarnation)
             if runtime is not None and log_of(runtime).end.entry > period.after:
                 if self._waited_s(("record", incarnation, period.after)) >= 0:
                     self._record_end(runtime)
             elif self._may_sleep(incarnation):
-                entry, known = (
-                    self._replication.last_entry(incarnation),
-                    self._written.get(incarnation),
-                )
+                known = self._written.get(incarnation)
                 awake[incarnation] = known if known and known[0] == entry else (entry, now)
         self._written, most = awake, self._periods.awake_max
         idle_first = (

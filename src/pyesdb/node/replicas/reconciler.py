@@ -212,9 +212,10 @@ class Reconciler:
                     locked(node, record.store_id, deadline, lambda: copies.make_room(node, record))
                 return
             if settled and not record.recovered:  # a recovered store may still be sealed
-                if copies.is_empty(node, record) and not copies.is_here(node, record):
+                is_new = copies.is_empty(node, record) and not copies.is_here(node, record)
+                if is_new:
                     copies.make_copy(node, record, time.monotonic() + copies.STEP_S)
-                if self._rests(record):
+                if (is_new and copies.is_empty(node, record)) or self._rests(record):
                     self._let_go(record.store_id)
                     return
             try:
