@@ -22,6 +22,23 @@ async def on_thread(loop: asyncio.AbstractEventLoop, executor: Any, function: Ca
     return await running
 
 
+async def shielded(future: "asyncio.Future[T]") -> T:
+    """Await a future that continues if the caller is cancelled. A later call may await it again.
+
+    Since Python 3.14, `asyncio.shield` logs the error of such a future, although it is not lost.
+    """
+    if not future.done():
+        future.remove_done_callback(_retrieve)
+        future.add_done_callback(_retrieve)
+        await asyncio.wait((future,))
+    return future.result()
+
+
+def _retrieve(future: "asyncio.Future[Any]") -> None:
+    if not future.cancelled():
+        future.exception()
+
+
 class Cancellable:
     """A progress callback that ends the work when its call was cancelled."""
 

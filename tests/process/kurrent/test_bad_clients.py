@@ -144,7 +144,9 @@ def test_a_flood_ends_its_connection(connect: Connect, name: str, has_token: boo
 
 
 @pytest.mark.parametrize(
-    "start", [b"\xff\xff\xff\x00\x00\x00\x00\x00\x01", frame(h2.HEADERS, 0, 101, b"\x83")]
+    "start",
+    [b"\xff\xff\xff\x00\x00\x00\x00\x00\x01", frame(h2.HEADERS, 0, 101, b"\x83")],
+    ids=["frame", "headers"],
 )
 def test_an_endless_frame_or_header_block_is_not_buffered(connect: Connect, start: bytes) -> None:
     raw = admitted(connect())

@@ -8,6 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from tests.support.kurrent.raw import STREAMS, RawClient, framed, messages
 from tests.support.kurrent.server import KurrentServer, new_store, official
 
 kurrent = official()
@@ -133,10 +134,16 @@ def test_no_event_is_lost_between_catching_up_and_following(
 def test_a_subscription_does_not_continue_in_a_new_store_with_the_same_id(
     open_server: KurrentServer,
 ) -> None:
-    with open_server.open() as db:
-        store = new_store(db)
-        with open_server.client(store.id) as client, client.subscribe_to_all() as subscription:
-            db.remove_store(store.id, purge=True)
-            fill(db.create_store(store.id), "a", 1)
-            with pytest.raises(errors.AccessDeniedError):
-                next(subscription)
+    subscribe = framed(messages().ReadRequest(options={"all": {}, "subscribe": {}}))
+    with open_server.open() as db, RawClient(open_server, (store := new_store(db)).id) as raw:
+        store.append("a", NewEvent("Old", bytes(200_000)))
+        stream = raw.start(STREAMS + "Read", subscribe)
+        while b"Old" not in raw.responses[stream].body:
+            raw.read()
+        db.remove_store(store.id, purge=True)  # while the server waits for the client's window
+        fill(db.create_store(store.id), "a", 1, "Other")
+        raw.open_windows(stream)
+        while not raw.responses[stream].is_over:
+            raw.read()
+            assert b"Other" not in raw.responses[stream].body
+        assert raw.responses[stream].status[0] == 7

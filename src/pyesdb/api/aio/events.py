@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
+from pyesdb.concurrency.loops import shielded
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
@@ -103,7 +104,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         if coming is None:
             coming = self._coming = asyncio.ensure_future(read.piece())
         try:
-            piece = await asyncio.shield(coming)
+            piece = await shielded(coming)
         except BaseException:
             if coming.done() and (coming.cancelled() or coming.exception() is not None):
                 self._coming = None

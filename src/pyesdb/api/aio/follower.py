@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from pyesdb.api.following import Following
-from pyesdb.concurrency.loops import Loop
+from pyesdb.concurrency.loops import Loop, shielded
 from pyesdb.concurrency.signals import AsyncWaiter
 from pyesdb.model import queries as q
 from pyesdb.model.durations import Duration, wait_s
@@ -132,9 +132,8 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         filling = self._filling
         if filling is None:
             filling = self._filling = asyncio.ensure_future(_fetch(store, follow, end))
-            filling.add_done_callback(_retrieve)
         try:
-            part = await asyncio.shield(filling)
+            part = await shielded(filling)
         except BaseException:
             failed = filling.done() and (filling.cancelled() or filling.exception() is not None)
             if failed and self._filling is filling:
@@ -182,12 +181,3 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
 async def _fetch(store: "AsyncStoreBackend", follow: Following, end: float | None) -> Part:
     query, failures = follow.next_part()
     return await store.ask(query, follow.patience(end)), failures
-
-
-def _retrieve(filling: asyncio.Future[Part]) -> None:
-    """Mark a fetch's error as retrieved, so that asyncio does not log it if no caller is waiting.
-
-    The next call raises the error.
-    """
-    if not filling.cancelled():
-        filling.exception()
