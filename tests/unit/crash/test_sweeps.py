@@ -208,3 +208,19 @@ def test_tasks_of_many_stores_lose_nothing(data_dir: Path) -> None:
                 assert (await store.verify()).ok
 
     asyncio.run(main())
+
+
+def test_busy_leaders_accumulate_no_requests_to_lead(monkeypatch: pytest.MonkeyPatch) -> None:
+    leaders, requests, turns = pool.WritePool(), [], []
+    monkeypatch.setattr(leaders, "run", lambda work: requests.append(work) or True)
+
+    def lead() -> None:  # a store that always has more calls
+        turns.append(len(requests))
+        if len(turns) < 100:
+            leaders.submit(turn)
+
+    turn = pool.Turn(lead, lambda: False, lambda _: None)
+    leaders.submit(turn)
+    requests.pop()()
+    assert len(turns) == 100
+    assert max(turns) <= pool.LEADERS

@@ -137,6 +137,8 @@ class WritePool:
         self._committers = ThreadPoolExecutor(COMMITTERS, thread_name_prefix="pyesdb-commit")
         self._mutex = new_lock()
         self._waiting: deque[Turn] = deque()
+        self._starting = 0
+        """How many calls of `_lead` wait for a thread."""
         self._sweep: _Sweep | None = None
         """The sweep that the other leader waits for."""
 
@@ -153,13 +155,17 @@ class WritePool:
         with self._mutex:
             # A leader works until no store waits, so only the first stores need to start one.
             # It starts before the store is added, in case a signal interrupts this thread.
-            if len(self._waiting) < LEADERS and not self.run(self._lead):
-                return False
+            if len(self._waiting) < LEADERS and self._starting < LEADERS:
+                if not self.run(self._lead):
+                    return False
+                self._starting += 1
             self._waiting.append(turn)
         return True
 
     def _lead(self) -> None:
         """Commit stores in the order of their arrival, until none waits."""
+        with self._mutex:
+            self._starting = max(0, self._starting - 1)  # a signal may have prevented the count
         while (work := self._next_work()) is not None:
             _run_logged(work)
 
