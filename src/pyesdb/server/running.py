@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import gc
 import os
 import signal
 import socket
 import sys
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from queue import Empty, SimpleQueue
+from types import FrameType
 from typing import TYPE_CHECKING, cast
 
 import uvicorn
@@ -33,6 +35,8 @@ SWITCH_S = 0.0005
 With Python's default of 5 ms, one tenant's large reads would delay the call at each switch."""
 WARN_EVERY_S = 86_400.0
 """How often warnings about the certificate are repeated."""
+SIGNAL_CHECK_S = 1.0
+"""How often the main thread wakes, in case the system has delivered a signal to another thread."""
 
 
 class Server:
@@ -78,16 +82,8 @@ class Server:
         sys.setswitchinterval(SWITCH_S)
         _receive_on_the_heap()
         gc.freeze()  # else each full collection stops all clients while it examines the modules
-        # uvicorn raises the signal again after it has finished, which must not end the process
-        before = signal.signal(signal.SIGTERM, signal.default_int_handler)
-        try:
-            with contextlib.suppress(KeyboardInterrupt):
-                server = _Uvicorn(
-                    config, self._application, on_ready, self._certificate, self._kurrent
-                )
-                server.run(sockets=[self._listener])
-        finally:
-            signal.signal(signal.SIGTERM, before)
+        server = _Uvicorn(config, self._application, on_ready, self._certificate, self._kurrent)
+        server.run_beside(self._listener)
 
     def close(self) -> None:
         """Stop the threads, and write pending refusals to the audit."""
@@ -110,19 +106,53 @@ class _Uvicorn(uvicorn.Server):
         self._application = application
         self._on_ready = on_ready
         self._certificate = certificate
+        self._for_main: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        """Work for the main thread. None means that the server has stopped."""
+
+    def run_beside(self, listener: Listener) -> None:
+        """Serve on another thread, and handle signals on this one until the server has stopped.
+
+        Python handles signals only on the main thread. The thread of the event loop commits for a
+        lone caller, so a stalled disk would delay the shutdown if that were the main thread.
+        """
+        handlers: dict[signal.Signals, Callable[[int, FrameType | None], None]]
+        handlers = {signal.SIGTERM: self.handle_exit, signal.SIGINT: self.handle_exit}
+        if self._certificate is not None or not sys.stdin.isatty():  # else SIGHUP is a hangup
+            handlers[signal.SIGHUP] = lambda _number, _frame: self._for_main.put(self._reload)
+        with ThreadPoolExecutor(1, thread_name_prefix="pyesdb-serve") as thread:
+            before = {
+                number: signal.signal(number, handler) for number, handler in handlers.items()
+            }
+            try:
+                served = thread.submit(self.run, [listener])
+                served.add_done_callback(lambda _: self._for_main.put(None))
+                self._work_until_stopped()
+            finally:
+                self.should_exit = True
+                for number, handler in before.items():
+                    signal.signal(number, handler)
+        served.result()
+
+    def _work_until_stopped(self) -> None:
+        while True:
+            try:
+                work = self._for_main.get(timeout=SIGNAL_CHECK_S)
+            except Empty:
+                continue
+            if work is None:
+                return
+            work()
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         """Begin to accept connections."""
         if self._certificate is not None:
             self.config.ssl = self._certificate.context
             self._warn(self._certificate)
-        if self._certificate is not None or not sys.stdin.isatty():  # else SIGHUP is a hangup
-            asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._reload)
         if self._kurrent is not None:
             cast(ServerLoop, asyncio.get_running_loop()).first_protocol = self._kurrent.protocol
         await super().startup(sockets)
         if self.started:
-            self._on_ready()
+            self._for_main.put(self._on_ready)
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         """Answer the calls in flight, then close all connections."""
@@ -133,6 +163,7 @@ class _Uvicorn(uvicorn.Server):
             cast(ServerLoop, asyncio.get_running_loop()).first_protocol = None
             await self._kurrent.close()
         await super().shutdown(sockets)
+        self._for_main.put(None)  # a stalled commit may remain: the next signal ends the process
 
     def _warn(self, certificate: Certificate) -> None:
         certificate.warn()

@@ -1,4 +1,4 @@
-"""A lone caller of `pyesdb serve`, whose main thread commits the calls itself."""
+"""A lone caller of `pyesdb serve`, whose calls the thread of the event loop commits."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ import shutil
 import signal
 import sqlite3
 import ssl
+import sys
 from contextlib import closing, suppress
-from http.client import HTTPSConnection
+from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
+from subprocess import PIPE, Popen
 
 import pytest
 
@@ -59,3 +61,52 @@ def test_with_tls_a_locked_file_and_a_shutdown(tmp_path: Path) -> None:
     with pyesdb.open(data) as db:
         assert db.store("lone").version("s") >= acknowledged[-1]
         assert db.store("lone").verify().ok
+
+
+STALLING_SERVER = """
+import os, signal, sys, threading
+import pyesdb.cli
+from pyesdb.store.writing.applier import Applier
+
+complete = Applier.complete
+
+def stall(applier, entry):
+    is_lone = not threading.current_thread().name.startswith("pyesdb-write")
+    if is_lone and "stalls" in repr(entry.commands):
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])  # no signal ends a sync
+        print("stalled", flush=True)
+        os.read(0, 1)
+    complete(applier, entry)
+
+Applier.complete = stall
+sys.exit(pyesdb.cli.main())
+"""
+
+
+def test_a_shutdown_begins_while_the_disk_stalls(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", STALLING_SERVER, "serve", "--port", "0", "--data", tmp_path]
+    with Popen(command, stdin=PIPE, stdout=PIPE, text=True) as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        try:
+            address = process.stdout.readline().split()[-1]
+            with pyesdb.open(address) as db:
+                store = db.store()
+                for _ in range(WARM):
+                    store.append("s", NewEvent("E"))
+                lone = Caller(lambda: store.append("stalls", NewEvent("E")))
+                assert process.stdout.readline() == "stalled\n"
+                process.send_signal(signal.SIGTERM)
+                until(lambda: not is_ready(address))
+                process.stdin.close()
+                lone.join()
+                assert lone.error is None
+            assert process.wait(60) == 0
+        finally:
+            process.kill()
+
+
+def is_ready(address: str) -> bool:
+    with closing(HTTPConnection(address.removeprefix("pyesdb://"), timeout=30)) as http:
+        http.request("GET", "/health/ready")
+        return http.getresponse().status == 200
