@@ -47,7 +47,7 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
     prefetch(tx, entry.commands)
     newest = tx.newest_record  # ids start with their time, so a new id is usually larger
     old = [command.id for command in entry.commands if command.id <= newest]
-    known = deduplication.load(tx, old) if old else {}
+    known = deduplication.load(tx, old, recent=tx.may_carry(old)) if old else {}
     few_new = not known and len(entry.commands) <= FEW
     outcomes: list[Outcome] = []
     parts: list[bytes] = []

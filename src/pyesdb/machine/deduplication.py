@@ -23,10 +23,10 @@ _END = b"\xff" * 17, b""
 """More than the id and the digest of any record."""
 
 
-def load(tx: Tx, ids: Sequence[bytes]) -> Known:
-    """Read the recorded outcomes of commands."""
+def load(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> Known:
+    """Read the recorded outcomes of commands. `recent`: also scan the recent events for them."""
     known: Known = {}
-    for id_, digest, outcome in tx.find("records", ids):
+    for id_, digest, outcome in tx.find("records" if recent else "indexed_records", ids):
         known.setdefault(id_, []).append((digest, outcome))
     return known
 

@@ -4,9 +4,10 @@ New rows are buffered and written in few multi-row statements. Streams, names an
 cached between entries and change with the commands. A rollback clears the cache and reads the file
 again. So only committed data stays in the cache for longer than an entry.
 
-In a file of format 3, events are usually written as *recent*: they enter one small index instead of
-the large ones, so a commit changes few pages. An *index run* moves them on. Statements find both
-kinds through views (sqlite/formats.sql), so no outcome depends on which events are recent.
+In a file of format 3, events are usually written as *recent*: they enter small indexes of streams
+and tags instead of the large ones, so a commit changes few pages. An *index run* moves them on.
+Statements find both kinds through views (sqlite/formats.sql), so no outcome depends on which events
+are recent.
 """
 
 from collections.abc import Iterable, Sequence
@@ -36,7 +37,7 @@ _BARE = ((10, b""), (9, b""), (7, None), (6, None))
 """The columns of an event without tags, metadata, content type and time, from right to left."""
 RUN = 1024
 """An index run is due at each multiple of this position. It is small, because an entry waits for
-the run, and because searches by type and for a recorded outcome scan all recent events."""
+the run, and because a search for a recorded outcome may scan all recent events."""
 FEW = 4
 """Up to this many events are recent whatever their streams, and carry their entry's records."""
 _RECENT_BYTES = 1024
@@ -127,6 +128,8 @@ class Tx:
         had_recent, self.has_recent = self.has_recent, self.meta.get("format") == formats.FORMAT
         if not (had_recent and self.has_recent):
             formats.adapt(self._connection)
+        self._carried: set[bytes] | None = None if self.has_recent else set()
+        """The ids of the records that recent events carry. None: unknown until the next run."""
         self._flushed_bytes = self.state.bytes
         self._cold = self._begun_at = 0
         """How many streams this entry has read or created, and the position before it."""
@@ -348,14 +351,21 @@ class Tx:
     def _carry_records(self) -> None:
         """Move a buffered record into each buffered event, as one more column, if any is left."""
         events, records = self.new_events, self.new_records
+        if self._carried is not None:
+            self._carried.update(records[::4])
         for end in range(len(events), 0, -EVENT_COLUMNS):
             events.insert(end, records[-4] + records[-3] + records[-1] if records else None)
             del records[-4:]
+
+    def may_carry(self, ids: Iterable[bytes]) -> bool:
+        """Whether a recent event may carry the record of a command. Only valid in a transaction."""
+        return self._carried is None or not self._carried.isdisjoint(ids)
 
     def index_recent(self) -> None:
         """Do an index run, so that no written event is recent."""
         if self.has_recent:
             self.run("index_recent")
+            self._carried = set()
 
     def migrate(self) -> None:
         """Give the file the newest format, if it has an older one."""

@@ -35,7 +35,7 @@ ORDER BY position;
 SELECT id, name FROM type WHERE name >= ? ORDER BY name LIMIT ?;
 
 -- name: count_of_type
-SELECT count(*) FROM by_type WHERE type = ? AND position > ? AND position <= ?;
+SELECT count(*) FROM event WHERE type = ? AND position > ? AND position <= ?;
 
 -- name: streams_from
 SELECT s.name, s.state, s.first, s.swept, s.created, s.touched, s.max_age, s.max_count, NULL,

@@ -63,7 +63,7 @@ DELETE FROM stream_revision WHERE stream > ?;
 DELETE FROM snapshot WHERE stream = ? AND version > ?;
 
 -- name: cut_types
-DELETE FROM type WHERE NOT EXISTS (SELECT 1 FROM by_type e WHERE e.type = type.id);
+DELETE FROM type WHERE NOT EXISTS (SELECT 1 FROM event WHERE event.type = type.id);
 
 -- name: cut_tags
 DELETE FROM tag WHERE NOT EXISTS (SELECT 1 FROM event_tag WHERE event_tag.tag = tag.id);

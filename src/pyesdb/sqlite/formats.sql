@@ -1,12 +1,11 @@
 -- The formats of a store's file (formats.py). Every file begins in format 1 (schema.sql).
 --
--- Statements search events and recorded outcomes through five views, which both formats have:
+-- Statements search events and recorded outcomes through four views, which both formats have:
 --   by_stream     events, to be searched by stream and version
---   by_type       events, to be searched by type and position
 --   by_tag        tags and positions
 --   records       recorded outcomes, to be searched by id
 --   stream_heads  streams, with the position of their last event as `head` (0: there is none)
--- In format 3 the first four are a UNION ALL. SQLite merges its parts in index order only if the
+-- In format 3 the first three are a UNION ALL. SQLite merges its parts in index order only if the
 -- statement selects the columns of its ORDER BY. So use ORDER BY and LIMIT 1 instead of max().
 
 -- name: format_3
@@ -34,12 +33,10 @@ UPDATE sqlite_schema SET sql = 'CREATE TABLE event (
 UPDATE sqlite_schema SET sql =
     'CREATE UNIQUE INDEX event_by_stream ON event (stream, version) WHERE recent IS NULL'
 WHERE name = 'event_by_stream';
-UPDATE sqlite_schema SET sql = 'CREATE INDEX event_by_type ON event (type) WHERE recent IS NULL'
-WHERE name = 'event_by_type';
 UPDATE sqlite_schema SET tbl_name = 'event', sql =
-    'CREATE INDEX event_recent ON event (recent, stream, version, type, record) WHERE recent = 1'
+    'CREATE INDEX event_recent ON event (recent, stream, version, record) WHERE recent = 1'
 WHERE name = 'event_recent';
--- The added condition is always true. It lets SQLite search both indexes for a stream or a type.
+-- The added condition is always true. It lets SQLite search both indexes for a stream.
 UPDATE sqlite_schema SET sql = sql || '
 WHERE e.recent IS NULL OR e.recent = 1' WHERE name = 'events';
 UPDATE sqlite_schema SET sql = replace(sql,
@@ -58,10 +55,6 @@ CREATE TABLE recent_tag (           -- the rows of event_tag for recent events
 CREATE VIEW by_stream AS
 SELECT * FROM event INDEXED BY event_by_stream WHERE recent IS NULL
 UNION ALL SELECT * FROM event INDEXED BY event_recent WHERE recent = 1;
-
-CREATE VIEW by_type AS
-SELECT type, position FROM event INDEXED BY event_by_type WHERE recent IS NULL
-UNION ALL SELECT type, position FROM event INDEXED BY event_recent WHERE recent = 1;
 
 CREATE VIEW by_tag AS
 SELECT tag, position FROM event_tag UNION ALL SELECT tag, position FROM recent_tag;
@@ -86,11 +79,10 @@ FROM stream s;
 -- name: format_1_views
 -- Each view names an index that format 3 makes partial, so it fails once the file is migrated.
 CREATE TEMP VIEW by_stream AS SELECT * FROM main.event INDEXED BY event_by_stream;
-CREATE TEMP VIEW by_type AS SELECT type, position FROM main.event INDEXED BY event_by_type;
 CREATE TEMP VIEW by_tag AS SELECT tag, position FROM event_tag
-WHERE NOT EXISTS (SELECT 1 FROM by_type WHERE type = 0);
+WHERE NOT EXISTS (SELECT 1 FROM by_stream WHERE stream = 0);
 CREATE TEMP VIEW records AS SELECT id, digest, time, outcome FROM command
-WHERE NOT EXISTS (SELECT 1 FROM by_type WHERE type = 0);
+WHERE NOT EXISTS (SELECT 1 FROM by_stream WHERE stream = 0);
 CREATE TEMP VIEW stream_heads AS
 SELECT s.*, coalesce((SELECT position FROM by_stream
     WHERE stream = s.id ORDER BY version DESC LIMIT 1), 0) AS head
@@ -98,7 +90,6 @@ FROM main.stream s;
 
 -- name: format_1_views_dropped
 DROP VIEW IF EXISTS temp.by_stream;
-DROP VIEW IF EXISTS temp.by_type;
 DROP VIEW IF EXISTS temp.by_tag;
 DROP VIEW IF EXISTS temp.records;
 DROP VIEW IF EXISTS temp.stream_heads;

@@ -101,6 +101,9 @@ INSERT OR IGNORE INTO event_payload (path, value, position) VALUES (?, ?, ?);
 -- name: records
 SELECT id, digest, outcome FROM records WHERE id IN (?);
 
+-- name: indexed_records
+SELECT id, digest, outcome FROM command WHERE id IN (?);
+
 -- name: add_records
 INSERT OR REPLACE INTO command (id, digest, time, outcome) VALUES (?, ?, ?, ?);
 
@@ -125,7 +128,7 @@ FROM by_stream e JOIN type t ON t.id = e.type
 WHERE e.stream = ? AND e.version BETWEEN ? AND ? ORDER BY e.version;
 
 -- name: type_after
-SELECT position FROM by_type WHERE type = ? AND position > ? ORDER BY position LIMIT 1;
+SELECT position FROM event WHERE type = ? AND position > ? ORDER BY position LIMIT 1;
 
 -- name: event_after
 SELECT position FROM event WHERE position > ? ORDER BY position LIMIT 1;
@@ -235,7 +238,7 @@ UPDATE stream SET name = ?, state = max(state, ?), custom = NULL WHERE id = ?;
 
 -- name: unused_type
 SELECT t.name, t.id = (SELECT max(id) FROM type) FROM type t
-WHERE t.id = ? AND NOT EXISTS (SELECT 1 FROM by_type WHERE type = t.id);
+WHERE t.id = ? AND NOT EXISTS (SELECT 1 FROM event WHERE type = t.id);
 
 -- name: rename_type
 UPDATE type SET name = ? WHERE id = ?;

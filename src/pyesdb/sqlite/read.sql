@@ -137,7 +137,7 @@ SELECT d.position FROM event_payload d
 WHERE d.path = ? AND d.value = ? AND d.position > ? AND d.position < ?
 
 -- name: pick_type
-SELECT d.position FROM by_type d WHERE d.type = ? AND d.position > ? AND d.position < ?
+SELECT d.position FROM event d WHERE d.type = ? AND d.position > ? AND d.position < ?
 
 -- name: pick_stream
 SELECT d.position, d.version FROM by_stream d
@@ -176,7 +176,7 @@ SELECT s.id FROM stream s WHERE s.id > ? AND s.state <> 0 AND s.name >= ' '
 
 -- name: unused_types
 SELECT t.id FROM type t WHERE t.id > ? AND NOT (t.name < ' ' AND t.id = (SELECT max(id) FROM type))
-    AND NOT EXISTS (SELECT 1 FROM by_type WHERE type = t.id) ORDER BY t.id LIMIT ?;
+    AND NOT EXISTS (SELECT 1 FROM event WHERE type = t.id) ORDER BY t.id LIMIT ?;
 
 -- name: unused_tags
 SELECT t.id FROM tag t WHERE t.id > ? AND NOT (t.name < ' ' AND t.id = (SELECT max(id) FROM tag))

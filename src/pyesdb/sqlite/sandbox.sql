@@ -23,8 +23,7 @@ WHERE e.version >= s.first;
 -- For the same reason, the names of types without a visible event are not there at all.
 CREATE TEMP TABLE type (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE);
 INSERT INTO type
-SELECT id, name FROM main.type t WHERE EXISTS (
-    SELECT 1 FROM event e WHERE e.type = t.id AND (e.recent IS NULL OR e.recent = 1));
+SELECT id, name FROM main.type t WHERE EXISTS (SELECT 1 FROM event e WHERE e.type = t.id);
 -- An erased name is a digest that begins with a control character.
 CREATE TEMP VIEW stream AS SELECT id, name FROM main.stream WHERE name >= ' ';
 CREATE TEMP VIEW streams AS SELECT * FROM main.streams WHERE stream >= ' ';

@@ -24,7 +24,7 @@ LIMIT 1000;
 
 -- name: verify_not_by_type
 SELECT e.position FROM event e WHERE e.position > ? AND e.position <= ? AND NOT EXISTS (
-    SELECT 1 FROM by_type i
+    SELECT 1 FROM event i INDEXED BY event_by_type
     WHERE i.type = e.type AND i.position = e.position)
 LIMIT 1000;
 
@@ -67,7 +67,7 @@ ORDER BY i.stream, i.version LIMIT ?;
 
 -- name: verify_by_type
 SELECT i.type, i.position, e.position
-FROM by_type i LEFT JOIN event e NOT INDEXED
+FROM event i INDEXED BY event_by_type LEFT JOIN event e NOT INDEXED
     ON e.position = i.position AND e.type = i.type
 WHERE (i.type, i.position) > (?, ?) AND i.position <= ?
 ORDER BY i.type, i.position LIMIT ?;

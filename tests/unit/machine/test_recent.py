@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from itertools import count
 from pathlib import Path
@@ -48,8 +48,17 @@ def pages_of(lab: Lab, *commands: c.Command) -> int:
     return lab.rows("PRAGMA wal_checkpoint(NOOP)")[0][1]
 
 
-def test_a_lone_append_changes_two_pages(new: Lab) -> None:
-    assert pages_of(new, new.appending(("s", ANY, events(1)))) == 2
+def steps_of(lab: Lab, work: Callable[[], object]) -> int:
+    """How many steps of SQLite's virtual machine some work takes."""
+    counted = count()
+    assert lab.applier._connection is not None
+    lab.applier._connection.set_progress_handler(lambda: next(counted) < 0, 1)
+    work()
+    return next(counted)
+
+
+def test_a_lone_append_changes_three_pages(new: Lab) -> None:
+    assert pages_of(new, new.appending(("s", ANY, events(1)))) == 3
 
 
 @pytest.mark.usefixtures("short_index_runs")
@@ -96,6 +105,20 @@ def test_a_recent_record_is_recalled_after_a_restart(new: Lab) -> None:
     new.send(command)
     new.reopen()
     assert refused(new.append("s", id=command.id)) == "command_mismatch"
+
+
+def test_new_ids_in_any_order_do_not_scan_recent_events(new: Lab) -> None:
+    def steps(id_: int) -> int:
+        command = new.appending(("s", ANY, events(1)), id=id_.to_bytes(16))
+        counted = steps_of(new, lambda: new.send(command))
+        assert refused(new.append("s", id=command.id)) == "command_mismatch"
+        return counted
+
+    new.append("s", id=b"\xff" * 16)
+    first = steps(1000)
+    for _ in range(30):
+        new.append("s")
+    assert steps(999) <= first + 10
 
 
 def test_a_scavenge_of_recent_events_leaves_no_tag_and_keeps_the_record(new: Lab) -> None:
@@ -166,7 +189,6 @@ def test_replicas_that_index_at_different_moments_end_alike(
     ("name", "args", "found"),
     [
         ("last_version", (1,), [(1,)]),
-        ("type_after", (1, 1), [(2,)]),
         ("tag_positions", (1, 0, 10), [(1,), (2,)]),
         ("newest_record", (), [((3).to_bytes(16),)]),
         ("stream_at", ("s",), [(1, 0, 0, 0, 1, 2, 2)]),
@@ -211,13 +233,9 @@ def test_a_migration_that_is_rolled_back_leaves_format_1(lab: Lab) -> None:
 def test_the_migration_reads_no_event(lab: Lab, other: Lab) -> None:
     def steps(migrated: Lab, size: int) -> int:
         migrated.append("s", size)
-        counted = count()
-        assert migrated.applier._connection is not None
-        migrated.applier._connection.set_progress_handler(lambda: next(counted) < 0, 10)
-        migrated.do(c.RaiseMachine, 3)
-        return next(counted)
+        return steps_of(migrated, lambda: migrated.do(c.RaiseMachine, 3))
 
-    assert steps(lab, 300) <= steps(other, 1) + 10
+    assert steps(lab, 300) <= steps(other, 1) + 100
 
 
 def test_verify_checks_the_index_of_recent_events(new: Lab) -> None:
@@ -231,7 +249,10 @@ def test_verify_checks_the_index_of_recent_events(new: Lab) -> None:
 
 @pytest.mark.parametrize(
     ("condition", "search"),
-    [("stream = 's'", "event_by_stream (stream=?"), ("type = 'T'", "event_by_type (type=?)")],
+    [
+        ("stream = 's'", "event_by_stream (stream=?"),
+        ("type = 'T' ORDER BY position DESC LIMIT 50", "event_by_type (type=?)"),
+    ],
 )
 @pytest.mark.parametrize("sandbox", [False, True])
 @pytest.mark.usefixtures("unrecorded")
@@ -244,3 +265,4 @@ def test_the_view_of_events_uses_the_indexes(
         new.rows(definition.replace("CREATE VIEW", "CREATE TEMP VIEW"))
     plan = new.rows(f"EXPLAIN QUERY PLAN SELECT * FROM events WHERE {condition}")
     assert any(search in row[3] for row in plan), plan
+    assert not any("TEMP B-TREE" in row[3] for row in plan), plan
