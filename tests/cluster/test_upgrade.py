@@ -167,12 +167,14 @@ def test_no_event_is_deferred_before_the_upgrade(nodes: Nodes) -> None:
 def test_newer_arguments_are_refused_until_the_upgrade(nodes: Nodes) -> None:
     store = nodes.databases[0].create_store("shop")
     store.append("kept", NewEvent("E"))
-    assert store.set_stream_metadata("kept", max_count=5).revision == 0
+    assert store.stream_info("kept").revision == 0
+    assert store.set_stream_metadata("kept", max_count=5).revision == 1
     for call in NEWER_CALLS:
         with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
             call(store)
     assert versions(nodes, "shop") == {2}
     overview(nodes).answer(UpgradeCluster())
+    assert store.stream_info("kept").revision == 1
     for call in NEWER_CALLS:
         call(store)
     assert versions(nodes, "shop") == {TODAY}

@@ -101,13 +101,24 @@ def stream_info(reader: Reader, stream: str) -> StreamInfo:
         found = reader.all("stream_info", stream) or reader.erased("stream_info", stream)
         if not found:
             raise StreamNotFound(f"there is no stream {stream!r}: check the name")
-        is_counted = machine(reader) >= REVISIONS_SINCE
-        revisions = reader.all("stream_revision", found[0][0]) if is_counted else None
+        revision = _revision(reader, found[0])
     custom = found[0][8]
     decoded: dict[str, Any] = decode_json(custom, "custom") if custom else {}
     fields = asdict(lists.stream_row(stream, found[0]))
-    fields["revision"] = revisions[0][0] if revisions else 0
-    return StreamInfo(**fields, custom=decoded, _custom=unless_equal(custom, decoded))
+    stored = unless_equal(custom, decoded)
+    return StreamInfo(**fields, custom=decoded, _custom=stored, revision=revision)
+
+
+def _revision(reader: Reader, row: tuple[Any, ...]) -> int:
+    """Return the revision of a stream's metadata, for a row of `stream_info`.
+
+    In an older store, it is the revision that `first_revisions` will record. A directory is
+    upgraded by its next write, which may be the call that expects this revision.
+    """
+    if machine(reader) < REVISIONS_SINCE:
+        return int(row[1] != ACTIVE or row[6:9] != (None, None, None))
+    rows = reader.all("stream_revision", row[0])
+    return rows[0][0] if rows else 0
 
 
 def visible_from(reader: Reader, stream: str) -> int:
