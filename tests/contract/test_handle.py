@@ -296,6 +296,18 @@ def test_a_decision_may_write_to_other_streams_too(own_store: Any) -> None:
     )
 
 
+@pytest.mark.slow
+def test_only_other_streams_may_appear_twice_in_a_decision(own_store: Any) -> None:
+    constant = NewEvent("Logged")
+    own_store.append("log", constant)
+    parts = [Append("log", constant), Append("s", sold(0)), Append("log", constant)]
+    assert own_store.handle(SEATS, "s", lambda seats: parts).state == Seats([0])
+    assert [event.stream for event in own_store.read_all()] == ["log", "log", "s", "log"]
+    assert len({event.id for event in own_store.read("log")}) == 3
+    with pytest.raises(pyesdb.RequestError, match="target appears twice"):
+        own_store.handle(SEATS, "s", lambda seats: [Append("s", sold(1)), sold(2)])
+
+
 def test_a_decision_only_about_other_streams_is_guarded_as_well(own_store: Any, rival: Any) -> None:
     seen: list[int] = []
 

@@ -20,6 +20,7 @@ def test_custom_metadata_lasts_until_it_is_changed(db: Any, tmp_path: Any) -> No
     store.append("s", one())
     assert store.save_subscription("sub", select.everything, custom=custom).custom == custom
     store.save_subscription("sub", select.everything, custom=custom)
+    assert store.save_subscription("sub", select.everything).custom == custom
     with pytest.raises(pyesdb.SubscriptionAlreadyExists):
         store.save_subscription("sub", select.everything, custom={"owner": "other"})
     with store.consume("sub") as consumer:

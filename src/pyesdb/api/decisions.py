@@ -1,6 +1,7 @@
 """Validates the arguments of both `handle` methods, and turns a decision into an append."""
 
 import time
+from collections import Counter
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from inspect import isasyncgen, iscoroutine
@@ -141,9 +142,7 @@ def proposal(
 ) -> tuple[str, list[Any], dict[str, Any]]:
     """Return the method name, arguments and keyword arguments that append a decision."""
     at, stream = step.at, order.target
-    appends = [
-        _with_new_ids(order, item, place) for item in step.events if isinstance(item, Append)
-    ]
+    appends = _with_new_ids(order, [one for one in step.events if isinstance(one, Append)], place)
     plain = [item for item in step.events if not isinstance(item, Append)]
     plain = _others(order, plain, stream if isinstance(stream, str) else None, place)
     more: dict[str, Any] = {"command_id": order.command_id, "timeout": deadline.left}
@@ -156,31 +155,41 @@ def proposal(
     guarded = [_guarded(item, stream, expected) for item in appends]
     if plain or (stream is not None and all(item.stream != stream for item in guarded)):
         guarded.insert(0, Append(stream, plain, expected=expected))
-    if len({item.stream for item in guarded}) < len(guarded):
+    if sum(item.stream == stream for item in guarded) > 1:  # its parts would lose their order
         raise RequestError(
-            "a stream appears twice in one decision: merge its events into one Append"
+            "the target appears twice in one decision; nothing was stored: return its events "
+            "either directly or in one Append"
         )
     return "append_many", [guarded], more
 
 
-def _with_new_ids(order: Order[Any], item: Append, place: Store) -> Append:
-    events = _others(order, item.events, item.stream, place)
-    if item.first_version is not None:
-        return Append(item.stream, events, first_version=item.first_version)
-    return Append(item.stream, events, expected=item.expected)
+def _with_new_ids(order: Order[Any], items: list[Append], place: Store) -> list[Append]:
+    found: list[Append] = []
+    counts = Counter[str | None]()
+    for item in items:
+        events = _others(order, item.events, item.stream, place, counts[item.stream])
+        counts[item.stream] += len(events)
+        expected = item.expected if item.first_version is None else StreamState.ANY
+        found.append(
+            Append(item.stream, events, expected=expected, first_version=item.first_version)
+        )
+    return found
 
 
-def _others(order: Order[Any], events: list[Any], stream: str | None, store: Store) -> list[Any]:
+def _others(
+    order: Order[Any], events: list[Any], stream: str | None, store: Store, earlier: int = 0
+) -> list[Any]:
     """Assign new ids to events that were appended before, for example constant events.
 
     The ids are derived from the command id, so that a repeated call has identical content.
+    `earlier` is the number of events before these that the decision has for the same stream.
     """
     place = store, stream or EVENTS
     return [
         with_id(event, derived_id(order.command_id, stream, number).bytes)
         if isinstance(event, NewEvent) and used(event, place)
         else event
-        for number, event in enumerate(events)
+        for number, event in enumerate(events, earlier)
     ]
 
 

@@ -37,7 +37,8 @@ def save(tx: Tx, command: c.SaveSubscription) -> Done | Refused:
         if command.exclusive:
             return refuse("subscription_already_exists", name=command.name, exclusive=True)
         same = set(decode_clauses(found.clauses)) == set(command.clauses)
-        same = same and found.kept.custom == command.custom
+        # A program that does not know custom metadata must still start after some was added.
+        same = same and command.custom in (msgspec.UNSET, found.kept.custom)
         if command.exist_ok or (same and found.kept.rules == rules):
             return Done(found.id)
         return refuse("subscription_already_exists", name=command.name)
