@@ -276,6 +276,15 @@ def test_a_tombstone_needs_the_typed_name(admin: Browser, store: pyesdb.Store) -
     assert store.stream_info("a/b").state == "tombstoned"
 
 
+def test_a_stream_with_only_metadata(admin: Browser, store: pyesdb.Store) -> None:
+    store.set_stream_metadata("s", max_count=1, missing_ok=True)
+    assert "No events yet" in admin.get(f"/stores/{store.id}/streams", show="all").text
+    page = admin.get(f"/stores/{store.id}/stream", name="s")
+    assert "This stream has no events yet" in page.text
+    admin.act(page.link("Tombstone"), typed_name="s")
+    assert store.stream_info("s").state == "tombstoned"
+
+
 def test_a_poll_waits_for_the_next_event(admin: Browser, store: pyesdb.Store) -> None:
     def poll(page: Page) -> Page:
         main = page.one("main")

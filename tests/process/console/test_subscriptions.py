@@ -36,7 +36,8 @@ def test_create_edit_and_remove(admin: Browser, store: pyesdb.Store) -> None:
     assert (info.position, info.settings.get("ack_timeout")) == (1, 1.5)
     assert [tag.text for tag in page.all(".tag")] == ["type:Placed", "data.paid:true"]
 
-    admin.act(page.link("Edit"), window="7")
+    store.update_subscription("mail", custom={"owner": MARKUP})
+    assert '"owner"' in admin.act(page.link("Edit"), window="7").one("pre").text
     assert store.subscription_info("mail").settings == {**info.settings, "window": 7}
     assert "No subscriptions" in admin.act(page.link("Remove")).text
     assert store.subscriptions() == []

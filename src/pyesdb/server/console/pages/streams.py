@@ -5,6 +5,7 @@ from __future__ import annotations
 from pyesdb.config import text
 from pyesdb.model import browsing as b
 from pyesdb.model.errors import RequestError
+from pyesdb.model.states import StreamState
 from pyesdb.model.wording import counted
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
@@ -104,7 +105,9 @@ async def tombstone(visit: Visit) -> Question:
     info = await visit.store.stream_info(visit.required("name"))
 
     async def submit(form: Form) -> Done:
-        await visit.store.tombstone_stream(info.stream, expected=info.version)
+        is_unused = info.version < 0
+        expected = StreamState.NO_STREAM if is_unused else info.version
+        await visit.store.tombstone_stream(info.stream, expected=expected, missing_ok=is_unused)
         return Done("Tombstoned the stream.", _page_of(visit))
 
     return Question(

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from pyesdb.config import text
 from pyesdb.model import browsing as b
 from pyesdb.model import monitoring as m
-from pyesdb.model.encoding import scalar_of_key
+from pyesdb.model.encoding import encode, scalar_of_key
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.selectors import Clause, select
 from pyesdb.model.subscriptions import Rules
@@ -111,6 +111,7 @@ async def subscription(visit: Visit) -> View:
         visit,
         "subscription.html",
         sub=state.info,
+        custom=encode(state.info.custom, "custom"),
         row=rows[0],
         summary=summary,
         parked=parked,
