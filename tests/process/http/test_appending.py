@@ -10,7 +10,7 @@ import pytest
 
 from pyesdb import NewEvent, operations
 from tests.support.crash.faults import Gate
-from tests.support.server.api import Api, Shop, api, ok, positions, problem, shop
+from tests.support.server.api import Api, Shop, api, messages, ok, positions, problem, shop
 from tests.support.server.http import http_client
 
 __all__ = ["api", "shop"]
@@ -255,6 +255,37 @@ def test_a_stream_is_configured_and_truncated(shop: Shop) -> None:
     found = ok(shop.send("POST", "/stream/truncate", {"before_version": 3}, stream="s"))
     assert found == shop.get("/stream", stream="s")
     assert positions(shop.get("/stream/events", stream="s")) == [4]
+
+
+def test_metadata_is_changed_at_a_revision_and_before_the_first_event(shop: Shop) -> None:
+    def patch(body: Any, **query: Any) -> Any:
+        return shop.send("PATCH", "/stream", body, stream="s", **query)
+
+    problem(patch({"max_count": 3}), 404, "stream_not_found")
+    assert ok(patch({"max_count": 3}, missing_ok=True, expected_revision=0))["revision"] == 1
+    shop.append("s", "A", "B", "C", "D")
+    stale = problem(patch({}, expected_revision=0), 409, "wrong_expected_revision")
+    assert (stale["expected_revision"], stale["actual_revision"]) == (0, 1)
+    assert ok(patch({"before_version": 2}, expected_revision=1))["revision"] == 2
+    assert positions(*shop.pages("/events", hidden=False, limit=1)) == [3, 4]
+    with shop.client.stream("GET", f"{shop.path}/follow?hidden=false") as response:
+        assert next(messages(response))["data"]["position"] == 3
+
+    problem(shop.send("DELETE", "/stream", stream="t", missing_ok=True), 400)
+    ok(shop.send("DELETE", "/stream", stream="t", tombstone=True, missing_ok=True))
+    problem(shop.append("t", "E"), 410, "stream_tombstoned")
+
+
+def test_a_stream_may_appear_twice_and_begin_at_a_version(shop: Shop) -> None:
+    def part(stream: str, **more: Any) -> Any:
+        return {"stream": stream, "events": [{"type": "E"}], **more}
+
+    parts = [part("a", first_version=7), part("b"), part("a", expected=7)]
+    results = ok(shop.send("POST", "/events", {"appends": parts}))["results"]
+    assert [(one["version"], one["position"]) for one in results] == [(7, 1), (0, 2), (8, 3)]
+    problem(
+        shop.send("POST", "/events", {"appends": [part("c", first_version=1, expected=0)]}), 400
+    )
 
 
 def test_a_stream_is_deleted_once_for_each_key(shop: Shop) -> None:

@@ -369,3 +369,13 @@ def test_competing_consumers_handle_each_event_once_and_in_order(shop: Shop) -> 
         list(pool.map(consume, range(3)))
     for stream in set(streams):
         assert [version for name, version in handled if name == stream] == list(range(12))
+
+
+def test_custom_metadata_and_exclusive_creation(shop: Shop) -> None:
+    mailer = Mailer(shop, custom={"owner": "ada"}, exclusive=True)
+    again = mailer.send("PUT", "", {"ack_timeout": 600, "exclusive": True})
+    problem(again, 409, "subscription_already_exists")
+    assert ok(mailer.send("PATCH", "", {"window": 3}))["custom"] == {"owner": "ada"}
+    problem(mailer.send("PATCH", "", {"custom": 3}), 400, "invalid_event")
+    problem(mailer.send("PATCH", "", {"custom": {"a": "x" * 20_000}}), 413, "limit_exceeded")
+    assert ok(mailer.send("PATCH", "", {"custom": None}))["custom"] == {}

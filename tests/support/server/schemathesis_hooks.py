@@ -96,9 +96,9 @@ RULES = (
     # These relate two parameters or fields. In a schema, they would spoil generated clients.
     "Send only one of `expected`|'stream' is for CloudEvents|Send either `positions`",
     "`data` or `data_base64`|data or data_base64|`data` is JSON, but",
-    "data is declared as|appears twice in `appends`|only with the store pattern",
+    "data is declared as|first_version needs a stream|only with the store pattern",
     "Only a retry can have|needs `until`|occurs twice in `ack`|needs order=",
-    "accept no expected version",
+    "accept no expected version|needs tombstone=true",
     # The phase "coverage" ignores the documented pattern of these headers.
     "^The header '(Last-Event-ID|If-Match)' is invalid: .* does not match",
     # A CloudEvent may have any subject, unless that becomes its stream.

@@ -70,6 +70,9 @@ def given(body: msgspec.Struct | None) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not msgspec.UNSET}
 
 
+Hidden = Annotated[bool, doc("False leaves out deleted, truncated and expired events.")]
+
+
 class Parameters(Strict, kw_only=True):
     """The query parameters of every route."""
 

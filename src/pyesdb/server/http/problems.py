@@ -37,6 +37,10 @@ class Problem(msgspec.Struct):
         int | Literal["no_stream"] | UnsetType,
         doc("`wrong_expected_version`: the version of the stream."),
     ] = UNSET
+    expected_revision: int | UnsetType = UNSET
+    actual_revision: Annotated[
+        int | UnsetType, doc("`wrong_expected_revision`: the revision of the stream's metadata.")
+    ] = UNSET
     position: Annotated[
         int | UnsetType, doc("`condition_failed`: the position of a matching event.")
     ] = UNSET
@@ -77,6 +81,7 @@ _SIZES = frozenset(
         "max_append_events",
         "max_append_bytes",
         "selector_bytes",
+        "subscription_custom",
         "command_bytes",
     )
 )
@@ -121,7 +126,7 @@ _PHRASES = {
     r"pass missing_ok=True": "add missing_ok=true",
     r"use stream=None for": 'use "stream": null in POST /stores/{store}/events for',
     r"\(stream=None\) accept only expected=ANY": "accept no expected version",
-    r"one append_many: merge the two Append objects": "`appends`: merge the two entries",
+    r"read stream_info\(\)": "GET the stream",
     r"an append with ANY": "an append without an expected version",
     r"pass after=,": "give the condition an `after`,",
     r"a new command_id": "a new Idempotency-Key",

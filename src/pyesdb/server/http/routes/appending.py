@@ -110,10 +110,14 @@ class AppendPart(Strict):
     stream: Annotated[StreamName | None, doc("Null for events without a stream.")]
     events: Annotated[list[EventToAppend], _LIMITED]
     expected: ExpectedField = None
+    first_version: Annotated[
+        Annotated[int, msgspec.Meta(ge=0, le=limits.FIRST_VERSION_MAX)] | None,
+        doc("Instead of `expected`, for imports: the version that the first event gets."),
+    ] = None
 
 
 class StoreAppend(Guarded):
-    """Events for several streams. Each stream may appear once."""
+    """Events for several streams, in order. `expected` includes the earlier parts of a stream."""
 
     appends: Annotated[list[AppendPart], _LIMITED]
 
@@ -239,7 +243,12 @@ async def append_to_store(request: Request, query: AppendQuery, headers: Keyed) 
 def _appends(command_id: UUID, body: bytes) -> tuple[list[Append], dict[str, Any]]:
     found, convert = decode_body(StoreAppend, body), _Converter(command_id, body)
     appends = [
-        Append(part.stream, convert(part.events), expected=expected_of(part.expected))
+        Append(
+            part.stream,
+            convert(part.events),
+            expected=expected_of(part.expected),
+            first_version=part.first_version,
+        )
         for part in in_steps(found.appends)
     ]
     return appends, found.guards()

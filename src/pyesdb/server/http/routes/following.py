@@ -13,7 +13,7 @@ from pyesdb.model import queries as q
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
 from pyesdb.server.http.events import CloudEvent, Event, Format, encode_event, one_line
-from pyesdb.server.http.fields import EVENT_STREAM, CursorText, Number, Reading, Strict, doc
+from pyesdb.server.http.fields import EVENT_STREAM, CursorText, Hidden, Number, Reading, Strict, doc
 from pyesdb.server.http.problems import Problem, problem_of
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Routes
@@ -37,6 +37,7 @@ class FollowQuery(Reading):
         Number | Annotated[str, msgspec.Meta(pattern=r"^(end|c1\.[0-9]{1,19}\.[0-9]{1,18})$")],
         doc("Begin after this position or cursor. `end`: send only new events."),
     ] = 0
+    hidden: Hidden = True
     format: Format = "json"
 
 
@@ -79,7 +80,7 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
     if query.consistency == "linearizable":  # a follower's own queries are not
         await store.catch_up(query.timeout or store.timeout_s)
     await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
-    follower = request.store.follow(filter_of(query), after=after)
+    follower = request.store.follow(filter_of(query), after=after, hidden=query.hidden)
     await follower.__aenter__()  # errors at the start get their status
     return Streamed(_messages(request, follower, query.format), EVENT_STREAM)
 

@@ -21,6 +21,7 @@ from pyesdb.server.http.fields import (
     JSON,
     NDJSON,
     CursorText,
+    Hidden,
     Number,
     Reading,
     StreamName,
@@ -273,6 +274,7 @@ class StoreRead(Paged, kw_only=True):
         doc("Begin after this position or cursor. Only a cursor detects a recreated store."),
     ] = 0
     before: Annotated[Number | None, doc("Read only events before this position.")] = None
+    hidden: Hidden = True
 
 
 @with_filter
@@ -301,6 +303,7 @@ async def _read_store(request: Request, query: StoreRead, select: Selector | Non
         None,
         backwards=query.backwards,
         system=False,
+        hidden=query.hidden,
     )
     read = request.store_id, asked
 

@@ -8,6 +8,7 @@ from msgspec import UNSET, Meta, UnsetType
 from pyesdb.api import requests
 from pyesdb.model import errors as e
 from pyesdb.model.browsing import StreamRow
+from pyesdb.model.outcomes import Outcome
 from pyesdb.model.results import StreamInfo, stored_metadata
 from pyesdb.server.http.events import Time, raw_object
 from pyesdb.server.http.fields import (
@@ -52,6 +53,7 @@ class Stream(StreamSummary):
     """Everything about a stream except its events."""
 
     custom: JsonObject
+    revision: Annotated[int, doc("How often it was configured, truncated or deleted.")]
 
 
 def summary_of(info: StreamInfo | StreamRow) -> StreamSummary:
@@ -72,11 +74,13 @@ def summary_of(info: StreamInfo | StreamRow) -> StreamSummary:
 def stream_of(info: StreamInfo) -> Stream:
     """Return the document of a stream."""
     fields = msgspec.structs.asdict(summary_of(info))
-    return Stream(**fields, custom=raw_object(stored_metadata(info)))
+    return Stream(**fields, custom=raw_object(stored_metadata(info)), revision=info.revision)
 
 
-async def _described(request: Request, stream: str) -> Stream:
+async def _described(request: Request, stream: str, outcome: Outcome | None = None) -> Stream:
     info = await request.store.stream_info(stream)
+    if outcome is not None:
+        info = requests.revised(info, outcome)
     await set_etag(request, info.version if info.state == "active" else None)
     return stream_of(info)
 
@@ -99,20 +103,42 @@ class StreamChanges(Strict):
     max_age: Seconds | UnsetType | None = UNSET
     max_count: Annotated[int, Meta(ge=1, le=2**53)] | UnsetType | None = UNSET
     custom: JsonObjectOrNull = absent()
+    before_version: Annotated[Number | None, doc("Also hide the events below this version.")] = None
+
+
+class UpdateQuery(OfStream):
+    """The query of a change to a stream's metadata."""
+
+    expected_revision: Annotated[
+        Number | None, doc("The `revision` that the stream must have.")
+    ] = None
+    missing_ok: Annotated[bool, doc("The stream may be deleted, or may never have existed.")] = (
+        False
+    )
 
 
 @routes.add(
-    "PATCH", _PATH, right="manage", errors=[*_OF_CHANGES, e.InvalidEvent], answer_headers=ETAG
+    "PATCH",
+    _PATH,
+    right="manage",
+    errors=[*_OF_CHANGES, e.InvalidEvent, e.WrongExpectedRevision],
+    answer_headers=ETAG,
 )
 async def update_stream(
-    request: Request, query: OfStream, headers: Keyed, body: StreamChanges
+    request: Request, query: UpdateQuery, headers: Keyed, body: StreamChanges
 ) -> Stream:
     """Change the retention or the custom metadata of a stream."""
     custom: Any = None if bytes(body.custom) == b"null" else body.custom or UNSET
     values = (body.max_age, body.max_count, custom)
     changes = [requests.UNCHANGED if value is UNSET else value for value in values]
-    await request.submit(requests.stream_metadata(query.stream, *changes))
-    return await _described(request, query.stream)
+    command = requests.stream_metadata(
+        query.stream,
+        *changes,
+        before_version=body.before_version,
+        expected_revision=query.expected_revision,
+        missing_ok=query.missing_ok,
+    )
+    return await _described(request, query.stream, await request.submit(command))
 
 
 class DeleteQuery(OfStream):
@@ -122,6 +148,7 @@ class DeleteQuery(OfStream):
     tombstone: Annotated[
         bool, doc("Block the stream's name permanently. This needs the right `manage`.")
     ] = False
+    missing_ok: Annotated[bool, doc("With `tombstone`: the stream may never have existed.")] = False
 
 
 @routes.add(
@@ -133,8 +160,15 @@ class DeleteQuery(OfStream):
 async def delete_stream(request: Request, query: DeleteQuery, headers: Conditional) -> Stream:
     """Hide all events of a stream. A later append continues its versions."""
     expected = await headers.expected(request, query.expected)
+    if query.missing_ok and not query.tombstone:
+        raise e.RequestError(
+            "The parameter 'missing_ok' needs tombstone=true. Nothing was changed."
+        )
+    command = requests.delete(
+        query.stream, expected, tombstone=query.tombstone, missing_ok=query.missing_ok
+    )
     with headers.failing_with_412():
-        await request.submit(requests.delete(query.stream, expected, tombstone=query.tombstone))
+        await request.submit(command)
     return stream_of(await request.store.stream_info(query.stream))
 
 

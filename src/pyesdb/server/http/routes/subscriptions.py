@@ -1,20 +1,22 @@
 """The routes that manage persistent subscriptions and their parked events."""
 
 from collections.abc import Awaitable, Callable
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from pyesdb.api import requests
 from pyesdb.model import browsing as b
+from pyesdb.model import encoding, limits
 from pyesdb.model import errors as e
-from pyesdb.model import limits
 from pyesdb.model import queries as q
 from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.server.http import paging
-from pyesdb.server.http.events import Event, Time, event_of
+from pyesdb.server.http.events import Event, Time, event_of, raw_object
 from pyesdb.server.http.fields import (
+    JsonObject,
+    JsonObjectOrNull,
     Keyed,
     Label,
     Number,
@@ -22,6 +24,7 @@ from pyesdb.server.http.fields import (
     Position,
     Reading,
     Strict,
+    absent,
     doc,
     given,
 )
@@ -96,6 +99,7 @@ class Subscription(msgspec.Struct):
     next_deferred: Annotated[Time | None, doc("When the first deferred event is due.")]
     consumers: Annotated[int, doc("How many consumers and leases hold events.")]
     oldest_unacked: Annotated[Time | None, doc("When the oldest event in flight was claimed.")]
+    custom: JsonObject
 
 
 def _subscription_of(info: SubscriptionInfo) -> Subscription:
@@ -111,6 +115,7 @@ def _subscription_of(info: SubscriptionInfo) -> Subscription:
         info.next_deferred,
         info.consumers,
         info.oldest_unacked,
+        raw_object(encoding.encode(info.custom, "custom")),
     )
 
 
@@ -145,6 +150,14 @@ class SubscriptionChanges(Strict, kw_only=True):
     window: _Window | UnsetType = UNSET
     order: _Order | UnsetType = UNSET
     on_poison: _OnPoison | UnsetType = UNSET
+    custom: JsonObjectOrNull = absent()
+
+    def arguments(self) -> dict[str, Any]:
+        """Return the fields that were sent. Null clears the custom metadata."""
+        fields = given(self)
+        if custom := fields.pop("custom"):
+            fields["custom"] = None if bytes(custom) == b"null" else custom
+        return fields
 
 
 class NewSubscription(SubscriptionChanges, kw_only=True):
@@ -152,6 +165,7 @@ class NewSubscription(SubscriptionChanges, kw_only=True):
 
     select: Select = ()
     after: _After = 0
+    exclusive: Annotated[bool, doc("Fail even if an identical subscription exists.")] = False
 
 
 @routes.add(
@@ -159,7 +173,7 @@ class NewSubscription(SubscriptionChanges, kw_only=True):
     PATH,
     right="read and write",
     statuses=[201, 200],
-    errors=[e.InvalidSelector, e.InvalidConfig, e.SubscriptionAlreadyExists],
+    errors=[e.InvalidSelector, e.InvalidConfig, e.InvalidEvent, e.SubscriptionAlreadyExists],
 )
 async def create_subscription(
     request: Request, query: OfSubscription, body: NewSubscription | None
@@ -169,7 +183,7 @@ async def create_subscription(
     The status is 200 if it already exists with this selector and these settings. It then keeps its
     position.
     """
-    fields = given(body or NewSubscription())
+    fields = (body or NewSubscription()).arguments()
     selector = selector_of(fields.pop("select"))
     try:
         await request.store.subscription_info(query.name)
@@ -179,12 +193,14 @@ async def create_subscription(
     return _subscription_of(await request.store.save_subscription(query.name, selector, **fields))
 
 
-@routes.add("PATCH", PATH, right="read and write", errors=[*_MISSING, e.InvalidConfig])
+@routes.add(
+    "PATCH", PATH, right="read and write", errors=[*_MISSING, e.InvalidConfig, e.InvalidEvent]
+)
 async def update_subscription(
     request: Request, query: OfSubscription, body: SubscriptionChanges
 ) -> Subscription:
     """Change the settings of a subscription. They also apply to the events in flight."""
-    return _subscription_of(await request.store.update_subscription(query.name, **given(body)))
+    return _subscription_of(await request.store.update_subscription(query.name, **body.arguments()))
 
 
 @routes.add("DELETE", PATH, right="read and write", errors=_MISSING)
