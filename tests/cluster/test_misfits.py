@@ -112,7 +112,7 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
         until(lambda: told[-1] == 0)
         numbers = count()
         while "a" not in {log.leader for log in logs.sizes()}:
-            joined.database.create_store(f"shop-{next(numbers)}")
+            joined.database.create_store(f"shop-{next(numbers)}").append("s", NewEvent("E"))
         store = joined.database.store()
         store.append("s", pyesdb.NewEvent("Before"), timeout=60)
         before = clock.set_source(None)

@@ -13,12 +13,15 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.operations.cluster import describe
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import SECRET, program  # noqa: F401  (a fixture)
 from tests.support.cluster.serving import Cluster, Node
+from tests.support.cluster.writer import Writer
 from tests.support.server.api import Shop, ok, positions, problem
 from tests.support.server.http import http_client
 from tests.support.versions.fixtures import Sources
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.timeout(400)]
 
@@ -193,3 +196,36 @@ def test_a_subscription_continues_while_the_nodes_are_upgraded(cluster: Mixed) -
     assert "has format 3, this pyesdb knows 1: upgrade pyesdb" in released.said
     cluster.run("today", "c")
     cluster.check()
+
+
+@pytest.mark.slow
+def test_stores_sleep_only_after_the_upgrade(
+    cluster: Mixed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The nodes are upgraded under load, and their streams become first periods."""
+
+    def asleep() -> list[bool]:
+        with pyesdb.open(cluster.url("a"), timeout=60) as db:
+            return [store.asleep for store in describe(db, "[a-z]*").stores]
+
+    writer = Writer(cluster.address("abc"))
+    today = cluster.wrapper("today")
+    released = cluster.wrapper("latest")
+    sleepy = {"today": [*today, "PYESDB_MAX_AWAKE_STORES=0"], "latest": released}
+    monkeypatch.setattr(cluster, "wrapper", sleepy.get)
+    try:
+        for name in "abc":
+            cluster.run("today", name)
+        assert not any(asleep())
+        cluster.wait_for("upgrade")
+        written = len(writer.stored["shop-0"])
+        until(lambda: any(asleep()) and len(writer.stored["shop-0"]) > written + 5)
+    finally:
+        writer.stop()
+    until(lambda: all(asleep()))
+    cluster.write("woken")
+    cluster.check()
+    with pyesdb.open(cluster.url("b"), timeout=60) as db:
+        for store_id, numbers in writer.stored.items():
+            events = db.store(store_id).read("s", consistency="linearizable")
+            assert [event.json() for event in events] == numbers
