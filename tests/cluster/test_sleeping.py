@@ -11,7 +11,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.cluster.logs import spares
-from pyesdb.cluster.upkeep import sleeping
+from pyesdb.cluster.upkeep import memory, sleeping
 from pyesdb.embedded.database import node_of
 from pyesdb.model.commands import Barrier, with_digest
 from pyesdb.model.ids import uuid7_bytes
@@ -119,6 +119,22 @@ def test_the_stores_idle_longest_sleep_and_lose_their_runtimes(upgraded: Nodes) 
         *[(False, "")] * 2,
     ]
     assert [(copy.equal, copy.problem) for copy in stores["a"].copies] == [(True, "")] * 3
+
+
+def test_only_a_large_cluster_closes_idle_files_early(
+    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(memory, "OPEN_S", 0.0)
+    monkeypatch.setattr(sleeping, "IDLE_S", 3600.0)
+    first = upgraded.databases[0]
+    for store_id in "ab":
+        first.create_store(store_id).append("s", NewEvent("E"))
+    closing, runtime = memory.Memory(node_of(first)), node_of(first).runtime("a")
+    closing.close_idle()
+    assert runtime.open
+    allow_awake(upgraded, 1)
+    until(lambda: closing.close_idle() or not runtime.open)
+    assert first.store("a").append("s", NewEvent("E")).version == 1
 
 
 def test_a_store_with_one_copy_stays_awake(upgraded: Nodes) -> None:

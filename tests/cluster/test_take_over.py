@@ -126,6 +126,7 @@ class Interrupted:
     def __init__(self, replication: Replication, most: int) -> None:
         self._real, self._left = replication, most
         self.facts = replication.facts
+        self.stream_names = replication.stream_names
 
     def create(self, *arguments: Any) -> Any:
         self._left -= 1

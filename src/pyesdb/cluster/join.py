@@ -46,6 +46,7 @@ from pyesdb.cluster.upkeep.duplicates import check_only_one
 from pyesdb.cluster.upkeep.heartbeats import Heartbeats
 from pyesdb.cluster.upkeep.log_generation import LogGeneration
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
+from pyesdb.cluster.upkeep.memory import Memory
 from pyesdb.cluster.upkeep.moving_logs import EVERY_S as MOVE_EVERY_S
 from pyesdb.cluster.upkeep.moving_logs import MovingLogs
 from pyesdb.cluster.upkeep.sleeping import Sleeping
@@ -168,6 +169,7 @@ def join(
             database,
             catalog.running(has_log=has_log),
             truncation.running(),
+            Memory(node).running(),
             erasure.running(),
             Sleeping(node, replication, peers, cluster.others).running(),
             LogScrubbing(replication, truncation).running(),

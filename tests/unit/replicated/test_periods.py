@@ -148,6 +148,25 @@ def test_a_read_does_not_wake_a_store_and_a_write_does(cluster: SimulatedCluster
         assert second.periods.records.of(STORE).last == 2 * number  # the append, and `Close`
 
 
+def test_a_read_waits_for_a_period_that_its_node_has_not_heard_of(
+    cluster: SimulatedCluster,
+) -> None:
+    first, late, _ = cluster.nodes
+    log: Any = late.system.queue
+    deliver, log.log.deliver = log.log.deliver, None  # its catalog gets no entries
+    first.post(append(1))
+    while not cluster.entries:
+        cluster.step()
+    stale: list[str] = []
+    reading = read(late, stale)
+    for _ in range(200):
+        cluster.step()
+    assert reading.answer is None
+    log.log.deliver = deliver
+    cluster.settle()
+    assert (reading.answer, stale) == (Done(), [])
+
+
 def test_a_stream_waits_for_a_node_that_is_away_but_not_for_ever(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -50,11 +50,13 @@ AWAY_S = 3600.0
 """How long a stream waits for all nodes of its store. Then a majority is enough."""
 WAITING_MAX = 200
 """How many streams wait for all nodes. For the older ones, a majority is enough."""
-OPEN_S = 5.0
-"""How long an idle store keeps its files open, in a cluster with more stores than may be awake."""
 SWEEP_S = 600.0
 """How often to search for streams that the catalog has not recorded."""
-_ASK_S = 3.0
+_DELETE_TURNS = 15
+"""A deletion makes all nodes sync a file, so a busy node gets more time before others repeat it."""
+_DELETED_MAX = 16
+"""How many stores one round examines for deletion. The nodes must sync them within `_ASK_S`."""
+_ASK_S = 5.0
 _AGAIN_MAX_S = 10.0
 _ERASED = LogRecord(last=-1)
 """No copy ends with this entry, so none can begin a period."""
@@ -111,10 +113,8 @@ class Sleeping:
         now = time.monotonic()
         if self._periods.is_on and (self._due or self._changed.is_set() or now >= self._next_round):
             self._changed.clear()
+            self._next_round = now + CALM_S
             self.run()
-            if now >= self._next_round:
-                self._next_round = now + CALM_S
-                self._close_files()
             if now >= self._next_sweep:
                 self._next_sweep = now + SWEEP_S
                 self.sweep()
@@ -130,22 +130,19 @@ class Sleeping:
         self._delete_streams(logs)
         self._since = {}
 
-    def _close_files(self) -> None:
-        """Close the files of idle stores early, because they take most of a large node's memory."""
-        node, before = self._node, time.monotonic() - OPEN_S
-        for runtime in (
-            node.opened.all() if node.catalog.count()[0] > self._periods.awake_max else ()
-        ):
-            _, written = self._written.get(runtime.incarnation, (0, before))
-            if max(runtime.used, written) <= before:
-                node.opened.close(runtime)
-
     def _waited_s(self, step: _Step) -> float:
-        """Note that a step is due, and return for how long it has been this node's turn."""
-        now, placement = time.monotonic(), self._replication.placement
-        since = self._due[step] = self._since.get(step, now)
-        hosts = (*placement.hosts(step[1]), placement.own)
-        return now - since - TURN_S * hosts.index(placement.own)
+        """Note that a step is due, and return for how long it has been."""
+        now = time.monotonic()
+        self._due[step] = self._since.get(step, now)
+        return now - self._due[step]
+
+    def _is_my_turn(self, step: _Step) -> bool:
+        """Note that a step is due, and return whether the nodes before this one had their time."""
+        placement = self._replication.placement
+        before = (*placement.hosts(step[1]), placement.own).index(placement.own)
+        return self._waited_s(step) >= before * TURN_S * (
+            _DELETE_TURNS if step[0] == "delete" else 1
+        )
 
     def _write(self, incarnation: int, record: LogRecord) -> None:
         self._writing.add(incarnation)
@@ -161,7 +158,7 @@ class Sleeping:
             # read first, so that a `Close` does not count as a write
             entry = runtime.applier.newest if runtime else self._replication.last_entry(incarnation)
             if runtime is not None and log_of(runtime).end.entry > period.after:
-                if self._waited_s(("record", incarnation, period.after)) >= 0:
+                if self._is_my_turn(("record", incarnation, period.after)):
                     self._record_end(runtime)
             elif self._may_sleep(incarnation):
                 known = self._written.get(incarnation)
@@ -171,9 +168,9 @@ class Sleeping:
             sorted(awake, key=lambda one: (awake[one][1], one)) if len(awake) > most else []
         )
         for incarnation in idle_first[: len(awake) - most]:
-            waited_s = self._waited_s(("end", incarnation, periods[incarnation].after))
+            is_mine = self._is_my_turn(("end", incarnation, periods[incarnation].after))
             is_idle = not most or now - awake[incarnation][1] >= IDLE_S
-            if waited_s >= 0 and is_idle and (runtime := self._runtime(incarnation)):
+            if is_mine and is_idle and (runtime := self._runtime(incarnation)):
                 log_of(runtime).end_period()
 
     def _may_sleep(self, incarnation: int) -> bool:
@@ -209,12 +206,18 @@ class Sleeping:
             for one, periods in ended.items()
             for period in periods
         }
-        newest = sorted(waited, key=waited.__getitem__)[:WAITING_MAX]
-        patient = {key for key in newest if waited[key] < AWAY_S}
+        newest_first = sorted(waited, key=waited.__getitem__)
+        patient = {key for key in newest_first[:WAITING_MAX] if waited[key] < AWAY_S}
         now = time.monotonic()
         self._again = {one: at for one, at in self._again.items() if at > now}
-        mine = {one for (one, _), waited_s in waited.items() if waited_s >= 0}
-        mine -= self._writing | self._again.keys()
+        due = [
+            one
+            for one, period in reversed(newest_first)
+            if one not in self._writing
+            and one not in self._again
+            and self._is_my_turn(("delete", one, period.after))
+        ]
+        mine = list(dict.fromkeys(due))[:_DELETED_MAX]
         copies = self._copies(mine) if mine else {}
         unneeded: dict[int, list[Period]] = {}
         for one in mine:
@@ -247,9 +250,7 @@ class Sleeping:
 
     def _erase(self, incarnation: int, log: LogRecord) -> None:
         """Delete the streams of an erased store. A late node may have begun another period."""
-        is_mine = (
-            incarnation not in self._writing and self._waited_s(("erase", incarnation, 0)) >= 0
-        )
+        is_mine = incarnation not in self._writing and self._is_my_turn(("erase", incarnation, 0))
         if is_mine and self._replication.delete_periods({incarnation: log.periods}):
             self._write(incarnation, replace(_ERASED, version=log.version))
 
