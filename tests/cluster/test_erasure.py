@@ -25,27 +25,47 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
+ONLY_ON_REQUEST = "admin.erasure", "EVERY_S = 3600"
+"""Node b begins without the periodic task, which would hide a step that a call omits."""
+
+
 class Running:
     """A cluster, and the process of each node."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.nodes: dict[str, Node] = cluster.start()
         self.url = cluster.url("a")
+        self.nodes: dict[str, Node] = {}
+        self._changes: dict[str, tuple[str, ...]] = {}
+        self.start_all()
+        wait_until_healthy(self.url)
 
-    def start(self, name: str, *wrapper: str) -> None:
-        self.nodes[name] = self.cluster.begin(name, wrapper=wrapper)
+    def start_all(self) -> None:
+        for name in "abc":
+            self._begin(name, ONLY_ON_REQUEST if name == "b" else ())
+        for node in self.nodes.values():
+            node.wait_until_ready()
+
+    def _begin(self, name: str, change: tuple[str, ...]) -> None:
+        module, assignment = change or ("join", "")
+        code = (
+            f"import sys, pyesdb.cli, pyesdb.cluster.{module} as module; "
+            f"exec({assignment!r}, vars(module)); del sys.argv[1:4]; sys.exit(pyesdb.cli.main())"
+        )
+        self._changes[name] = change
+        self.nodes[name] = self.cluster.begin(name, wrapper=[sys.executable, "-c", code])
+
+    def start(self, name: str, *change: str) -> None:
+        """Start a node. `change`: a module of `cluster`, and an assignment to its constants."""
+        self._begin(name, change)
         self.nodes[name].wait_until_ready()
 
-    def restart(self, name: str, module: str = "sleeping", assignment: str = "") -> None:
-        """Restart a node, with other constants in a module of `cluster.upkeep`."""
-        code = (
-            f"import sys, pyesdb.cli; from pyesdb.cluster.upkeep import {module}; "
-            f"exec({assignment!r}, vars({module})); del sys.argv[1:4]; sys.exit(pyesdb.cli.main())"
-        )
-        self.nodes[name].stop()
-        self.start(name, sys.executable, "-c", code)
-        wait_until_healthy(self.url)
+    def run_with(self, name: str, *change: str) -> None:
+        """Restart a node, unless it runs with this change."""
+        if change != self._changes[name]:
+            self.nodes[name].stop()
+            self.start(name, *change)
+            wait_until_healthy(self.url)
 
     def kill(self, name: str) -> None:
         """Kill a node and its log server."""
@@ -108,10 +128,12 @@ def test_a_scavenged_stream_is_in_no_file(db: pyesdb.Database, running: Running)
 
 def test_the_bytes_of_a_truncated_log_are_erased(db: pyesdb.Database, running: Running) -> None:
     store = with_deleted_customer(db, running, "Bob-of-Oak-Street")
-    running.restart("c", "truncation", "AGE_US, EVERY_S, TURN_US, PAUSE_US = 1, 0.2, 200_000, 1")
+    running.run_with(
+        "c", "upkeep.truncation", "AGE_US, EVERY_S, TURN_US, PAUSE_US = 1, 0.2, 200_000, 1"
+    )
     last = store.append("order-1", NewEvent("OrderPaid")).token.applied
     until(lambda: describe(db, store.info().store_id).stores[0].first >= last)
-    running.restart("c")
+    running.run_with("c")
     assert running.files_with("Bob-of-Oak-Street")
     assert store.scavenge(rewrite=True).erased
     assert running.files_with("Bob-of-Oak-Street") == []
@@ -131,12 +153,14 @@ def test_a_purged_tenant_is_in_no_file(db: pyesdb.Database, running: Running) ->
 
 
 def test_the_nodes_finish_a_purge_by_themselves(db: pyesdb.Database, running: Running) -> None:
+    running.run_with("b")
     db.create_store("quiet", description="Babbage-and-Sons").append("s", NewEvent("Babbage-wrote"))
     db.remove_store("quiet", purge=True)
     running.wait_until_erased("Babbage-")
 
 
 def test_a_node_that_was_down_loses_the_bytes(db: pyesdb.Database, running: Running) -> None:
+    running.run_with("b")
     store = with_deleted_customer(db, running, "Cy-of-Ash-Street")
     db.create_store("gone", description="Cy-of-Ash-Street Ltd").append("s", NewEvent("Cy-of-Ash"))
     wait_until_healthy(running.url)
@@ -160,7 +184,7 @@ def test_a_node_returns_after_its_streams_were_deleted(
     db: pyesdb.Database, running: Running
 ) -> None:
     for name in "ab":
-        running.restart(name, "sleeping", "AWAY_S = 0")
+        running.run_with(name, "upkeep.sleeping", "AWAY_S = 0")
     store = with_deleted_customer(db, running, "Di-of-Fir-Street")
     db.create_store("left", description="Di-of-Fir-Street Ltd").append("s", NewEvent("Di-of-Fir"))
     wait_until_healthy(running.url)
@@ -214,7 +238,7 @@ def test_recovery_continues_the_period_of_the_catalog(running: Running) -> None:
     for name, node in running.nodes.items():
         node.stop()
         shutil.rmtree(running.cluster.folder / name / "log")
-    running.nodes = running.cluster.start(healthy=False)
+    running.start_all()
     assert run_here("cluster", "recover", "--yes", "--url", running.url).code == 0
     wait_until_healthy(running.url)
     with pyesdb.open(running.url, timeout=60) as db:
