@@ -134,7 +134,7 @@ def _note_created(
         change = (c.store_stream(store_id), version, c.CREATED, data)
         try:
             if data.get("streamless"):  # nothing is left to do, because each node makes its file
-                ready = (*change[:2], c.READY, {})
+                ready: c.Change = (*change[:2], c.READY, {})
                 return append_new_store(node, store_id, [change, ready], max_stores) - 1
             if record is None or not there:
                 return append_new_store(node, store_id, [change], max_stores)
