@@ -24,6 +24,9 @@ class Batch(msgspec.Struct, frozen=True, eq=False):
     on_current: Callable[[int], None] | None = None
     """Set if the batch has only barriers. Instead of making an entry, the log may call this with
     the number of the last delivered entry, if no later one existed when the batch was proposed."""
+    on_sealed: Callable[[], None] | None = None
+    """The log may call this instead of making an entry if the store is sealed, and no entry will
+    ever contain the batch."""
 
 
 class State(StrEnum):

@@ -129,7 +129,7 @@ class PeriodSource(Protocol):
         ...
 
     def follow(self, period: Period) -> Log:
-        """Return the log of a period's stream, which is not started."""
+        """Return the log of a period's stream, which is not started. Raises PyesdbError."""
         ...
 
     def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
@@ -274,8 +274,14 @@ class PeriodLog:
             request()
 
     def _follow(self, period: Period | None) -> None:
-        self._following, self._closing = (period, self._starts), None
-        self._stream = stream = None if period is None else self._source.follow(period)
+        self._following, self._stream, self._closing = (None, self._starts), None, None
+        try:
+            stream = None if period is None else self._source.follow(period)
+        except PyesdbError as error:
+            logger.debug("a period cannot be followed yet: %s", error)
+            self._source.later(_AGAIN_S, self.advance)
+            return
+        self._following, self._stream = (period, self._starts), stream
         if stream is not None:
             self._standing = _OPEN
             stream.start(self._applied, self._clock, partial(self._pass_on, stream))
@@ -354,14 +360,15 @@ class PeriodLog:
             self._standing = _OPEN  # otherwise no batch would come that ends an outage
 
     def _next_request(self, record: LogRecord) -> Callable[[], None] | None:
-        """Return the request to the catalog that the waiting batches need."""
+        """Return what the waiting batches need, which is usually a request to the catalog."""
         batches = list(self._batches)
         if self._stream is not None or self._asks or not batches or self._standing.error:
             return None
         if not record.ends_with(self._applied, self.end.entry):  # the catalog is not current
             return None
         if self._source.is_sealed() and not any(map(_seals, batches)):
-            return None  # the copies in the trash would lack the period
+            self._batches = {}  # the copies in the trash would lack another period
+            return partial(_refuse, batches)
         self._asks = True
         if all(batch.on_current for batch in batches):
             return partial(self._source.catch_up, partial(self._caught_up, batches))
@@ -399,6 +406,12 @@ def _other(entry: int) -> StoreFailed:
         f"a period of the log ended with a different entry {entry} than the one that this node "
         "applied. This node keeps its copy, which may contain events that no other node has"
     )
+
+
+def _refuse(batches: list[Batch]) -> None:
+    for batch in batches:
+        if batch.on_sealed is not None:
+            batch.on_sealed()
 
 
 def _seals(batch: Batch) -> bool:

@@ -134,7 +134,6 @@ def decide(tx: Tx, command: c.Command) -> Outcome:  # noqa: C901, PLR0911, PLR09
         case c.Seal():
             return control.seal(tx, command)
         case c.Adopt():
-            periods.forget_end(tx)
             return control.adopt(tx, command)
         case c.RaiseMachine():
             return control.raise_machine(tx, command)

@@ -1,29 +1,40 @@
 """The periods of a shared log: their end in the store's file, and their records in the catalog."""
 
+from collections.abc import Mapping
+from typing import Any
+
 from pyesdb.machine.transaction import Tx
 from pyesdb.model.commands import Close, RecordLog
 from pyesdb.model.outcomes import Done
 
 PERIODS_SINCE = 3
 """The first machine version of a catalog whose nodes all know these commands."""
-CLOSED, SUCCESSOR = "closed", "successor"
-"""The keys in `meta` of the number of the last `Close`, and of the stream that it named."""
+_CLOSED, _SUCCESSOR, _CLOSED_AS = "closed", "successor", "closed as"
+"""The keys in `meta` of the last `Close`: its number, the stream that it named, and its store."""
 LOG_RECORDS = "log records"
 """The key in `meta` of the newest version in the table `log_record`, if that table exists."""
 
 
 def close(tx: Tx, command: Close) -> Done:
     """Record that this entry is the last one of its period."""
-    tx.set_meta(CLOSED, tx.state.seq)
-    tx.set_meta(SUCCESSOR, command.successor)
+    tx.set_meta(_CLOSED, tx.state.seq)
+    tx.set_meta(_SUCCESSOR, command.successor)
+    tx.set_meta(_CLOSED_AS, _store(tx.meta))
     return Done()
 
 
-def forget_end(tx: Tx) -> None:
-    """Forget the periods of a file that was copied, because it begins another log."""
-    for key in CLOSED, SUCCESSOR:
-        if key in tx.meta:
-            tx.drop_meta(key)
+def last_close(meta: Mapping[str, Any]) -> tuple[int, str]:
+    """The number and the successor of a file's last `Close`; 0 if its log has had none.
+
+    A restored or copied store begins another log. `Adopt` cannot drop these rows instead, because
+    an earlier release may restore a file of machine version 2 that has them.
+    """
+    is_own = meta.get(_CLOSED_AS) == _store(meta)
+    return (meta[_CLOSED], meta[_SUCCESSOR]) if is_own else (0, "")
+
+
+def _store(meta: Mapping[str, Any]) -> str:
+    return f"{meta.get('database')} {meta.get('incarnation')}"
 
 
 def record_log(tx: Tx, command: RecordLog) -> Done:

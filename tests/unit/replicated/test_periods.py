@@ -10,12 +10,14 @@ from typing import Any
 import pytest
 
 from pyesdb.cluster.upkeep import sleeping
-from pyesdb.log.periods import LogRecord, Period
+from pyesdb.log.periods import End, LogRecord, Period
 from pyesdb.model import commands as c
-from pyesdb.model.errors import DeadlineExceeded, OutcomeUnknown, PyesdbError
+from pyesdb.model.errors import DeadlineExceeded, OutcomeUnknown, PyesdbError, Unavailable
 from pyesdb.model.outcomes import Appended, Done
 from pyesdb.model.results import CopyState
 from pyesdb.model.versions import ANY
+from pyesdb.node.periods.periods import log_of
+from pyesdb.store.writing.applier import end_in
 from tests.support.options import chosen
 from tests.support.replicated.members import FAULTS, Call
 from tests.support.replicated.periods import STORE, SimulatedCluster, SimulatedNode
@@ -208,3 +210,45 @@ def test_a_stream_is_not_recorded_after_its_time(cluster: SimulatedCluster) -> N
     cluster.settle()
     assert [type(answer) for answer in answers] == [DeadlineExceeded]
     assert not records.of(STORE).periods
+
+
+def test_a_node_follows_a_period_although_its_catalog_was_unreadable_at_first(
+    cluster: SimulatedCluster,
+) -> None:
+    first, second, _ = cluster.nodes
+    source, errors = log_of(second.store)._source, [Unavailable("too many open files")]
+
+    def follow(period: Period, follow: Any = source.follow) -> Any:
+        if errors:
+            raise errors.pop()
+        return follow(period)
+
+    source.follow = follow
+    first.post(append(1))
+    cluster.settle()
+    assert (errors, second.entry) == ([], 1)
+
+
+def test_calls_behind_the_end_of_a_sealed_store_are_refused(cluster: SimulatedCluster) -> None:
+    first, second, _ = cluster.nodes
+    first.post(c.required(c.Seal, ("lab", STORE), 1, sealed=True, revision=1))
+    cluster.fall_asleep()
+    calls = [second.post(append(1)), second.post(append(2)), read(second, [])]
+    cluster.settle()
+    assert [getattr(call.answer, "code", None) for call in calls] == ["store_removed"] * 3
+    assert not cluster.streams
+
+    second.post(c.required(c.Seal, ("lab", STORE), 2, sealed=False, revision=2))
+    cluster.fall_asleep()
+    found = [type(command) for entry in cluster.entries for command in entry.commands]
+    assert found == [c.Seal, c.Close] * 2
+
+
+def test_a_copy_under_another_identity_has_no_end(cluster: SimulatedCluster) -> None:
+    """An earlier release restores a backup of machine version 2, and keeps the rows of `Close`."""
+    node = cluster.nodes[0]
+    node.post(append(1))
+    cluster.fall_asleep()
+    meta = node.store.peek(lambda reader: dict(reader.all("meta")))
+    assert end_in(meta) == End(2)
+    assert end_in(meta | {"incarnation": STORE + 1}) == end_in(meta | {"database": "x"}) == End()

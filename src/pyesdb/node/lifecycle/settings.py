@@ -27,7 +27,8 @@ from pyesdb.node.replication import Replication
 def update_store(node: Node, store_id: str, settings: Mapping[str, Any]) -> StoreConfig:
     """Change settings of a store, or its template; None resets one to the layer below.
 
-    When this returns, the store's own log has the change. Raises StoreNotFound, InvalidConfig.
+    When this returns, the store's own log has the change, or a sleeping store gets it with its next
+    command. Raises StoreNotFound, InvalidConfig.
     """
     node.writable()
     given = dict(settings)

@@ -19,7 +19,6 @@ from pyesdb.node.log_records import ONLY_FIRST, LogRecords, OnWritten
 from pyesdb.node.periods.source import StoreSource
 from pyesdb.store.reading import progress
 from pyesdb.store.writing.proposer import Proposer
-from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.node.catalog.catalog import Catalog
@@ -95,10 +94,7 @@ class Periods:
     def _advance(self, changed: set[int]) -> None:
         for runtime in self._runtimes():
             if runtime.incarnation in changed:
-                try:
-                    log_of(runtime).advance()
-                except PyesdbError as error:  # the catalog is unreadable, so the node ends
-                    logger.warning("store %s cannot follow its log: %s", runtime.store_id, error)
+                log_of(runtime).advance()
 
     def end(self, runtime: StoreRuntime, deadline: float) -> int:
         """End the period that has the store's last applied entry, unless it has ended.

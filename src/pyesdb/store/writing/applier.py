@@ -19,7 +19,7 @@ from pyesdb.concurrency.signals import Head, Signal
 from pyesdb.log.clock import LogClock
 from pyesdb.log.periods import End
 from pyesdb.machine import Tx, apply
-from pyesdb.machine.periods import CLOSED, SUCCESSOR
+from pyesdb.machine.periods import last_close
 from pyesdb.machine.state import DEFERS_SINCE, State
 from pyesdb.model.commands import (
     Barrier,
@@ -61,7 +61,7 @@ class Control(NamedTuple):
 
 def end_in(meta: dict[str, Any]) -> End:
     """The last `Close` that the table `meta` of a file records."""
-    return End(meta.get(CLOSED, 0), meta.get(SUCCESSOR, ""))
+    return End(*last_close(meta))
 
 
 class CommitInDoubtError(Exception):

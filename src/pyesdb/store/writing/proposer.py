@@ -334,7 +334,7 @@ class Proposer(WaitingCalls):
             stamped(commands, now)
             expires = max(call.command.expires for call in calls)  # required commands never expire
             on_current = partial(self._answer_barriers, barriers) if only_reads else None
-            batch = Batch(commands, expires, on_current)
+            batch = Batch(commands, expires, on_current, partial(self._answer_sealed, commands))
             flight = Flight(batch, calls)
             try:
                 self._take(flight)
@@ -442,6 +442,12 @@ class Proposer(WaitingCalls):
         if self._applier.newest >= last:
             self._answer(barriers, [Done()] * len(barriers))
             self._send_without_waiting()
+
+    def _answer_sealed(self, commands: Sequence[Command]) -> None:
+        """Refuse commands without an entry, as the machine of a sealed store would."""
+        refusals = [Refused("store_removed", {"expires": one.expires}) for one in commands]
+        self._answer(commands, refusals)
+        self._send_without_waiting()
 
     def _answered(self, command: Command, outcome: Outcome) -> list[PendingCall]:
         """The first call that waits for this command, and those that share its command."""
