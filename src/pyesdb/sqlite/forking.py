@@ -283,10 +283,14 @@ def immortal(part: object) -> None:
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(part))
 
 
-# A fork calls the last hook first. The hook of thread pools blocks `submit`, which a sweep
-# (`store.writing.pool`) calls inside SQLite, so that hook must be registered before this one.
-import_module("concurrent.futures.thread")
-os.register_at_fork(before=_before, after_in_parent=_after, after_in_child=_in_child)
+def _register_hooks() -> None:
+    # A fork calls the last hook first. The hook of thread pools blocks `submit`, which a sweep
+    # (`store.writing.pool`) calls inside SQLite, so that hook must be registered before this one.
+    import_module("concurrent.futures.thread")
+    os.register_at_fork(before=_before, after_in_parent=_after, after_in_child=_in_child)
+
+
+_register_hooks()
 # otherwise the exit of a child that used nothing would free, and close, files of its parent
 atexit.register(detect_fork)
 

@@ -542,3 +542,22 @@ thread.join()
 
 def test_a_fork_while_many_stores_are_committed_together(data_dir: Path) -> None:
     assert output_of(TOOLS + SWEEPS, str(data_dir)).splitlines() == [str([0] * 6)]
+
+
+ORDER_OF_HOOKS = """
+import os, sys
+register = os.register_at_fork
+
+def note(**hooks):
+    print(sys._getframe(1).f_globals["__name__"])
+    register(**hooks)
+
+os.register_at_fork = note
+import pyesdb.sqlite.forking
+import concurrent.futures.thread
+"""
+
+
+def test_a_fork_waits_for_sqlite_before_it_blocks_the_thread_pools() -> None:
+    registered = output_of(ORDER_OF_HOOKS).split()  # a fork calls the last hook first
+    assert registered.index("concurrent.futures.thread") < registered.index("pyesdb.sqlite.forking")
