@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 from uuid import uuid4
 
 import pytest
@@ -16,6 +16,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.cluster import join
+from pyesdb.cluster.admin import take_over
 from pyesdb.cluster.admin.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
 from pyesdb.cluster.logs.catalog_log import (
     answer_others,
@@ -29,12 +30,12 @@ from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.keys import Key
-from pyesdb.node import node
+from pyesdb.node import directory, node
 from pyesdb.sqlite.cipher import new_check, write_check
 from pyesdb.store.offline.commit import last_entry
 from tests.support.cluster.commands import run
 from tests.support.cluster.fixtures import SECRET, three
-from tests.support.cluster.nodes import log_servers
+from tests.support.cluster.nodes import Nodes, log_servers
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 
 pytestmark = pytest.mark.timeout(240)
@@ -167,6 +168,40 @@ def test_logs_begin_after_the_last_entry_also_after_an_interrupt(
         if store_id == "gone":
             (folder,) = (data_dir / "trash").iterdir()
         assert max(1, log.first) == last_entry(folder / "store.db", None) + 1, store_id
+
+
+@pytest.mark.slow
+def test_the_stores_of_a_large_directory_begin_asleep(
+    tmp_path: Path, replication: Replication, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first take-over is undone, so the second one finds outdated records."""
+    base, interrupted = tmp_path / "a", Interrupted(replication, 0)
+    fill(base)
+    TakeOver(base, None).finish()
+    with monkeypatch.context() as patch:
+        patch.setattr(take_over, "STREAMS_MAX", 2)
+        with pytest.raises(Unavailable):
+            make_logs(base, cast("Any", interrupted))
+    take_over._give_back(base, database := cast("Any", directory.known(base)).database)
+    with pyesdb.open(base) as db:
+        db.store("shop").append("s", NewEvent("E", 4))
+    TakeOver(base, None).finish()
+    make_logs(base, replication)
+    assert replication.stream_names() == ["0"]
+
+    nodes = Nodes(tmp_path)
+    nodes.prefix, nodes.identity = replication._prefix, database
+    try:
+        nodes.open(timeout=60.0)
+        first, second, third = nodes.databases
+        second.store("shop").append("s", NewEvent("E", 5))
+        found = third.store("shop").read("s", consistency="linearizable")
+        assert [event.json() for event in found] == [*range(6)]
+        third.store("unused").append("s", NewEvent("E"))
+        first.recover_store("gone").append("s", NewEvent("Back"))
+        assert len(list(second.store("gone").read("s", consistency="linearizable"))) == 2
+    finally:
+        nodes.discard()
 
 
 def test_logs_of_a_take_over_that_was_given_up_are_not_used(

@@ -37,6 +37,12 @@ OnWritten = Callable[[bool | PyesdbError], None]
 _decode = msgspec.msgpack.Decoder(LogRecord).decode
 
 
+def recording(incarnation: int, record: LogRecord) -> RecordLog:
+    """Return the command that replaces the record that has `record.version`."""
+    encoded = msgspec.msgpack.encode(record)
+    return with_digest(RecordLog, uuid7_bytes(), incarnation, record.version, encoded)
+
+
 class LogRecords:
     """The records of all logs. `streamless` and `id_of` are those of the `Catalog`."""
 
@@ -105,8 +111,7 @@ class LogRecords:
         self, incarnation: int, record: LogRecord, on_done: OnWritten, until: int = POSITION_MAX
     ) -> None:
         """Replace the record that has `record.version`, unless the log's time is past `until`."""
-        encoded = msgspec.msgpack.encode(record)
-        command = with_digest(RecordLog, uuid7_bytes(), incarnation, record.version, encoded)
+        command = recording(incarnation, record)
         expires = min(until, self.now() + EXPIRES_US)
         self._post(msgspec.structs.replace(command, expires=expires), on_done)
 

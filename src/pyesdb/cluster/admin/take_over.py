@@ -7,6 +7,7 @@ and the stores' incarnations are positions in it. Each log begins after its stor
 2. The stores are listed in `PLAN`, and pyesdb.json marks the directory as a node's directory.
    From then on no other program can open it, so no file changes before its log exists.
 3. The logs are created. The catalog's log comes last, because the other nodes wait for it.
+   The stores of a large directory get no streams: the catalog records that they sleep.
 
 After a crash, the next start resumes the take-over, or starts over if step 2 was not complete. A
 take-over can be undone until the catalog's log is created (`give_back`).
@@ -17,7 +18,7 @@ Invariant: a log begins after an entry that is synced to disk.
 from __future__ import annotations
 
 import shutil
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -32,16 +33,21 @@ from pyesdb.cluster.logs.catalog_log import (
 )
 from pyesdb.cluster.nats.supervisor import end_left_server
 from pyesdb.cluster.private_files import write_private
+from pyesdb.config.settings import EVERY
 from pyesdb.embedded.database import open_directory
+from pyesdb.log.periods import LogRecord
+from pyesdb.machine.periods import LOG_RECORDS, PERIODS_SINCE
 from pyesdb.model.administration import UpdateStore
 from pyesdb.model.errors import DatabaseLocked, InvalidConfig, InvalidTarget, PyesdbError
 from pyesdb.model.names import SYSTEM
 from pyesdb.node import directory
+from pyesdb.node.log_records import recording
 from pyesdb.node.recovery import reconcile
 from pyesdb.sqlite import files
 from pyesdb.sqlite.cipher import read_check
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.store.offline import commit
+from pyesdb.store.reader import Reader
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
@@ -49,6 +55,8 @@ if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
     from pyesdb.cluster.nats.connection import NatsConnection
     from pyesdb.config.load import Config
+    from pyesdb.machine.state import State
+    from pyesdb.model.commands import Command
     from pyesdb.node.catalog.catalog import Record
 
 PLAN = ".pyesdb.take-over.json"
@@ -59,6 +67,8 @@ Its list is emptied once all store logs exist, and the file exists until no log 
 _ANSWER_S = 60.0
 """How long the other nodes may take to answer once their log servers are connected."""
 _SHOWN = 5
+STREAMS_MAX: int = EVERY["max_awake_stores"].default
+"""The stores of a larger directory begin asleep."""
 
 
 class Taken(msgspec.Struct):
@@ -199,9 +209,10 @@ def make_logs(base: Path, replication: Replication) -> None:
     logger.info("making the logs of %d stores", len(stores) + 1)
     if find_catalog(replication) is None:
         try:
-            for store in stores:
-                after = _last_entry(base / store.file)
-                replication.create(store.store_id, store.incarnation, after)
+            if not _record_as_asleep(base, stores):
+                for store in stores:
+                    after = _last_state(base / store.file).seq
+                    replication.create(store.store_id, store.incarnation, after)
         except PyesdbError:
             logger.error(
                 "not all logs could be made: the next start resumes. Or start this node without "
@@ -210,7 +221,7 @@ def make_logs(base: Path, replication: Replication) -> None:
             )
             raise
         write_private(plan, "[]")  # from now on, other nodes may copy the stores
-    after = _last_entry(directory.Layout(base).file(SYSTEM))
+    after = _last_state(directory.Layout(base).file(SYSTEM)).seq
     found = replication.create(SYSTEM, 0, after, {DATABASE: database})
     if found[DATABASE] != database:
         _give_back(base, database)
@@ -218,6 +229,28 @@ def make_logs(base: Path, replication: Replication) -> None:
     plan.unlink()
     files.sync(base)
     logger.info("the stores of %s belong to the cluster now", base)
+
+
+def _record_as_asleep(base: Path, stores: list[Taken]) -> bool:
+    """Record in the catalog that all stores sleep, if they are many; returns whether it did.
+
+    The records of a take-over that was undone are outdated, so they are always replaced.
+    """
+    path = directory.Layout(base).file(SYSTEM)
+    with closing(Reader(path, read_only=False, keys=None)) as reader, typed_errors(path):
+        meta = dict(reader.all("meta"))
+        rows = reader.all("log_records_after", 0) if LOG_RECORDS in meta else []
+    if not rows and (len(stores) <= STREAMS_MAX or meta["machine"] < PERIODS_SINCE):
+        return False
+    versions = {incarnation: version for version, incarnation, _ in rows}
+    commands: list[Command] = []
+    for store in stores:
+        last = _last_state(base / store.file)
+        asleep = LogRecord(versions.get(store.incarnation, 0), (), last.seq, last.chain)
+        commands.append(recording(store.incarnation, asleep))
+    if commands:
+        commit.commit_into(path, commands, None)
+    return True
 
 
 def give_back(base: Path) -> None:
@@ -284,12 +317,12 @@ def _can_be_read(path: Path) -> bool:
     return True
 
 
-def _last_entry(path: Path) -> int:
-    """Sync the files of a closed store to disk, and return the number of its last entry."""
+def _last_state(path: Path) -> State:
+    """Sync the files of a closed store to disk, and return its state after the last entry."""
     for file in (path, path.with_name(f"{path.name}-wal")):
         with suppress(FileNotFoundError):
             files.sync(file)
-    return commit.last_entry(path, None)
+    return commit.last_state(path, None)
 
 
 def _names(found: list[str]) -> str:
