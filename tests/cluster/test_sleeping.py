@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from datetime import timedelta
 from typing import Any
@@ -12,6 +13,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.cluster.logs import spares
 from pyesdb.cluster.upkeep import memory, sleeping
+from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
 from pyesdb.embedded.database import node_of
 from pyesdb.model.commands import Barrier, with_digest
 from pyesdb.model.ids import uuid7_bytes
@@ -231,6 +233,47 @@ def test_a_lost_copy_is_fetched_and_one_with_another_history_is_not_used(upgrade
         upgraded.databases[2].store("shop").append("s", NewEvent("E"))
     (store,) = overview(upgraded).describe("shop").stores
     assert [bool(copy.problem) for copy in store.copies] == [False, False, True]
+
+
+@pytest.mark.parametrize("fault", ["a page", "emptied", "deleted"])
+def test_the_daily_check_repairs_a_sleeping_copy(
+    upgraded: Nodes, fault: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    path = upgraded.base / "c" / "stores" / "shop" / "store.db"
+    fill(upgraded, 30, 1000)
+    put_to_sleep(upgraded)
+    upgraded.close()
+    upgraded.open()
+    node: Any = node_of(upgraded.databases[2])
+    until(lambda: "shop" in node.reconciler._known)
+    assert node.running("shop") is None
+    with path.open("r+b") as file:  # while it is open, no other file gets its inode
+        if fault == "a page":
+            file.seek(file.read().rindex(b"x" * 100))
+            file.write(b"y")
+            file.flush()
+        elif fault == "emptied":
+            file.truncate()
+        else:
+            path.unlink()
+        Scrubbing(node, upgraded.replications[2].placement).scrub()
+        assert fault != "a page" or str(path) in caplog.text
+        until(lambda: path.exists() and path.stat().st_ino != os.fstat(file.fileno()).st_ino)
+    until(lambda: are_equal(upgraded, "shop"))
+    assert record(upgraded, "shop").last is not None
+
+
+def test_no_empty_file_replaces_the_last_copy_of_a_sleeping_store(upgraded: Nodes) -> None:
+    fill(upgraded, 1)
+    put_to_sleep(upgraded)
+    upgraded.close()
+    for name in upgraded.names:
+        shutil.rmtree(upgraded.base / name / "stores" / "shop")
+    upgraded.open()
+    for database in upgraded.databases:
+        with pytest.raises(pyesdb.Unavailable, match="no other node"):
+            database.store("shop").append("s", NewEvent("E"))
+    assert not list(upgraded.base.glob("*/stores/shop"))
 
 
 def test_a_stream_that_can_no_longer_be_recorded_is_deleted(
