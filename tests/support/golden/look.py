@@ -84,6 +84,25 @@ def consumers(store: pyesdb.Store) -> list[Any]:
     ]  # fmt: skip
 
 
+def extensions(store: pyesdb.Store) -> dict[str, Any]:
+    """What format 3 has added."""
+    names = [name for name in ("log", "unused", "reserved", "moved") if _has_info(store, name)]
+    outcome = store.outcome(UUID(int=1003))
+    return {
+        "streams": {n: [store.stream_info(n).revision, *info(store.stream_info(n))] for n in names},
+        "subscriptions": [[i.name, i.deferred, dict(i.custom)] for i in store.subscriptions()],
+        "outcome": isinstance(outcome, pyesdb.AppendResult) and [outcome.version, outcome.position],
+    }
+
+
+def _has_info(store: pyesdb.Store, name: str) -> bool:
+    try:
+        store.stream_info(name)
+    except pyesdb.NotFound:
+        return False
+    return True
+
+
 def look(base: Path) -> dict[str, Any]:
     """All of a database."""
     with pyesdb.open(base) as db:
@@ -93,6 +112,7 @@ def look(base: Path) -> dict[str, Any]:
             "stores": stores,
             "content": {name: one(db.store(name)) for name in stores},
             "consumers": {name: consumers(db.store(name)) for name in stores},
+            "extensions": {name: extensions(db.store(name)) for name in stores},
             "incarnations": {name: i.incarnation for name, i in db.list_stores().items()},
             "config": [config.description, list(config.tags), config.max_append_events,
                        config.timeout, config.origin("timeout"), config.origin("tags")],

@@ -11,12 +11,13 @@ import json
 import shutil
 import tarfile
 import tempfile
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from uuid import UUID
 
 import pyesdb
 from pyesdb import Append, NewEvent, select
+from pyesdb.machine import transaction
 from pyesdb.node import directory
 from pyesdb.node.catalog import actor
 from pyesdb.sqlite import files
@@ -110,11 +111,23 @@ def consume(db: pyesdb.Database, store: pyesdb.Store) -> None:
     raise AssertionError("the store must be frozen")
 
 
+def extend(store: pyesdb.Store) -> None:
+    """What format 3 has added. The last events have not entered the large indexes yet."""
+    store.set_stream_metadata("unused", max_count=5, custom={"owner": "ops"}, missing_ok=True)
+    store.tombstone_stream("reserved", missing_ok=True)
+    store.append_many([Append("moved", numbered(100, "A", "B"), first_version=40)])
+    store.save_subscription("later", select.stream("order-2"), custom={"team": "billing"})
+    with store.consume("later") as consumer:
+        consumer.defer(consumer.get(30), until=timedelta(days=2))
+    store.append("moved", numbered(110, "C", tags=["customer-1"]), command_id=UUID(int=1003))
+
+
 def main() -> None:
     archive = HERE / f"format-{directory.FORMAT}.tar.xz"
     if archive.exists():
         raise SystemExit(f"{archive.name} is there: a landed format is never written again")
     set_source(Clock())
+    transaction.RUN = 16  # so that each store has indexed events and recent events
     actor._fixed.cache_clear()
     actor._fixed = lambda pid: {"user": "golden", "host": "example", "pid": 1, "program": "make"}  # type: ignore[assignment]
     with tempfile.TemporaryDirectory() as folder:
@@ -127,6 +140,7 @@ def main() -> None:
             fill(created)
             rich = db.create_store("rich", indexed_payload=["n", "text"])
             fill(rich)
+            extend(rich)
             consume(db, rich)
             db.create_store("removed").append("s", numbered(1, "A"))
             db.remove_store("removed")
