@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -53,8 +54,11 @@ def test_a_creation_that_was_cut_short_makes_the_log(
     class Killed(BaseException):
         pass
 
+    creator = threading.current_thread()
+
     def hook(step: str) -> None:
-        if step == "file in place":
+        # another thread may be making the default store's file
+        if step == "file in place" and threading.current_thread() is creator:
             raise Killed
 
     with monkeypatch.context() as patch:
