@@ -68,8 +68,9 @@ _LAG_MAX = 100
 
 In a busy log, a small lag is normal.
 """
-_LACKING_US = 20_000_000
-"""How long a spare stream with too few replicas is used. The missing nodes may be back by then."""
+_LACKING_US = 1_000_000
+"""How long a spare stream with too few replicas is used. The missing node may be back by then, and
+the stream would not survive the loss of another one."""
 _UNRECORDED_MAX = 1000
 _ELECTED = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*"
 
