@@ -24,6 +24,7 @@ from pyesdb.model.administration import UpgradeCluster
 from pyesdb.model.commands import Nack, RaiseMachine, Settle, required, with_digest
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.server.calls.shared import ServiceOptions
+from pyesdb.sqlite import formats
 from pyesdb.store.reading import answers
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster import later_node
@@ -92,6 +93,23 @@ def test_nothing_is_raised_until_all_nodes_know_it_and_the_operator_says_so(
     nodes.databases[1].create_store("after").append("s", NewEvent("E"))
     for store_id in "$system", "before", "after":
         assert versions(nodes, store_id) == {LATER}
+
+
+def test_files_get_the_new_format_only_after_the_upgrade(nodes: Nodes) -> None:
+    def formats_after_an_append() -> set[int]:
+        nodes.databases[0].store("shop").append("s", NewEvent("E", tags=["a"]))
+        until(lambda: are_equal(nodes, "shop"))
+        copies = [node_of(database).runtime("shop") for database in nodes.databases]
+        return {copy.peek(lambda reader: formats.format_of(reader.connection)) for copy in copies}
+
+    nodes.databases[0].create_store("shop")
+    assert formats_after_an_append() == {formats.FIRST_FORMAT}
+    nodes.raise_machine()
+    assert formats_after_an_append() == {formats.FORMAT}
+    for database in nodes.databases:
+        store = database.store("shop")
+        assert len(list(store.read_all(select=pyesdb.select.tags("a")))) == 2
+        assert store.verify().ok
 
 
 def test_a_backup_of_a_later_version_is_restored_only_after_the_upgrade(
