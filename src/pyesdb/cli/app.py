@@ -39,7 +39,7 @@ from pyesdb.cli.commands.sub import sub
 from pyesdb.cli.commands.sub_push import push
 from pyesdb.cli.commands.tail import tail
 from pyesdb.cli.commands.top import top
-from pyesdb.cli.commands.transfer import export, import_
+from pyesdb.cli.commands.transfer import export, import_, kurrent_position
 from pyesdb.cli.commands.work import work
 from pyesdb.cli.options.settings import NO_DATABASE, common_options, json_option, refuse_url
 from pyesdb.cli.output import show
@@ -157,5 +157,6 @@ sub.add_command(push)
 for _command in (
     demo, store, append, read, tail, streams, stream, sub, snapshot, export, import_, audit, config,
     doctor, bench, key, schema, completion, serve, console, cluster, access, top, work, sql, mcp,
+    kurrent_position,
 ):  # fmt: skip
     main.add_command(_command)

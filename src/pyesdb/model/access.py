@@ -26,7 +26,10 @@ write appends."""
 _PREFIX = "pyesdb_"
 """Tools that search for lost secrets find a token by it."""
 _TOKEN = re.compile(rf"{_PREFIX}[A-Za-z0-9_-]{{43}}(?![A-Za-z0-9_-])")
-_IN_ADDRESS = re.compile(r"(pyesdb:/+)\S*@", re.IGNORECASE)
+_IN_ADDRESS = re.compile(
+    r"((?:esdb|kurrentdb|kdb)(?:\+discover)?:/+)(?!USER:PASSWORD@|STORE:TOKEN@)\S*@", re.IGNORECASE
+)
+"""The secret in an address of PyESDB or KurrentDB, but not the placeholders of a message."""
 _NAME = re.compile(r"[a-z][a-z0-9_-]{0,62}\Z")
 LOCAL, PEER, CLUSTER = "local", "node", "cluster-secret"
 ANYBODY, UNKNOWN = "anybody", "unknown"

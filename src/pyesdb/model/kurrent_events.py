@@ -31,12 +31,13 @@ def new_event(
     *,
     is_json: bool,
     time: datetime | None = None,
+    tags: tuple[str, ...] = (),
 ) -> NewEvent:
     """Convert an event of KurrentDB. Raises InvalidEvent or LimitExceeded."""
     if (size := len(data) + len(metadata)) > limits.EVENT_BYTES_MAX:
         raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, size)
     content_type = OCTETS if not is_json else DECLARED_JSON if encoding.not_json(data) else JSON
-    event = NewEvent(type_, data, id=id_, time=time, content_type=content_type)
+    event = NewEvent(type_, data, id=id_, tags=tags, time=time, content_type=content_type)
     if not metadata:
         return event
     if metadata.startswith(_WRAP_START) or not _is_json_object(metadata):

@@ -22,17 +22,18 @@ class ImportBatch:
     """Events that one append_many stores in their order, stream by stream.
 
     A stream appears once in it, with all its events in a row, because older servers accept nothing
-    else. So a batch ends where a stream occurs again after another one. With `keep_versions`, it
-    also ends before a gap in a stream's versions, so that the store refuses the next batch.
+    else. So a batch ends where a stream occurs again after another one. A server that can keep
+    versions has no such rule. With `keep_versions`, a batch instead ends before a gap in a stream's
+    versions, so that the store refuses the next batch.
     """
 
     def __init__(self, events_max: int, bytes_max: int, *, keep_versions: bool = False) -> None:
         self._keep_versions = keep_versions
-        self._first_versions: dict[str | None, int] = {}
         self._events_max = events_max
         self._bytes_max = bytes_max
-        self._streams: dict[str | None, list[pyesdb.NewEvent]] = {}
-        self._current: list[pyesdb.NewEvent] = []
+        self._parts: list[tuple[str | None, int | None, list[pyesdb.NewEvent]]] = []
+        self._following: dict[str | None, int | None] = {}
+        """The next version of each stream, or None if its versions are not kept."""
         self._bytes = 0
         self.count = 0
         self.position = 0
@@ -41,25 +42,24 @@ class ImportBatch:
         """Whether an event can be added without breaking the order or a limit."""
         if not self.count:
             return True
-        known = self._streams.get(arrival.stream)
-        first = self._first_versions.get(arrival.stream)
-        if known and first is not None and arrival.version != first + len(known):
-            return False
+        if (following := self._following.get(arrival.stream)) is not None:
+            is_in_order = arrival.version == following
+        else:
+            is_new = arrival.stream not in self._following
+            is_in_order = is_new or arrival.stream == self._parts[-1][0]
         return (
-            (known is None or known is self._current)
+            is_in_order
             and self.count < self._events_max
             and self._bytes + arrival.size <= self._bytes_max
         )
 
     def add(self, arrival: Arrival) -> None:
         """Add an event."""
-        events = self._streams.get(arrival.stream)
-        if events is None:
-            events = self._streams[arrival.stream] = []
-            if self._keep_versions and arrival.stream and arrival.version is not None:
-                self._first_versions[arrival.stream] = arrival.version
-        events.append(arrival.event)
-        self._current = events
+        version = arrival.version if self._keep_versions and arrival.stream else None
+        if not self._parts or self._parts[-1][0] != arrival.stream:
+            self._parts.append((arrival.stream, version, []))
+        self._parts[-1][2].append(arrival.event)
+        self._following[arrival.stream] = None if version is None else version + 1
         self._bytes += arrival.size
         self.count += 1
         self.position = arrival.position
@@ -67,13 +67,13 @@ class ImportBatch:
     @property
     def first_stream(self) -> str:
         """The stream of its first event, as recorded."""
-        return next(iter(self._streams)) or export_format.EVENTS
+        return self._parts[0][0] or export_format.EVENTS
 
     def appends(self) -> list[pyesdb.Append]:
         """The argument of append_many."""
         return [
-            pyesdb.Append(stream, events, first_version=self._first_versions.get(stream))
-            for stream, events in self._streams.items()
+            pyesdb.Append(stream, events, first_version=first)
+            for stream, first, events in self._parts
         ]
 
 

@@ -31,3 +31,13 @@ class SourceConflict(pyesdb.ConflictError):
 
     source: str
     position: int
+
+
+class SourceUnavailable(pyesdb.Unavailable):
+    """The database to import from cannot be read. A repeated import continues where it stopped."""
+
+
+class TargetChanged(pyesdb.ConflictError):
+    """Another program has written to a stream that is being imported. The import has stopped."""
+
+    stream: str

@@ -16,12 +16,28 @@ class ExportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     source: str
 
 
-class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ImportedGroup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A persistent subscription of KurrentDB, with the `checkpoint` that KurrentDB reports.
+
+    If it was not `created` in the target, `reason` says why, and what to do.
+    """
+
+    stream: str
+    group: str
+    checkpoint: str
+    created: bool
+    reason: str
+
+
+class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The result of an import or copy.
 
     `events` were stored now, `skipped` by earlier runs of the same source; `duplicates` were at the
     end of their streams already, with the same ids. `position` is the cursor that the target
     records for `source`: a position of the source store, or a line number.
+
+    Only an import from KurrentDB sets the other fields: how many `hidden` events it has left out,
+    its persistent subscriptions (`groups`), and `warnings` about what else was not copied.
     """
 
     source: str
@@ -29,3 +45,6 @@ class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     skipped: int
     duplicates: int
     position: int
+    hidden: int = 0
+    groups: tuple[ImportedGroup, ...] = ()
+    warnings: tuple[str, ...] = ()

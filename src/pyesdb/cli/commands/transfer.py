@@ -1,8 +1,10 @@
 """`pyesdb export` and `pyesdb import`: events of a store into a file, and back."""
 
+import os
+import re
 import sys
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Literal
 
@@ -14,6 +16,7 @@ from pyesdb.cli.options.selection import selection, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as people
+from pyesdb.cli.output.documents import ConvertedPosition
 from pyesdb.cli.output.progress import progress
 from pyesdb.model.names import check_store_id
 
@@ -94,14 +97,27 @@ def export(
     _print_result(done, text, err=file == STD)
 
 
+def _is_address(text: str) -> bool:
+    """True for a connection string, also a mistyped one: no error may show its password."""
+    return bool(re.search(r"://|:.*@", text, re.DOTALL)) and not os.path.exists(text)
+
+
+class _FileOrAddress(click.Path):
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return value if _is_address(value) else super().convert(value, param, ctx)
+
+
 @click.command("import")
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
+@click.argument("file", type=_FileOrAddress(exists=True, dir_okay=False, allow_dash=True))
 @click.option("--source", metavar="NAME", help="The name under which the store tracks this import.")
 @click.option("--create", is_flag=True, help="Create the database and the store if missing.")
 @click.option("--allow-partial", is_flag=True, help="Accept a truncated export.")
 @click.option("--keep-versions", is_flag=True, help="Give the events of an export their versions.")
 @click.option(
     "--encoding", metavar="NAME", help="The encoding of a file that is not Unicode, such as cp1252."
+)
+@click.option(
+    "--skip-stream", multiple=True, metavar="NAME", help="Leave out a stream of KurrentDB."
 )
 @common_options
 def import_(
@@ -111,16 +127,27 @@ def import_(
     allow_partial: bool,
     keep_versions: bool,
     encoding: str | None,
+    skip_stream: tuple[str, ...],
 ) -> None:
     """Store the events of FILE, in order; - is stdin.
 
     FILE is an export, or has events as `pyesdb read --json` prints them, CloudEvents, or the
     export of another event store: JSON Lines, a JSON array or CSV, compressed or not. Each event is
     stored once, even if the import is interrupted and repeated.
+
+    Instead of FILE, a connection string such as kurrentdb://USER:PASSWORD@HOST:2113 imports a
+    running KurrentDB, with its revisions, deletions and stream metadata.
     """
     from pyesdb.transfer import import_events
     from pyesdb.transfer.importing import recognise
 
+    if _is_address(file):
+        if allow_partial or encoding:
+            raise click.UsageError("--allow-partial and --encoding are only for files.")
+        _import_kurrentdb(file, source, skip_stream, create=create)
+        return
+    if skip_stream:
+        raise click.UsageError("--skip-stream is only for an import from KurrentDB.")
     incoming: Any = sys.stdin.buffer if file == STD else file
     settings = current()
     if create:
@@ -144,6 +171,52 @@ def import_(
     same = f", {done.duplicates:,} are the last of their streams already" if done.duplicates else ""
     stored = people.counted(done.events, "event")
     _print_result(done, f"{stored} stored{known}{same} (source {done.source})")
+
+
+def _import_kurrentdb(
+    address: str, source: str | None, skip_streams: tuple[str, ...], *, create: bool
+) -> None:
+    from pyesdb.transfer import import_kurrentdb
+    from pyesdb.transfer.kurrent.source import KurrentSource
+
+    settings = current()
+    if create:  # a wrong address must not leave an empty store
+        check_store_id(settings.store or "default")
+        with closing(KurrentSource(address)) as reachable:
+            reachable.head()
+    with database(create=create) as db, progress("importing") as bar:
+        if create and settings.store is not None:
+            db.create_store(settings.store, exist_ok=True)
+        store = db.store(settings.store)
+        done = import_kurrentdb(
+            store, address, source_id=source, skip_streams=skip_streams, on_progress=bar.at
+        )
+    hidden = f", {people.counted(done.hidden, 'hidden event')} left out" if done.hidden else ""
+    stored = f"{people.counted(done.events, 'event')} stored{hidden}"
+    _print_result(done, f"{stored}, up to position {done.position} (source {done.source})")
+    if not settings.json:
+        for one in done.groups:
+            state = "created." if one.created else f"not created. {one.reason}"
+            click.echo(people.visible(f"Group {one.group} on {one.stream}: {state}"))
+        for warning in done.warnings:
+            click.echo(people.visible(warning))
+
+
+@click.command("kurrent-position")
+@click.argument("commit_position", type=NUMBER)
+@click.option("--source", metavar="NAME", help="The name under which the store tracks the import.")
+@common_options
+def kurrent_position(commit_position: int, source: str | None) -> None:
+    """Convert a checkpoint in KurrentDB's $all, after an import.
+
+    Prints the position of the last imported event at or before COMMIT_POSITION, or 0.
+    """
+    from pyesdb.transfer import position_from_kurrentdb
+
+    with database(read_only=True) as db:
+        store = db.store(current().store)
+        position = position_from_kurrentdb(store, commit_position, source_id=source)
+    _print_result(ConvertedPosition(position=position), str(position))
 
 
 def _print_result(result: msgspec.Struct, text: str, *, err: bool = False) -> None:

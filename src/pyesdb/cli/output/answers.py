@@ -28,6 +28,7 @@ ANSWERS: dict[str, type[msgspec.Struct]] = {
     "doctor": Finding,
     "export": ExportResult,
     "import": ImportResult,
+    "kurrent-position": d.ConvertedPosition,
     "read": d.Event,
     "tail": d.Event,
     "serve": d.Serving,

@@ -58,6 +58,12 @@ class Appended(Document):
     token: str
 
 
+class ConvertedPosition(Document):
+    """The position in the store for a position in KurrentDB's $all."""
+
+    position: int
+
+
 class Version(Document):
     """The version of the package."""
 

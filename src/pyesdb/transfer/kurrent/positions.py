@@ -1,0 +1,81 @@
+"""The positions that imported events had in KurrentDB's `$all`. Each event has its own as a tag."""
+
+from collections.abc import Iterator
+
+import pyesdb
+
+SOURCE = "kurrentdb"
+"""The default name under which a store tracks the import."""
+
+
+def tag_of(source: str, old_position: int) -> str:
+    """Return the tag for an old position."""
+    return f"{source}:{old_position}"
+
+
+def old_position_of(event: pyesdb.RecordedEvent, source: str) -> int | None:
+    """Return the old position of an event, or None if it was not imported from this source."""
+    for tag in event.tags:
+        name, _, number = tag.rpartition(":")
+        if name == source and number.isascii() and number.isdigit():
+            return int(number)
+    return None
+
+
+def head_of(store: pyesdb.Store) -> int:
+    """Return the last position of the store, with all appends that were acknowledged so far."""
+    return store.read_all(backwards=True, limit=1, consistency="linearizable").head
+
+
+def imported(
+    store: pyesdb.Store,
+    source: str,
+    *,
+    after: int = 0,
+    before: int | None = None,
+    backwards: bool = False,
+) -> Iterator[tuple[pyesdb.RecordedEvent, int]]:
+    """Return the imported events in a range of the store, each with its old position."""
+    with store.read_all(after=after, before=before, backwards=backwards) as events:
+        for event in events:
+            if (old := old_position_of(event, source)) is not None:
+                yield event, old
+
+
+def events_at(store: pyesdb.Store, source: str, old_position: int) -> list[pyesdb.RecordedEvent]:
+    """Return the events that had this position."""
+    return list(store.read_all(select=pyesdb.select.tags(tag_of(source, old_position))))
+
+
+def position_from_kurrentdb(
+    store: pyesdb.Store, commit_position: int, *, source_id: str | None = None
+) -> int:
+    """Convert a checkpoint in KurrentDB's `$all` into a checkpoint in the store that imported it.
+
+    Returns the position of the last imported event at or before `commit_position`, or 0. So a
+    subscription after it gets exactly the imported events that came after the old checkpoint.
+    Raises RequestError if the import has not reached `commit_position`.
+    """
+    source = SOURCE if source_id is None else source_id
+    if type(commit_position) is not int or commit_position < 0:
+        text = f"commit_position must be an int of at least 0, not {commit_position!r:.40}"
+        raise pyesdb.RequestError(text)
+    head = head_of(store)
+    reached = store.tracked(source)
+    if reached is None or commit_position > reached:
+        state = "has no import" if reached is None else f"has imported up to position {reached}"
+        raise pyesdb.RequestError(
+            f"Store {store.id!r} {state} from the source {source!r}, so position "
+            f"{commit_position} is not known. Run the import first."
+        )
+    if exact := events_at(store, source, commit_position):
+        return exact[-1].position
+    low, high = 0, head  # a binary search: old positions grow with the new ones
+    while low < high:
+        middle = (low + high) // 2
+        found = next(imported(store, source, after=middle, before=high + 1), None)
+        if found is not None and found[1] <= commit_position:
+            low = found[0].position
+        else:
+            high = middle
+    return low

@@ -1,0 +1,192 @@
+"""Reads a running KurrentDB through its official client, and converts the client's errors.
+
+Invariant: no error has the password, neither in its text nor in its cause.
+"""
+
+import re
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from importlib import import_module
+from typing import Any, Literal, NamedTuple, TypeVar, cast
+from urllib.parse import quote, unquote
+
+import pyesdb
+from pyesdb.model.encoding import decode_exactly
+from pyesdb.transfer.errors import SourceUnavailable
+
+T = TypeVar("T")
+SCHEMES = "kurrentdb", "kdb", "esdb"
+CONNECT_S, CALL_S = 5.0, 60.0
+PAGE_EVENTS, PAGE_BYTES, PAGE_S = 10_000, 16 << 20, 20.0
+"""A page of `$all` ends at the first of these limits, so that each read can have a deadline."""
+_HOST = r"(?:[\w.-]+|\[[0-9a-fA-F:.]+\])(?::[0-9]{1,5})?"
+_ADDRESS = re.compile(
+    rf"(?P<scheme>(?:{'|'.join(SCHEMES)})(?:\+discover)?)://(?:(?P<user>.*)@)?"
+    rf"(?P<hosts>{_HOST}(?:,{_HOST})*)/?(?P<options>\?.*)?",
+    re.IGNORECASE,
+)
+_REPEAT = "The events that were imported so far are kept, and a repeated import continues."
+
+
+class SourceStream(NamedTuple):
+    """The state of a stream. `first` is its first visible revision, or None if it has none."""
+
+    state: Literal["active", "missing", "tombstoned"]
+    first: int | None = None
+
+    def hides(self, revision: int) -> bool:
+        """True if an event that is already in `$all` cannot be read from its stream."""
+        return self.first is None or revision < self.first
+
+
+class KurrentSource:
+    """A connection to a KurrentDB. Its events are the `RecordedEvent` objects of the client."""
+
+    def __init__(self, address: str) -> None:
+        found = _ADDRESS.fullmatch(address) if isinstance(address, str) else None  # pyright: ignore[reportUnnecessaryIsInstance]
+        if found is None:
+            raise pyesdb.RequestError(
+                "The source is not a connection string of KurrentDB. Nothing was stored. Write it "
+                "as kurrentdb://USER:PASSWORD@HOST:PORT, or as kurrentdb://HOST:PORT?tls=false."
+            )
+        try:
+            official: Any = import_module("kurrentdbclient")
+        except ImportError:
+            text = 'To import from KurrentDB: pip install "pyesdb[kurrent-import]"'
+            raise pyesdb.RequestError(text) from None
+        self._errors: Any = import_module("kurrentdbclient.exceptions")
+        self.hosts = found["hosts"]
+        # The client neither decodes nor accepts all characters here, so each call gets them too.
+        user, _, password = map(unquote, (found["user"] or "").partition(":"))
+        login = ":".join(quote(part, safe="!$&'()*+,;=%") for part in (user, password))
+        self._login = f"{login}@" if user else ""
+        uri = f"{found['scheme'].lower()}://{self._login}{self.hosts}{found['options'] or ''}"
+        self._client: Any = self._call(lambda: official.KurrentDBClient(uri), connects=True)
+        self._credentials: Any = None
+        if self._client.connection_spec.options.tls:
+            self._credentials = self._client.construct_call_credentials(user, password)
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._client.close()
+
+    def _call(self, call: Callable[[], T], *, connects: bool = False) -> T:
+        expected: tuple[type[Exception], ...] = (self._errors.KurrentDBClientError,)
+        if connects:
+            expected += ValueError, OSError, AssertionError
+        try:
+            return call()
+        except expected as error:
+            converted = self._converted(error)
+        raise converted  # outside `except`, so that it has no context
+
+    def _converted(self, error: Exception) -> pyesdb.PyesdbError:
+        errors, where = self._errors, f"KurrentDB at {self.hosts}"
+        reason = " ".join(str(error).replace(f"//{self._login}", "//").split())[:300].rstrip(".")
+        if not isinstance(error, errors.KurrentDBClientError):
+            text = f"The connection string is invalid: {reason}. Nothing was stored."
+            return pyesdb.RequestError(text)
+        if isinstance(error, errors.UnauthenticatedError):
+            text = f"{where} refused the user name or the password. Correct the connection string."
+            return pyesdb.Unauthenticated(text)
+        if isinstance(error, errors.AccessDeniedError):
+            return pyesdb.AccessDenied(
+                f"{where} denied access: {reason}. The import needs a user who may read $all, such "
+                f"as a member of $admins. {_REPEAT}"
+            )
+        return SourceUnavailable(
+            f"Cannot read from {where}: {reason}. Check the address and its options tls and "
+            f"tlsCaFile. {_REPEAT}"
+        )
+
+    def _read_all(self, timeout: float, **options: Any) -> Any:
+        more = {"filter_exclude": (), "timeout": timeout, "credentials": self._credentials}
+        return self._client.read_all(**options, **more)
+
+    def _one_of_all(self, timeout: float, **options: Any) -> Any:
+        with self._read_all(timeout, limit=1, **options) as events:
+            return next(iter(events), None)
+
+    def head(self) -> int:
+        """Return the position of the last event, which may be a system event."""
+        last = self._call(lambda: self._one_of_all(CONNECT_S, backwards=True))
+        return 0 if last is None else last.commit_position
+
+    def logs_metadata(self) -> bool:
+        """False for a server of PyESDB, whose `$all` has no events for metadata and deletions."""
+        first = self._call(lambda: self._one_of_all(CALL_S))
+        return first is None or (first.stream_name, first.type) != ("$store", "$StoreCreated")
+
+    def event_at(self, position: int) -> Any:
+        """Return the first event from a position on. None if the position is inside an event."""
+        errors = self._errors
+        invalid = errors.InvalidCommitPositionError, errors.ExceptionThrownByHandlerError
+
+        def read() -> Any:
+            with suppress(*invalid, errors.UnknownError):
+                return self._one_of_all(CALL_S, commit_position=position)
+
+        return self._call(read)
+
+    def events(self, after: int | None, head: int) -> Iterator[Any]:
+        """Return the events of `$all` after a position, up to and including `head`."""
+        while page := self._call(partial(self._page, after, head)):
+            yield from page
+            after = page[-1].commit_position
+
+    def _page(self, after: int | None, head: int) -> list[Any]:
+        """Read whole commits: the events of a transaction of old clients share their position."""
+        page: list[Any] = []
+        size, end = 0, time.monotonic() + PAGE_S
+        with self._read_all(CALL_S, commit_position=after) as events:
+            for event in events:
+                position = event.commit_position
+                is_full = len(page) >= PAGE_EVENTS or size >= PAGE_BYTES or time.monotonic() > end
+                if position > head or (is_full and page and position > page[-1].commit_position):
+                    break
+                if after is None or position > after:
+                    page.append(event)
+                    size += len(event.data) + len(event.metadata)
+        return page
+
+    def _one_of_stream(self, stream: str, **where: Any) -> tuple[Any, Any]:
+        """Return the state of a stream, and the first event of a read."""
+        errors = self._errors
+        options = {"limit": 1, "timeout": CALL_S, "credentials": self._credentials}
+
+        def read() -> tuple[str, Any]:
+            try:
+                with self._client.read_stream(stream, **where, **options) as events:
+                    found = list(events)
+            except errors.NotFoundError:
+                return "missing", None
+            except (errors.StreamIsDeletedError, errors.StreamTombstonedError):
+                return "tombstoned", None
+            return "active", found[0] if found else None
+
+        return self._call(read)
+
+    def stream(self, stream: str) -> SourceStream:
+        """Return the state of a stream. A deleted stream is missing."""
+        state, first = self._one_of_stream(stream)
+        return SourceStream(state, None if first is None else first.stream_position)
+
+    def event_of(self, stream: str, revision: int) -> Any:
+        """Return the first visible event of a stream from a revision on, or None."""
+        return self._one_of_stream(stream, stream_position=revision)[1]
+
+    def metadata(self, stream: str) -> dict[str, Any]:
+        """Return the metadata of a stream. Like KurrentDB, this ignores what is not an object."""
+        _, last = self._one_of_stream(f"$${stream}", backwards=True)
+        try:
+            document = None if last is None else decode_exactly(last.data, "metadata")
+        except pyesdb.InvalidEvent:
+            return {}
+        return cast("dict[str, Any]", document) if isinstance(document, dict) else {}
+
+    def groups(self) -> list[Any]:
+        """Return the client's `SubscriptionInfo` of each persistent subscription."""
+        options = {"timeout": CALL_S, "credentials": self._credentials}
+        return self._call(lambda: list(self._client.list_subscriptions(**options)))

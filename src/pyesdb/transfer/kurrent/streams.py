@@ -1,0 +1,112 @@
+"""Gives a stream of the target the deletion, truncation and metadata that it has in the source.
+
+Invariant: a stream whose last event was not imported is never changed.
+"""
+
+from typing import Any
+
+import msgspec
+
+import pyesdb
+from pyesdb.transfer.engine import BATCH
+from pyesdb.transfer.errors import TargetChanged
+from pyesdb.transfer.kurrent.positions import old_position_of, tag_of
+from pyesdb.transfer.kurrent.source import SourceStream
+
+PLACEHOLDER = "$Omitted"
+"""The type of the empty, hidden events that use up the revisions of events that were left out."""
+_DELETED = 2**63 - 1
+"""The value of `$tb` (truncate before) that marks a stream as deleted."""
+_AGE_MAX_S = 100 * 365 * 86_400
+
+
+class TargetStreams:
+    """The streams of the store that is imported into."""
+
+    def __init__(self, store: pyesdb.Store, source: str, events_max: int) -> None:
+        self._store, self._source, self._events_max = store, source, min(events_max, BATCH)
+
+    def info(self, stream: str) -> pyesdb.StreamInfo | None:
+        """Return the state of a stream, or None if the store has never had it."""
+        try:
+            return self._store.stream_info(stream)
+        except pyesdb.StreamNotFound:
+            return None
+
+    def check(self, info: pyesdb.StreamInfo | None) -> None:
+        """Raise TargetChanged if another program has written to the stream."""
+        if info is None or info.state == "deleted":
+            return
+        if info.state == "active":
+            last = self._store.read(info.stream, backwards=True, limit=1).first()
+            if last is None or old_position_of(last, self._source) is not None:
+                return
+        raise changed(info.stream)
+
+    def hide_before(self, stream: str, revision: int, old_position: int) -> None:
+        """Hide the events below a revision, and let the next event get at least that revision."""
+        info = self.info(stream)
+        self.check(info)
+        following = revision - 1 if info is None or info.version < 0 else info.version + 1
+        tags = [tag_of(self._source, old_position)]
+        for first in range(following, revision, self._events_max):
+            count = min(self._events_max, revision - first)
+            events = [pyesdb.NewEvent(PLACEHOLDER, tags=tags) for _ in range(count)]
+            self._store.append_many([pyesdb.Append(stream, events, first_version=first)])
+        if following < revision or (info and info.first_version < revision):
+            self._store.truncate_stream(stream, before_version=revision)
+
+    def follow(self, stream: str, source: SourceStream, metadata: dict[str, Any]) -> None:
+        """Apply the state of the source's stream, unless the target's stream already has it."""
+        store, info = self._store, self.info(stream)
+        last = -1 if info is None else info.version
+        expected = last if last >= 0 else pyesdb.StreamState.NO_STREAM
+        if source.state == "tombstoned":
+            if info is None or info.state != "tombstoned":
+                self.check(info)
+                store.tombstone_stream(stream, expected=expected, missing_ok=True)
+            return
+        if source.state == "missing" and info is not None and info.state == "active":
+            self.check(info)
+            info = store.delete_stream(stream, expected=expected)
+        wanted = _settings_of(metadata)
+        first = last + 1 if source.first is None else min(source.first, last + 1)
+        if _settings_in(info) != _comparable(wanted) or (info and info.first_version < first):
+            self.check(info)
+            store.set_stream_metadata(stream, **wanted, before_version=first, missing_ok=True)
+
+
+def changed(stream: str) -> TargetChanged:
+    """Return the error for a stream that another program has changed."""
+    return TargetChanged(
+        f"Stream {stream!r} of the target was written or deleted by another program, so it cannot "
+        "follow its source. The import stopped and has not changed it. Import into a new store, or "
+        "skip this stream.",
+        stream=stream,
+    )
+
+
+def _settings_of(metadata: dict[str, Any]) -> dict[str, Any]:
+    """Return the arguments of `set_stream_metadata`. `$acl` is left out: it is not enforced."""
+    custom = {key: value for key, value in metadata.items() if key != "$acl"}
+    if custom.get("$tb") == _DELETED:
+        del custom["$tb"]
+
+    def pop(key: str, most: int) -> int | None:
+        value = custom.pop(key, None)
+        return min(value, most) if type(value) is int and value > 0 else None
+
+    count, age = pop("$maxCount", _DELETED), pop("$maxAge", _AGE_MAX_S)
+    return {"max_count": count, "max_age": age, "custom": custom}
+
+
+def _settings_in(info: pyesdb.StreamInfo | None) -> dict[str, Any]:
+    if info is None:
+        return _settings_of({})
+    age = info.max_age and info.max_age.total_seconds()
+    return {"max_count": info.max_count, "max_age": age, "custom": dict(info.custom)}
+
+
+def _comparable(settings: dict[str, Any]) -> dict[str, Any]:
+    """Return the settings with numbers as `StreamInfo.custom` has them, not as exact digits."""
+    return msgspec.json.decode(msgspec.json.encode(settings))
