@@ -12,6 +12,7 @@ from benchmarks import (
     following,
     growth,
     http_api,
+    kurrent,
     many_stores,
     reads,
     recovery,
@@ -213,6 +214,9 @@ GOALS = [
     # the ratio of the times, so at most 2.5 times the CPU time
     Goal("http-append", "http_api", http_api.APPEND, http_api.NATIVE, http_api.HTTP, 0.4),
     Goal("http-memory", "http_api", http_api.ADDED, http_api.HTTP, None, 10, at_most=True),
+    # at most 5 and 6 times the CPU time
+    Goal("kurrent-append", "kurrent", kurrent.APPEND, kurrent.NATIVE, kurrent.KURRENT, 0.2),
+    Goal("kurrent-read", "kurrent", kurrent.READ, kurrent.NATIVE, kurrent.KURRENT, 0.167),
     Goal("console-pages", "console", console.SLOWEST, console.WHO, None, 300, at_most=True),
     *_replicated(),
     Goal("many-create", "many_stores", many_stores.CREATE, "pyesdb", None, 500, beside="fdatasync"),

@@ -31,6 +31,7 @@ LABELS = {
     "message-db threads": "message-db, threads",
     "pyesdb native": "PyESDB, Python client",
     "pyesdb http": "PyESDB, HTTP",
+    "pyesdb kurrent": "PyESDB, KurrentDB's client",
     "pyesdb one": "PyESDB, one store",
     "pyesdb 10k": "PyESDB, 10k events",
     "pyesdb tagged": "PyESDB, 3 tags",

@@ -21,6 +21,7 @@ ROWS = (
     "following",
     "server",
     "http_api",
+    "kurrent",
     "console",
     "cluster",
     "many_stores",

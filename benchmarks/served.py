@@ -22,11 +22,11 @@ def serving(folder: Path) -> Iterator[str]:
 
 
 @contextmanager
-def server_process(folder: Path) -> Iterator[tuple[str, int]]:
+def server_process(folder: Path, *options: str) -> Iterator[tuple[str, int]]:
     """As serving; the address and the process id."""
     data = str(folder / "data")
     child = subprocess.Popen(
-        [sys.executable, "-c", _SERVE, "serve", "--data", data, "--port", "0", "--json"],
+        [sys.executable, "-c", _SERVE, "serve", "--data", data, "--port", "0", "--json", *options],
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
     )

@@ -26,6 +26,7 @@ PEERS = {
 SETUPS = {
     "server": "server",
     "http_api": "server",
+    "kurrent": "server",
     "console": "server",
     "cluster": "cluster",
     "failover": "cluster",

@@ -24,7 +24,7 @@ from tests.support.docs.commands import HOWTO, typed
 from tests.support.server.monitoring import get, samples
 
 PAGES = sorted([*HOWTO.glob("server*.md"), *HOWTO.glob("cluster*.md"), HOWTO / "deploy.md"])
-PAGES.append(HOWTO / "console.md")
+PAGES += [HOWTO / "console.md", HOWTO.parent / "coming-from" / "kurrentdb.md"]
 
 
 def parse(command: click.Command, words: list[str], parent: click.Context | None = None) -> None:

@@ -109,6 +109,8 @@ def test_a_killed_command_continues(
         )
         assert copied == original
     assert command("kurrent-position", 4321, "--data", tmp_path).stdout == "4321\n"
+    converted = command("kurrent-position", 7, "--data", tmp_path, "--json")
+    assert json.loads(converted.stdout) == {"position": 7}
 
 
 def test_credentials_are_used_and_never_shown(tls_server: KurrentServer, tmp_path: Path) -> None:

@@ -14,7 +14,8 @@ BLOCK = re.compile(r"^```(?:text|ini)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
 COMMAND = re.compile(
-    r"^(?:.*[ =/])?pyesdb ((?:serve|store|access|append|tail|top|cluster)\b.*)$", re.MULTILINE
+    r"^(?:.*[ =/])?pyesdb ((?:serve|store|access|append|tail|top|cluster|import)\b.*)$",
+    re.MULTILINE,
 )
 
 

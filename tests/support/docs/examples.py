@@ -39,6 +39,7 @@ NEEDS = {
     "litestar": ("litestar", "httpx", "uvicorn"),
     "django": ("django", "gunicorn", "httpx"),
     "celery": ("celery",),
+    "kurrentdb": ("kurrentdbclient", "h2", "re2"),
 }
 """Packages that requirements/check.txt installs and requirements/test.txt does not, by page."""
 

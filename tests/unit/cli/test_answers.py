@@ -105,7 +105,7 @@ OF_A_CLUSTER = {
 
 def test_every_command_with_json_has_a_type_and_a_line() -> None:
     found = {name for name, command in commands(main) if has_json(command)}
-    elsewhere = WITH_CIPHERS | ENDLESS | OF_A_CLUSTER | {"sub push", "version"}
+    elsewhere = WITH_CIPHERS | ENDLESS | OF_A_CLUSTER | {"sub push", "version", "kurrent-position"}
     assert found - WITHOUT == set(ANSWERS) == set(LINES) | elsewhere
 
 
