@@ -89,4 +89,5 @@ def test_every_command_is_shown(tmp_path: Path) -> None:
         "cluster verify",
         "cluster dev",
     ]
-    assert set(missing) == {"demo", "serve", "console", "sub push", "mcp", "work", *of_clusters}
+    others = {"demo", "serve", "console", "sub push", "mcp", "work", "kurrent-position"}
+    assert set(missing) == {*others, *of_clusters}
