@@ -32,6 +32,20 @@ def test_a_stream_from_truncation_to_tombstone(filled: Shell) -> None:
     filled("stream", "info", "nothing", code=3)
 
 
+@pytest.mark.slow
+def test_revisions_missing_streams_and_hidden_events(filled: Shell) -> None:
+    change = "stream", "metadata", "new", "--max-count", "1", "--json"
+    filled(*change, code=3)
+    assert filled(*change, "--missing-ok").documents[0]["revision"] == 1
+    filled(*change, "--missing-ok", "--expected-revision", "0", code=4)
+    filled("stream", "tombstone", "never", "--yes", "--missing-ok")
+    filled("append", "never", "Placed", code=3)
+    filled("stream", "delete", "order-0")
+    found = filled("read", "--all", "--no-hidden", "--json").documents
+    assert [event["position"] for event in found] == [2, 4]
+    filled("read", "order-1", "--no-hidden", code=2)
+
+
 def test_snapshots_from_stdin(filled: Shell) -> None:
     filled("snapshot", "record", "cart", "order-1", "1", "-", stdin='{"total": 3}')
     filled("snapshot", "record", "cart", "order-1", "1", '{"total": 4}', code=4)

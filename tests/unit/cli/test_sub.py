@@ -182,3 +182,12 @@ def test_the_end_in_any_spelling(filled: Shell, end: str) -> None:
     filled("sub", "create", "late", "--after", end)
     assert status(filled, "late")["lag"] == 0
     assert "N|end" in run_here("sub", "create", "--help").out
+
+
+@pytest.mark.slow
+def test_custom_metadata_is_set_shown_and_cleared(filled: Shell) -> None:
+    filled("sub", "create", "own", "--custom", '{"owner": "ada"}')
+    assert status(filled, "own")["custom"] == {"owner": "ada"}
+    filled("sub", "update", "own", "--custom", "[1]", code=2)
+    filled("sub", "update", "own", "--custom", "none")
+    assert status(filled, "own")["custom"] == {}

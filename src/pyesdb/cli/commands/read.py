@@ -43,6 +43,9 @@ def _check(stream: str | None, everything: bool, one: Options, whole: Options) -
 @click.option(
     "--as-of", type=AsOf(), metavar="WHEN", help="Read the store as it was at a position or a time."
 )
+@click.option(
+    "--no-hidden", is_flag=True, help="With --all: no deleted, truncated or expired events."
+)
 @common_options
 def read(
     name: str | None,
@@ -54,6 +57,7 @@ def read(
     limit: int | None,
     backwards: bool,
     as_of: int | datetime | None,
+    no_hidden: bool,
 ) -> None:
     """Print the events of a STREAM, or of the whole store (--all).
 
@@ -62,6 +66,7 @@ def read(
     chosen = selection()
     one: Options = {"--from": first, "--to": last}
     whole: Options = {**selected(), "--after": after, "--before": before}
+    whole["--no-hidden"] = no_hidden or None
     _check(name, everything, one, whole)
     common: Options = {"limit": limit, "backwards": backwards, "as_of": as_of}
     settings = current()
@@ -70,7 +75,9 @@ def read(
         if isinstance(as_of, int):
             warn_of_position(as_of, source.stats().position)
         if name is None:
-            found = source.read_all(after=after or 0, before=before, select=chosen, **common)
+            found = source.read_all(
+                after=after or 0, before=before, select=chosen, hidden=not no_hidden, **common
+            )
         else:
             found = source.read(name, from_version=first, to_version=last, **common)
         _print(found, as_json=settings.json)

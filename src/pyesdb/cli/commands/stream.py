@@ -57,13 +57,15 @@ def delete(name: str, expected: pyesdb.ExpectedVersion) -> None:
 @stream.command()
 @_stream_argument
 @click.option("--expected", type=Expected(), default="any", metavar="STATE", help=EXPECTED)
+@click.option("--missing-ok", is_flag=True, help="Also block a name that was never used.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @common_options
-def tombstone(name: str, expected: pyesdb.ExpectedVersion, yes: bool) -> None:
+def tombstone(name: str, expected: pyesdb.ExpectedVersion, missing_ok: bool, yes: bool) -> None:
     """Delete STREAM permanently. Nothing can be appended to it again."""
     show.confirm(f"Delete stream {name} permanently?", yes=yes)
     with database() as db:
-        _print(db.store(current().store).tombstone_stream(name, expected=expected))
+        store = db.store(current().store)
+        _print(store.tombstone_stream(name, expected=expected, missing_ok=missing_ok))
 
 
 @stream.command()
@@ -87,8 +89,17 @@ def truncate(name: str, before: int) -> None:
 @click.option("--max-age", metavar="DURATION|none", help="Hide events that are older than this.")
 @click.option("--max-count", metavar="N|none", help="Hide all but the newest N events.")
 @click.option("--custom", metavar="JSON|none", help="Your own metadata, a JSON object.")
+@click.option(
+    "--expected-revision",
+    type=click.IntRange(min=0),
+    metavar="N",
+    help="Fail unless the metadata is at this revision.",
+)
+@click.option("--missing-ok", is_flag=True, help="STREAM may be deleted, or may not exist yet.")
 @common_options
-def metadata(name: str, max_age: str | None, max_count: str | None, custom: str | None) -> None:
+def metadata(
+    name: str, max_age: str | None, max_count: str | None, custom: str | None, **guards: Any
+) -> None:
     """Set the retention of STREAM. Options not given stay unchanged; none clears a value."""
     changes: dict[str, Any] = {}
     if max_age is not None:
@@ -100,4 +111,4 @@ def metadata(name: str, max_age: str | None, max_count: str | None, custom: str 
     if not changes:
         raise click.UsageError("specify --max-age, --max-count or --custom")
     with database() as db:
-        _print(db.store(current().store).set_stream_metadata(name, **changes))
+        _print(db.store(current().store).set_stream_metadata(name, **changes, **guards))

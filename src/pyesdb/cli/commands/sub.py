@@ -12,7 +12,7 @@ from pyesdb import select
 from pyesdb.cli.options.completing import one_of, subscription_names
 from pyesdb.cli.options.selection import selection, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
-from pyesdb.cli.options.values import DURATION, Start
+from pyesdb.cli.options.values import DURATION, Start, json_fields
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as people
 from pyesdb.cli.output.documents import Parked, Subscription, SubscriptionRemoved, Unparked
@@ -70,6 +70,7 @@ def _subscription_options(*, preset: bool) -> Callable[[F], F]:
                 "park_stream; park_event with --order none",
             ),
         ),
+        click.option("--custom", metavar="JSON|none", help="Your own metadata, a JSON object."),
     )
 
     def add(command: F) -> F:
@@ -81,7 +82,10 @@ def _subscription_options(*, preset: bool) -> Callable[[F], F]:
 
 
 def _given(settings: dict[str, Any]) -> Any:
-    return {name: value for name, value in settings.items() if value is not None}
+    given = {name: value for name, value in settings.items() if value is not None}
+    if (custom := given.get("custom")) is not None:
+        given["custom"] = None if custom == "none" else json_fields(custom, "--custom")
+    return given
 
 
 @click.group()

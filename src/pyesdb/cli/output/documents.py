@@ -229,6 +229,7 @@ class StreamInfo(Document):
     max_age: float | None
     max_count: int | None
     custom: Mapping[str, Any]
+    revision: int
 
 
 class Snapshot(Document):
@@ -453,6 +454,7 @@ class Subscription(Document):
     next_deferred: datetime | None
     oldest_unacked: datetime | None
     settings: Mapping[str, Any]
+    custom: Mapping[str, Any]
 
 
 class SubscriptionRemoved(Document):
