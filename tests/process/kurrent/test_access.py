@@ -129,6 +129,21 @@ def test_only_discovery_needs_no_token(tls_server: KurrentServer) -> None:
         assert raw.call(STREAMS + "Read", headers={"authorization": "Basic /w=="}).status[0] == 16
 
 
+@pytest.mark.parametrize(("proxy", "host"), [("127.0.0.1", "127.0.0.9"), ("::1", "127.0.0.1")])
+def test_the_audit_has_the_address_that_a_trusted_proxy_reports(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, proxy: str, host: str
+) -> None:
+    monkeypatch.setenv("FORWARDED_ALLOW_IPS", proxy)
+    with kurrent_server(tmp_path, tls=True) as server, server.open() as db:
+        store, token = tenant(db, "write")
+        with RawClient(server, store, token) as raw:
+            read = framed(messages().ReadRequest(options={"all": {}, "count": 1}))
+            raw.call(STREAMS + "Read", read, {"x-forwarded-for": "127.0.0.9"})
+        until(lambda: any(e.stream == f"$refused-{store}" for e in db.audit()))
+        refusal = next(e for e in db.audit() if e.stream == f"$refused-{store}")
+        assert host in f"{refusal.data!r}{refusal.metadata}"
+
+
 def test_the_store_is_never_chosen_by_a_name_that_some_calls_lack(
     open_server: KurrentServer, native: pyesdb.Store
 ) -> None:

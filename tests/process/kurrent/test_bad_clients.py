@@ -285,6 +285,15 @@ def test_unfinished_requests_cannot_fill_the_memory(connect: Connect) -> None:
     assert "unfinished batches" in raw.call(BATCH, batches).status[1]
 
 
+def test_calls_that_need_no_token_cannot_fill_the_memory(connect: Connect) -> None:
+    raw = connect()
+    assert raw.call(READ, read_of(all={})).status[0] == 0
+    raw.write(frame(h2.SETTINGS, 0, 0, (4).to_bytes(2) + bytes(4)))  # no room for any response
+    streams = [raw.start(GOSSIP, bytes(1 << 20), end=False) for _ in range(3)]
+    assert {raw.response(stream).status[0] for stream in streams} == {EXHAUSTED}
+    assert raw.call(GOSSIP).status[0] == ABORTED
+
+
 def test_a_client_without_a_token_cannot_send_more_than_the_first_window(connect: Connect) -> None:
     raw = connect("")
     stream, head = raw.head(BATCH)

@@ -50,7 +50,9 @@ def test_records_keep_their_order_across_streams(client: Any, native: pyesdb.Sto
     assert result.commit_position == 4
 
 
-@pytest.mark.parametrize("checks", [[], [Check("a", NO_STREAM), Check("b", NO_STREAM)]])
+@pytest.mark.parametrize(
+    "checks", [[], [Check("a", NO_STREAM)], [Check("a", NO_STREAM), Check("b", NO_STREAM)]]
+)
 def test_repeated_records_are_stored_once(client: Any, native: pyesdb.Store, checks: Any) -> None:
     records = [record(name, metadata=b'{"trace": "1"}') for name in "aba"]
     result = client.append_records(records, checks)
@@ -58,6 +60,7 @@ def test_repeated_records_are_stored_once(client: Any, native: pyesdb.Store, che
     assert client.append_records(records, checks) == result
     again = [replace(one, metadata=b'{"trace": "2"}') for one in records]
     assert client.append_records(again, checks) == result
+    assert client.append_records(again, [*checks, Check("c", NO_STREAM)]) == result
     assert len(places(native)) == 4
 
 

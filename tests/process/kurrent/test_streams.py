@@ -114,12 +114,14 @@ def test_a_repeated_append_is_stored_once(client: Any, method: str, expected: An
     assert client.get_current_version("a") == 2
 
 
-def test_a_refused_append_can_succeed_later(client: Any) -> None:
+def test_a_refused_append_can_succeed_later_and_is_stored_once(client: Any) -> None:
     new = event()
-    with pytest.raises(errors.WrongCurrentVersionError):
-        append(client, "a", new, EXISTS)
+    for _ in range(2):
+        with pytest.raises(errors.WrongCurrentVersionError):
+            append(client, "a", new, EXISTS)
     append(client, "a", event())
-    assert append(client, "a", new, EXISTS) == 2
+    for attempt in (new, new, replace(new, metadata=b'{"trace": 2}')):
+        assert append(client, "a", attempt, EXISTS) == 2
 
 
 def test_concurrent_appends_with_one_revision_have_one_winner(client: Any) -> None:

@@ -48,6 +48,18 @@ def test_a_subscription_to_a_stream(
         assert take(subscription, len(new)) == new
 
 
+def test_a_live_subscription_gets_events_that_retention_hides_at_once(
+    client: Any, native: pyesdb.Store
+) -> None:
+    client.set_stream_metadata("a", metadata={"$maxCount": 1})
+    fill(native, "a", 2)
+    with client.subscribe_to_stream("a", include_caught_up=True) as subscription:
+        assert take(subscription, 2) == [1, "CaughtUp"]
+        fill(native, "a", 3)
+        for revision in (2, 3, 4):
+            assert take(subscription, 1) == [revision]
+
+
 def test_a_subscription_waits_for_its_stream_and_ends_at_a_tombstone(
     client: Any, native: pyesdb.Store
 ) -> None:

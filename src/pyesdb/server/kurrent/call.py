@@ -29,6 +29,8 @@ WINDOW_BYTES = 1 << 20
 """How much a client may send on one call before the handler asks for it."""
 CALL_BYTES = 16 << 10
 """The memory that an open call counts in its token's share. It bounds the number of calls."""
+_DISCOVERY_BYTES_MAX = 1 << 10
+"""The largest request of a method that needs no token. Clients send an empty message."""
 _PREFIX_BYTES = 5
 """A message begins with a flag for compression, and four bytes for its length."""
 _RECEIVES_PER_TURN = 100
@@ -84,6 +86,7 @@ class Call(BaseExchange):
         self._arrived, self._has_room = asyncio.Event(), asyncio.Event()
         self._sending = asyncio.Lock()
         self._failure: Failure | None = None
+        self._needs_no_token = False
 
     async def run(self, handler: Callable[[Call], Awaitable[None]]) -> None:
         """Run the handler, then send the status."""
@@ -123,6 +126,10 @@ class Call(BaseExchange):
         self.traffic = traffic
         self.hold(CALL_BYTES + len(self._received))
 
+    def admit_without_token(self) -> None:
+        """Allow only a tiny request, because no token's share counts this call."""
+        self._needs_no_token = True
+
     def hold_answer(self, size: int, *, is_poll: bool) -> None:
         """Count the answer of a query instead of the previous answer. Raises RateLimited."""
         if not self._is_over and size > SMALL_BYTES:
@@ -140,6 +147,9 @@ class Call(BaseExchange):
     def data_received(self, data: bytes, window_used: int) -> None:
         """Buffer a part of the request. Padding makes `window_used` larger than the data."""
         if self._failure is not None or self._is_over:
+            return
+        if self._needs_no_token and len(self._received) + len(data) > _DISCOVERY_BYTES_MAX:
+            self.fail(_too_large(_DISCOVERY_BYTES_MAX))
             return
         try:
             self.hold(len(data))
@@ -249,7 +259,7 @@ class Call(BaseExchange):
             self.connection.forgive(len(data))
 
     async def _send_slowly(self, data: memoryview) -> None:
-        """Wait for the client as long as its token has room for the bytes that wait.
+        """Wait for the client as long as it has a token with room for the bytes that wait.
 
         A subscriber may work for minutes on the events in its buffers, so time alone is no limit.
         """
@@ -268,7 +278,7 @@ class Call(BaseExchange):
                 data = data[self.connection.send_data(self, data) :]
                 if data and self._loop.time() >= check_at:
                     check_at = self._loop.time() + STALLED_S
-                    if traffic is not None and traffic.is_full:
+                    if traffic is None or traffic.is_full:
                         raise Failure(Code.ABORTED, _TOO_SLOW)
         finally:
             if traffic is not None:

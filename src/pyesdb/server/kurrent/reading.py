@@ -198,7 +198,8 @@ class _StreamReader(_Reader):
         self.say(caught_up={"time": now(), "revision": last})
         first, active_at = 0 if self.start == END else first, time.monotonic()
         selector = select.stream(self.stream)
-        async with self.store.follow(selector, after=events.head, hidden=False) as follower:
+        # As in KurrentDB, a new event is sent even if retention or a deletion hides it at once.
+        async with self.store.follow(selector, after=events.head) as follower:
             while True:
                 wait_s = TOMBSTONE_CHECK_S + (time.monotonic() - active_at) / 10
                 fetched = await self.fetch(follower, min(wait_s, TOMBSTONE_CHECK_MAX_S))

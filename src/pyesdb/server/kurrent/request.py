@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from base64 import b64decode
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
 from pyesdb.model import limits
 from pyesdb.model import queries as q
@@ -32,6 +35,16 @@ M = TypeVar("M", bound="Message")
 END = limits.POSITION_MAX - 1
 """Stands for the end of a stream or a store. Clients send larger numbers, up to 2**64 - 1."""
 _DEFAULT_USERS = "", "admin"
+_PASSED_HEADERS = b"origin", b"x-forwarded-for", b"x-forwarded-proto"
+
+
+async def _do_nothing(*_: object) -> None:
+    pass
+
+
+_TRUSTED = os.environ.get("FORWARDED_ALLOW_IPS")
+_PROXIES: Any = None if _TRUSTED is None else ProxyHeadersMiddleware(_do_nothing, _TRUSTED)
+"""Puts the client's address that a trusted proxy reports into a scope, as for HTTP requests."""
 
 
 class Request:
@@ -104,13 +117,15 @@ async def authenticate(handles: Handles, call: Call) -> Request:
     headers, connection = call.headers, call.connection
     user, token = _credentials(headers.get(b"authorization", b""))
     scope: Scope = {
+        "type": "http",
         "headers": [(b"host", headers.get(b":authority", b""))],
         "client": connection.client,
         "scheme": "https" if connection.is_tls else "http",
         SCOPE_KEY: call,
     }
-    if b"origin" in headers:
-        scope["headers"].append((b"origin", headers[b"origin"]))
+    scope["headers"] += [(name, headers[name]) for name in _PASSED_HEADERS if name in headers]
+    if _PROXIES is not None:
+        await _PROXIES(scope, None, None)
     identity = await _identify(handles, scope, token)
     handle = handles.use(scope, identity, linearizable=headers.get(b"requires-leader") != b"false")
     call.handle_ended = handle.ended

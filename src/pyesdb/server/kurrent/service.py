@@ -63,7 +63,9 @@ class KurrentService:
             raise Failure(Code.UNAVAILABLE, "The server is stopping. Try again.")
         if method := self._methods.get(path):
             await method(await authenticate(self._handles, call))
-        elif path == _GOSSIP:
+            return
+        call.admit_without_token()
+        if path == _GOSSIP:
             await discovery.gossip(call)
         elif path == _FEATURES:
             await call.send(self._features)

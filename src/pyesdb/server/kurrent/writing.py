@@ -6,10 +6,11 @@ from __future__ import annotations
 
 from hashlib import blake2b
 from typing import TYPE_CHECKING, TypeVar
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from pyesdb.model import errors as e
 from pyesdb.model import limits
+from pyesdb.model.appends import Append
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.states import ExpectedVersion, StreamState
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from pyesdb.api.aio.store import AsyncStore
-    from pyesdb.model.appends import Append
     from pyesdb.server.kurrent import messages as m
     from pyesdb.server.kurrent.request import Request
 
@@ -124,22 +124,38 @@ async def store_once(request: Request, parts: Sequence[Append]) -> list[Stored]:
     their content, which differs if the client adds a new trace id to each attempt.
     """
     written = [part for part in parts if part.events]
-    if written and all(part.expected in (StreamState.ANY, StreamState.EXISTS) for part in written):
-        command_id = _command_id(written)
-        try:
-            return _results(await _append(request.store, parts, command_id))
-        except e.CommandMismatch:
-            earlier = await request.store.outcome(command_id)
-            if earlier not in (None, "not applied") and len(_results(earlier)) == len(parts):
-                return _results(earlier)
-        except (e.WrongExpectedVersion, e.StreamDeleted, e.LimitExceeded):
-            pass  # a refusal is recorded under the command id, too, and may be out of date
+    if any(part.expected in (StreamState.ANY, StreamState.EXISTS) for part in written):
+        return await _store_with_command_id(request.store, parts, written)
     try:
         return _results(await _append(request.store, parts, None))
     except e.WrongExpectedVersion:
         if written and request.may_read and (found := await _find_stored(request, parts)):
             return found
         raise
+
+
+async def _store_with_command_id(
+    store: AsyncStore, parts: Sequence[Append], written: Sequence[Append]
+) -> list[Stored]:
+    """Store an append in which a stream has no expected revision. `written` begins `parts`.
+
+    A store also records a refusal, for the command id and the content, and it may be out of date.
+    So a refused append is sent again with the same id, and with a random check that always holds.
+    """
+    command_id = _command_id(written)
+    try:
+        try:
+            result = await _append(store, parts, command_id)
+        except (e.WrongExpectedVersion, e.StreamDeleted, e.LimitExceeded):
+            check = Append(str(uuid4()), [], expected=StreamState.ANY)
+            result = await _append(store, [*parts, check], command_id)
+    except e.CommandMismatch:
+        result = await store.outcome(command_id)
+        if result is None or result == "not applied":  # this node's replica may lag
+            text = "The append may have been stored: repeat it with the same event ids."
+            raise Failure(Code.ABORTED, text) from None
+    checks: list[Stored] = [(None, None)] * (len(parts) - len(written))
+    return _results(result)[: len(written)] + checks
 
 
 def _command_id(parts: Sequence[Append]) -> UUID:
