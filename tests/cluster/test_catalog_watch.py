@@ -14,8 +14,9 @@ import pytest
 
 import pyesdb
 from pyesdb import DiskFull, NewerFormat, NewEvent, PyesdbError, StoreFailed, Unavailable
+from pyesdb.cluster.admin.erasure import Erasure
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.upkeep import catalog_watch, sleeping
+from pyesdb.cluster.upkeep import catalog_periods, catalog_watch, sleeping
 from pyesdb.cluster.upkeep.catalog_periods import CatalogPeriods
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
@@ -155,16 +156,25 @@ def test_a_node_without_its_log_serves_until_a_token_is_removed(
     assert (watched.status("/metrics", watched.token), watched.signals) == (401, [])
 
 
+def periods_of(nodes: Nodes, name: str) -> CatalogPeriods:
+    """The periods as one node sees them. It asks only node b whether it has synced a `Close`."""
+    number, others = nodes.names.index(name), [Member("b", "127.0.0.1", 1, 2)]
+    node = node_of(nodes.databases[number])
+    return CatalogPeriods(node, nodes.replications[number], cast("Any", nodes), others)
+
+
+def purge_a_tenant(nodes: Nodes) -> None:
+    nodes.databases[0].create_store("tenant", description="Some tenant")
+    nodes.databases[0].remove_store("tenant", purge=True)
+
+
 def test_a_node_ends_if_the_others_have_deleted_its_stream(
     nodes: Nodes, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes.raise_machine()
-    database, peers = nodes.databases[0], cast("Any", nodes)
-    database.create_store("tenant", description="Some tenant")
-    database.remove_store("tenant", purge=True)
+    database, periods = nodes.databases[0], periods_of(nodes, "a")
+    purge_a_tenant(nodes)
     nodes.catch_up()
-    others = [Member("b", "127.0.0.1", 1, 2)]
-    periods = CatalogPeriods(node_of(database), nodes.replications[0], peers, others)
     monkeypatch.setattr(watched.queue.log._stream, "_call", lambda: None)  # no entry is delivered
     monkeypatch.setattr(watched.watch, "_differs_from", lambda _: False)
     until(lambda: periods.drop_erased_texts() or node_of(database).system.applier.end.entry)
@@ -178,3 +188,50 @@ def test_a_node_ends_if_the_others_have_deleted_its_stream(
     until(lambda: watched.watch.check() or watched.signals)
     with pytest.raises(Unavailable, match="too old: restart the node"):
         watched.watch.raise_reason()
+
+    monkeypatch.setattr(catalog_watch, "START_S", 0.0)
+    starting = CatalogWatch(watched.node, (), cast("Any", nodes))
+    with pytest.raises(Unavailable, match="too old"), starting.running(has_log=True):
+        pytest.fail("the node serves clients with the tokens of its old catalog")
+
+    # If all logs are lost, the next start must copy the catalog, or recovery would lack this node.
+    for stream in periods.names():
+        periods.delete(stream)
+    assert node_of(database).system.applier.end.entry in nodes.replications[2].catalog_closes(0)
+
+
+def test_a_node_that_cannot_follow_the_catalog_creates_no_stream(
+    nodes: Nodes, watched: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes.raise_machine()
+    purge_a_tenant(nodes)
+    nodes.catch_up()
+    periods = periods_of(nodes, "c")
+    monkeypatch.setattr(watched.queue.log._stream, "_call", lambda: None)  # no entry is delivered
+    monkeypatch.setattr(catalog_periods, "_ASK_S", 0.1)
+    monkeypatch.setattr("pyesdb.store.writing.proposer.GRACE_S", 0.0)
+    for _ in range(2):
+        with pytest.raises(Unavailable):
+            periods.drop_erased_texts()
+    assert periods.names() == [""]
+
+
+def test_a_node_that_has_not_heard_of_a_purge_does_not_confirm_it_early(
+    nodes: Nodes, watched: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes.raise_machine()
+    others = [Member(name, "127.0.0.1", 1, 2) for name in "ab"]
+    server: Any = SimpleNamespace(cluster=SimpleNamespace(others=others))
+    erasure = Erasure(watched.node, server, nodes.replications[2], cast("Any", nodes))
+    for step in "_check_all_answer", "_erase_everywhere":  # they do not examine the catalog's log
+        monkeypatch.setattr(erasure, step, lambda *_: None)
+    log = watched.queue.log._stream
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(log, "_call", lambda: None)  # no entry is delivered
+        patch.setattr("pyesdb.cluster.admin.erasure.WAIT_S", 0.1)
+        patch.setattr("pyesdb.store.writing.proposer.GRACE_S", 0.0)
+        purge_a_tenant(nodes)
+        assert not erasure.finish_purge("tenant")
+    log._connection.soon(log._call)
+    until(lambda: erasure.finish_purge("tenant"))
+    assert "" not in periods_of(nodes, "a").names()

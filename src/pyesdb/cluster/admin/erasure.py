@@ -89,6 +89,7 @@ class Erasure:
 
         def finish() -> None:
             self._check_all_answer()
+            self._node.system.catch_up(WAIT_S)  # the purge may have come through another node
             if any(self._purged(store_id).values()):
                 _wait(self._catalog.drop_erased_texts, "the catalog's log has its description")
             self._erase_everywhere(EraseTraces(store_id))

@@ -30,7 +30,7 @@ from pyesdb.cluster.nats.connection import (
     stored,
 )
 from pyesdb.cluster.placement import Placement
-from pyesdb.log.catalog_periods import made_after
+from pyesdb.log.catalog_periods import SUCCESSOR, made_after
 from pyesdb.log.periods import FIRST, LogRecord, Period
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
@@ -301,9 +301,14 @@ class Replication:
         self._on_entry = on_entry
 
     def catalog_closes(self, after: int) -> list[int]:
-        """See `node.replication.Replication`. Nodes that start together cannot answer yet."""
+        """See `node.replication.Replication`.
+
+        Nodes that start together cannot answer yet, so they are asked only if the catalog has a
+        later stream, or none at all because the logs are lost.
+        """
         with suppress(StreamError):
-            if all(made_after(key) < after for key in self.stream_names()):
+            keys = [key for key in self.stream_names() if key == "0" or SUCCESSOR.fullmatch(key)]
+            if keys and max(map(made_after, keys)) < after:
                 return []
         return [copy.closed for copy in self._peers.catalogs().values()]
 

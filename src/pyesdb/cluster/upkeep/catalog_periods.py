@@ -65,11 +65,20 @@ class CatalogPeriods:
             ):
                 return False
             if state[0] > int(self._replication.facts(0).get(_ERASURE, 0)):
-                self._log.begin_next_period(self)
-                self._node.system.catch_up(_ASK_S)
+                self._end_period(state[1])
             elif state[1] == self._node.system.applier.end.entry == self._log.end.entry:
                 self._done = state
             return state == self._done
+
+    def _end_period(self, closed: int) -> None:
+        """End the period that began after entry `closed`, unless another node was faster.
+
+        The first barrier keeps a node that cannot follow the log from making a successor each time.
+        """
+        self._node.system.catch_up(_ASK_S)
+        if self._log.end.entry == closed:
+            self._log.begin_next_period(self)
+            self._node.system.catch_up(_ASK_S)
 
     def _is_synced(self, entry: int) -> bool:
         """Whether enough nodes have synced a `Close`, by the rule for the streams of stores."""

@@ -65,11 +65,8 @@ class CatalogWatch:
 
         If an error requires the node to exit, raises that error before the node serves any client.
         """
-        end = time.monotonic() + START_S
-        while has_log and self._node.follows_catalog and time.monotonic() < end:
-            if self._catches_up():
-                break
-            time.sleep(0.1)
+        if has_log and not self._catches_up_at_start():
+            self._catalogs = self._peers.catalogs()  # they may have deleted this node's stream
         if reason := self._reason_to_end():
             raise reason
         with repeating(self.check, "pyesdb-catalog", EVERY_S, level=logging.WARNING):
@@ -151,6 +148,14 @@ class CatalogWatch:
         own = set(list_tokens(self._node))
         found = answers_of(self._peers, others, ListTokens(), ASK_S)
         return any(own.difference(tokens) for tokens in found.values())
+
+    def _catches_up_at_start(self) -> bool:
+        end = time.monotonic() + START_S
+        while self._node.follows_catalog and time.monotonic() < end:
+            if self._catches_up():
+                return True
+            time.sleep(0.1)
+        return False
 
     def _catches_up(self) -> bool:
         """Try to apply all entries that are now in the catalog's log. Return True on success."""
