@@ -213,6 +213,17 @@ def test_a_copy_that_was_set_aside_is_reported(db: pyesdb.Database, running: Run
     assert running.files_with("Ed-of-Yew-Street") == []
 
 
+def test_an_unknown_file_of_a_log_server_is_reported(db: pyesdb.Database, running: Running) -> None:
+    store = with_deleted_customer(db, running, "Flo-of-Fir-Street")
+    unknown = running.cluster.folder / "b" / "log" / "streams" / "jetstream" / "elsewhere"
+    unknown.write_text("Flo-of-Fir-Street")
+    assert store.scavenge(rewrite=True).kept_by_cluster
+    assert str(unknown) in running.nodes["a"].said
+    unknown.unlink()
+    assert store.scavenge().erased
+    assert running.files_with("Flo-of-Fir-Street") == []
+
+
 def end_period_of_catalog(db: pyesdb.Database) -> None:
     db.create_store("described", description="Some tenant")
     db.remove_store("described", purge=True)

@@ -34,6 +34,8 @@ from pyesdb.store.reading import progress
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from pyesdb.cluster.logs.replication import Replication
     from pyesdb.cluster.members import Member
     from pyesdb.cluster.nats.supervisor import LogServer
@@ -171,20 +173,21 @@ class Erasure:
             if period.after < entry
         }
         _wait(lambda: former.isdisjoint(replication.stream_names()), "a stream is not deleted yet")
-        left = leftovers.folders(server)
+        left: dict[int, Path] | None = None  # the leftovers that every search has found
 
         def are_gone() -> bool:
             nonlocal left
             names = {replication.stream_of(0, Period(key, 0)) for key in replication.stream_names()}
-            in_use = leftovers.folders_in_use(server, names)
-            now = leftovers.folders(server).items()
-            left = {key: path for key, path in now if key in left and path.name not in in_use}
-            return not left
+            if (now := leftovers.find(server, names)) is not None:
+                left = {key: path for key, path in now.items() if left is None or key in left}
+            return left == {}
 
         try:
             _wait(are_gone, "its log server has files of a deleted stream")
         except Unavailable as error:
-            raise Unavailable(f"{error}: {', '.join(map(str, left.values()))}") from None
+            if left:
+                raise Unavailable(f"{error}, such as {min(left.values())}") from None
+            raise
 
     def _wait_for_drafts(self) -> None:
         """Wait for the temporary copies that exist now. They may be copies of any store."""

@@ -1,51 +1,61 @@
-"""Finds the files that a nats-server still has of streams that were deleted.
+"""Finds the files in a nats-server's storage directory that belong to nothing that it still has.
 
 JetStream confirms a deletion when one server has carried it out. The other servers follow later,
-and each deletes the files in the background. No request reports that, so this module lists the
-folders: one for each stream, and one for the Raft log of each stream, which has its newest entries.
+and each deletes the files in the background. No request reports that, so this module looks at the
+files. It opens none, and does not know where the server puts them: a file is in use if a folder
+above it is named after a stream or Raft group that the monitoring port lists. Every other file is
+a leftover. So with a layout that this rule does not fit, an erasure is never confirmed.
 """
 
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pyesdb.model.errors import Unavailable
+from pyesdb.sqlite.errors import typed_errors
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Iterator
 
     from pyesdb.cluster.nats.supervisor import LogServer
 
-_PARENTS = "PYESDB/streams", "SYSTEM/_js_"
-_OF_ALL_SERVERS = "_meta_"
-"""The Raft log of all servers. It has the settings of the streams, but none of their entries."""
+
+def find(server: LogServer, existing: Collection[str]) -> dict[int, Path] | None:
+    """Return the files that belong to none of the streams named in `existing`.
+
+    They are keyed by inode, because a deletion may rename their folders. Returns None if a folder
+    vanished during the search, which may then have missed files.
+    """
+    folder, in_use = server.data.streams / "jetstream", _names_in_use(server, existing)
+    with typed_errors(folder):
+        try:
+            return {one.inode(): Path(one) for one in _files(folder, in_use)}
+        except FileNotFoundError:
+            return None
 
 
-def folders(server: LogServer) -> dict[int, Path]:
-    """Return the folders of all streams, by inode, because a deletion begins by renaming them."""
-    found: dict[int, Path] = {}
-    for parent in _PARENTS:
-        path = server.data.streams / "jetstream" / parent
-        with suppress(FileNotFoundError), os.scandir(path) as entries:
-            found |= {one.inode(): Path(one) for one in entries if one.name != _OF_ALL_SERVERS}
-    return found
+def _files(folder: Path, skipped: Collection[str]) -> Iterator[os.DirEntry[str]]:
+    with os.scandir(folder) as entries:
+        found = [one for one in entries if one.name not in skipped]
+    for one in found:
+        if one.is_dir():
+            yield from _files(Path(one), skipped)
+        else:
+            yield one
 
 
-def folders_in_use(server: LogServer, existing: Collection[str]) -> set[str]:
-    """Return the names of the folders that the server uses for the streams named in `existing`."""
-    state = server.monitor.ask("/jsz?streams=true&raft=true")
-    if state is None:
+def _names_in_use(server: LogServer, existing: Collection[str]) -> set[str]:
+    """The names of the server's streams among `existing`, and of the Raft groups that it needs."""
+    state, groups = server.monitor.ask("/jsz?streams=true&raft=true"), server.monitor.ask("/raftz")
+    if state is None or (groups is None and server.cluster.others):
         raise Unavailable("the log server does not answer")
+    # By default, /raftz lists the group of all servers. Its log has no entries of streams.
+    names = {name for of_account in (groups or {}).values() for name in of_account}
     accounts: list[dict[str, Any]] = state.get("account_details") or []
-    streams: list[dict[str, Any]] = [
-        one for each in accounts for one in each.get("stream_detail", ())
-    ]
-    return {
-        name
-        for stream in streams
-        if stream["name"] in existing
-        for name in (stream["name"], stream.get("stream_raft_group", ""))
-    }
+    for account in accounts:
+        for stream in account.get("stream_detail", ()):
+            if stream["name"] in existing:
+                names |= {stream["name"], stream.get("stream_raft_group", "")}
+    return names
