@@ -62,6 +62,7 @@ LINES = (
     "sub status billing --store acme --json",
     f"export {EXPORT} --store acme --force --json",
     f"import {EXPORT} --store copy --create --json",
+    "kurrent-position 5 --store acme --json",
     "store stats acme --json",
     "store status acme --json",
     "store config acme --json",

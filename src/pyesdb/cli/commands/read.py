@@ -59,7 +59,7 @@ def read(
     as_of: int | datetime | None,
     no_hidden: bool,
 ) -> None:
-    """Print the events of a STREAM, or of the whole store (--all).
+    """Print the events of a STREAM, or of the store (--all).
 
     --stream, --prefix, --type, --tag and --payload filter --all; an event must match all of them.
     """

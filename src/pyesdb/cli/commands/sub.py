@@ -90,7 +90,7 @@ def _given(settings: dict[str, Any]) -> Any:
 
 @click.group()
 def sub() -> None:
-    """Persistent subscriptions: create, watch, replay failed events.
+    """Create, watch and replay persistent subscriptions.
 
     The store records the position of each subscription.
     """

@@ -207,9 +207,9 @@ def _import_kurrentdb(
 @click.option("--source", metavar="NAME", help="The name under which the store tracks the import.")
 @common_options
 def kurrent_position(commit_position: int, source: str | None) -> None:
-    """Convert a checkpoint in KurrentDB's $all, after an import.
+    """Convert a checkpoint of KurrentDB, after an import.
 
-    Prints the position of the last imported event at or before COMMIT_POSITION, or 0.
+    Prints the position of the last imported event at or before COMMIT_POSITION in $all, or 0.
     """
     from pyesdb.transfer import position_from_kurrentdb
 
