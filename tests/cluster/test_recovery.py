@@ -134,11 +134,12 @@ def test_a_node_without_a_catalog_copies_it_also_while_the_logs_are_lost(
     last = last_entry(layout.file("$system"), None)
     reconcile.set_aside(layout, "$system")
 
-    def lost(incarnation: int) -> int:
+    def lost(incarnation: int, *_: object) -> int:
         raise pyesdb.Unavailable(f"there is no log {incarnation}")
 
     monkeypatch.setattr(replication, "first_entry", lost)
-    node: Any = SimpleNamespace(layout=layout, replication=replication)
+    database = node_of(nodes.databases[0]).database
+    node: Any = SimpleNamespace(layout=layout, replication=replication, database=database)
     assert not renew_catalog(node, 10)  # there is no log to catch up with
     assert last_entry(layout.file("$system"), None) >= last
 
