@@ -142,8 +142,11 @@ class Nodes:
         """
         end = time.monotonic() + START_S
         missing = set(self._incomplete_logs())
-        while missing := missing.intersection(self._incomplete_logs()):
-            if time.monotonic() > end:
+        while missing:
+            # A busy server takes long to answer, and lists streams that were deleted meanwhile.
+            is_late = time.monotonic() > end
+            missing.intersection_update(self._incomplete_logs())
+            if missing and is_late:
                 raise TimeoutError(
                     f"after {START_S:.0f} s these logs have too few copies: {missing}"
                 )
