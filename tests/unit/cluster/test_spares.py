@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import closing
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
+from pyesdb.cluster.logs import spares as spares_module
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.spares import KEPT, Spares, Streams
 from pyesdb.cluster.placement import Placement
-from pyesdb.log.periods import LogRecord
+from pyesdb.log.periods import LogRecord, Period
 from pyesdb.model.errors import Unavailable
+from pyesdb.node.periods.source import StoreSource
 from pyesdb.node.replication import Spare
 from tests.support.cluster.fake_stream import run, until
 
@@ -44,6 +49,71 @@ def test_a_name_is_requested_once_even_if_the_answer_is_lost() -> None:
     assert [type(found) for found in taken] == [Unavailable, Spare]
     assert len(set(requested)) == len(requested)
     assert set(deleted) == set(requested) - {taken[1].stream}
+
+
+def test_stores_do_not_wait_for_requests_that_are_stuck(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Requests to a server that has died get no answer, and they fill all places."""
+    monkeypatch.setattr(spares_module, "_STUCK_S", 0.01)
+    requested: list[str] = []
+    taken: list[Any] = []
+
+    async def make(name: str) -> None:
+        requested.append(name)
+        if len(requested) <= spares_module._MAKING_MAX + 2:
+            await asyncio.Event().wait()
+
+    async def succeed(_: str) -> bool:
+        return True
+
+    async def take_many() -> None:
+        spares = Spares(Streams(make, succeed, succeed), lambda: 0)
+        for _ in range(20):
+            spares.take(taken.append)
+        await until(lambda: len(taken) == 20 and len(spares._ready) >= KEPT)
+        await spares.close()
+
+    run(take_many)
+    assert {type(found) for found in taken} == {Spare}
+
+
+_OLD, _ENDED, _OTHER = Period("old", 0), Period("ended", 3), Period("other", 5)
+
+
+@pytest.mark.parametrize(
+    ("newer", "periods"),
+    [
+        (LogRecord(2, (_OLD, _ENDED), 5), ["old", "ended", "spare"]),
+        (LogRecord(2, (_ENDED,), None), ["ended", "spare"]),
+        (LogRecord(2, (_ENDED, _OTHER), None), []),
+        (LogRecord(2, (_ENDED,), 5, b"another chain"), []),
+    ],
+    ids=["end", "deletion", "another period", "another history"],
+)
+def test_a_waking_store_keeps_its_stream_if_only_the_upkeep_changed_its_record(
+    newer: LogRecord, periods: list[str]
+) -> None:
+    """Otherwise it would wait behind all other waking stores, once for each change."""
+    written: list[LogRecord] = []
+    returned: list[Spare] = []
+    answers: list[Any] = []
+    spare = Spare("spare", 1)
+
+    def write(_: int, record: LogRecord, on_done: Any, _until: int) -> None:
+        is_current = record.version == newer.version
+        written.extend([record] * is_current)
+        on_done(is_current)
+
+    records: Any = SimpleNamespace(of=lambda _: newer, write=write)
+    replication: Any = SimpleNamespace(
+        take_spare=lambda _, on_taken: on_taken(spare),
+        return_spare=lambda _, unused: returned.append(unused),
+    )
+    rest: Any = SimpleNamespace(incarnation=1, applier=SimpleNamespace(chain_after=lambda _: b"c"))
+    source = StoreSource(records, replication, rest, rest)
+    source.runtime = rest
+    source.open(LogRecord(1, (_OLD, _ENDED), None), 5, answers.append)
+    assert [period.stream for record in written for period in record.periods] == periods
+    assert (returned, answers) == ([] if periods else [spare], [None])
 
 
 def test_only_a_store_that_was_never_written_begins_with_an_empty_file() -> None:

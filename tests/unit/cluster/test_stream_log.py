@@ -120,6 +120,24 @@ def test_a_new_leader_gets_the_batch_that_the_former_one_never_answers() -> None
     run(test)
 
 
+def test_a_new_leader_gets_the_first_question_that_the_former_one_never_answers() -> None:
+    asked: list[str] = []
+
+    class Silent(Server):
+        async def ask(self, what: str) -> dict[str, Any]:
+            asked.append(what)
+            return await (super().ask(what) if asked[1:] else asyncio.Future[Any]())
+
+    async def test() -> None:
+        store = Store(Silent(10))
+        store.log.start(0, 0, store.deliver)
+        await until(lambda: len(asked) == 1)
+        store.log.elected()
+        await until(lambda: store.numbers == [1])
+
+    run(test)
+
+
 def test_a_copy_stays_too_old_whatever_becomes_of_a_batch() -> None:
     class Shortened(Server):
         async def ask(self, _: str) -> dict[str, Any]:

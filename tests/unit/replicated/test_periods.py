@@ -29,6 +29,7 @@ SCHEDULES = 15
 @pytest.fixture(autouse=True)
 def simulated(monkeypatch: pytest.MonkeyPatch, unrecorded: None) -> None:
     monkeypatch.setattr(sleeping, "TURN_S", 0.0)
+    monkeypatch.setattr(sleeping, "EMPTY_S", 0.0)
     monkeypatch.setattr(sleeping, "list_copies", SimulatedNode.copies)
 
 
@@ -167,6 +168,40 @@ def test_a_read_waits_for_a_period_that_its_node_has_not_heard_of(
     log.log.deliver = deliver
     cluster.settle()
     assert (reading.answer, stale) == (Done(), [])
+
+
+def test_a_period_does_not_end_before_the_call_that_began_it(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sleeping, "EMPTY_S", 600.0)
+    first, second, _ = cluster.nodes
+    log: Any = first.system.queue
+    deliver, log.log.deliver = log.log.deliver, None  # it learns of its own period late
+    writing = first.post(append(1))
+    while not second.periods.records.of(STORE).current:
+        cluster.step()
+    second.sleeping.run()
+    assert log_of(second.store)._closing is None
+    log.log.deliver = deliver
+    cluster.settle()
+    assert isinstance(writing.answer, Appended)
+    cluster.fall_asleep()
+    assert second.periods.records.of(STORE).last == 2
+
+
+def test_no_period_ends_while_stores_wait_to_wake_unless_far_too_many_are_awake(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = cluster.nodes[0]
+    node.post(append(1))
+    cluster.settle()
+    monkeypatch.setattr(node, "lacks_spares", lambda: True, raising=False)
+    monkeypatch.setattr(type(node.periods), "is_on", True)
+    for excess, last in (2, 1), (1, 2):
+        monkeypatch.setattr(sleeping, "EXCESS_MAX", excess)
+        node.sleeping._run_if_due()
+        cluster.settle()
+        assert node.entry == last
 
 
 def test_a_stream_waits_for_a_node_that_is_away_but_not_for_ever(

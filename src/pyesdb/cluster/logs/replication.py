@@ -424,6 +424,10 @@ class Replication:
         """See `node.replication.Replication`. If `replicas` has changed, the spare is not used."""
         self._connection.soon(self._spares_for(incarnation).put_back, spare)
 
+    def lacks_spares(self) -> bool:
+        """Whether stores wake faster than this node gets streams for them."""
+        return any(spares.is_short() for spares in list(self._spares.values()))
+
     def _spares_for(self, incarnation: int) -> Spares:
         replicas = self.placement.log_replicas(incarnation)
         if replicas not in self._spares:

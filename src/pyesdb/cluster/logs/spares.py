@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import re
 import secrets
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
@@ -25,6 +26,9 @@ KEPT = 4
 """How many spare streams a node keeps, once it has woken a store."""
 LIFE_US = 3_600_000_000
 _MAKING_MAX = 8
+_STUCK_S = 0.5
+"""A request is stuck if one that was sent this much later has succeeded. It went to a server that
+has died, or its stream waits for an election. Busy servers are slow too, but keep the order."""
 _NAME = re.compile(r"s([0-9a-f]+)x[0-9a-f]{16}")
 
 
@@ -50,13 +54,20 @@ class Spares:
         self._now = now
         self._ready: deque[Spare] = deque()
         self._waiting: deque[OnSpare] = deque()
-        self._making = self._checking = 0
+        self._making: dict[str, float] = {}
+        """When each stream was requested (monotonic seconds). Stuck requests are left out."""
+        self._checking = 0
+        self._probe: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     def take(self, on_taken: OnSpare) -> None:
         """Pass a stream to `on_taken` as soon as there is one, or the error that prevents it."""
         self._waiting.append(on_taken)
         self._supply()
+
+    def is_short(self) -> bool:
+        """Whether more stores wait than the spares were meant for. Any thread may call this."""
+        return len(self._waiting) > KEPT
 
     def put_back(self, spare: Spare) -> None:
         """Keep a stream that the catalog has refused to record."""
@@ -65,6 +76,7 @@ class Spares:
 
     async def close(self) -> None:
         """Delete the streams that were not taken."""
+        self._waiting.clear()
         for task in self._tasks:
             task.cancel()
         unused, self._ready = self._ready, deque()
@@ -75,9 +87,22 @@ class Spares:
             self._checking += 1
             self._start(self._check(self._ready.popleft()))
         missing = KEPT + len(self._waiting) - len(self._ready) - self._checking
-        while self._making < min(missing, _MAKING_MAX):
-            self._making += 1
-            self._start(self._make())
+        while len(self._making) < min(missing, _MAKING_MAX):
+            self._request()
+
+    def _request(self) -> None:
+        seconds = (self._now() + LIFE_US) // 1_000_000
+        spare = Spare(f"s{seconds:x}x{secrets.token_hex(8)}", seconds * 1_000_000)
+        self._making[spare.stream] = time.monotonic()
+        self._start(self._make(spare))
+        if self._probe is not None:
+            self._probe.cancel()
+        self._probe = asyncio.get_running_loop().call_later(_STUCK_S, self._request_if_waiting)
+
+    def _request_if_waiting(self) -> None:
+        """Send one more request, because all requests in flight may be stuck."""
+        if self._waiting:
+            self._request()
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)
@@ -104,19 +129,19 @@ class Spares:
             self._supply()
             await self._delete(spare)
 
-    async def _make(self) -> None:
-        seconds = (self._now() + LIFE_US) // 1_000_000
-        spare = Spare(f"s{seconds:x}x{secrets.token_hex(8)}", seconds * 1_000_000)
+    async def _make(self, spare: Spare) -> None:
+        overtaken = time.monotonic() - _STUCK_S
         try:
             await self._streams.make(spare.stream)
         except PyesdbError as error:
-            self._making -= 1
+            is_awaited = self._making.pop(spare.stream, None) is not None
             logger.debug("a spare stream cannot be created: %s", error)
-            while len(self._waiting) > self._making + self._checking:  # they will ask again
-                self._waiting.pop()(error)
+            while is_awaited and len(self._waiting) > len(self._making) + self._checking:
+                self._waiting.pop()(error)  # they will ask again
             await self._delete(spare)  # only the answer may have been lost
         else:
-            self._making -= 1
+            self._making.pop(spare.stream, None)
+            self._making = {name: at for name, at in self._making.items() if at > overtaken}
             self._offer(spare)
 
     async def _delete(self, spare: Spare) -> None:

@@ -397,7 +397,10 @@ class StreamLog:
         self._set_refused()
 
     def elected(self) -> None:
-        """Resend the batches in flight to the new leader. The old leader drops them silently."""
+        """Resend the requests in flight to the new leader. The old leader drops them silently."""
+        reading = self._reading
+        if not self._compared and reading and not reading.cancelling() and reading.cancel():
+            self._reading = _task(self._begin(self._applied, self._clock))
         for batch, task in list(self._sending.items()):
             if task.cancel():
                 self._sending[batch] = _task(self._send(batch))

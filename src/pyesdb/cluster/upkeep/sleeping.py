@@ -46,10 +46,15 @@ TURN_S = 2.0
 """How long each node of a store waits for the node before it."""
 IDLE_S = 2.0
 """A store that was written more recently stays awake, because it would wake again at once."""
+EMPTY_S = 15.0
+"""How long a period waits for its first entry. The call that woke the store may wait for an
+election, and would otherwise land behind the `Close` and have to wake the store again."""
 AWAY_S = 3600.0
 """How long a stream waits for all nodes of its store. Then a majority is enough."""
 WAITING_MAX = 200
 """How many streams wait for all nodes. For the older ones, a majority is enough."""
+EXCESS_MAX = 100
+"""How many stores beyond `max_awake_stores` may keep their streams while others wait to wake."""
 SWEEP_S = 600.0
 """How often to search for streams that the catalog has not recorded."""
 _DELETE_TURNS = 15
@@ -111,13 +116,19 @@ class Sleeping:
 
     def _run_if_due(self) -> None:
         now = time.monotonic()
-        if self._periods.is_on and (self._due or self._changed.is_set() or now >= self._next_round):
+        is_due = self._due or self._changed.is_set() or now >= self._next_round
+        if self._periods.is_on and is_due and not self._gives_way():
             self._changed.clear()
             self._next_round = now + CALM_S
             self.run()
             if now >= self._next_sweep:
                 self._next_sweep = now + SWEEP_S
                 self.sweep()
+
+    def _gives_way(self) -> bool:
+        """Whether to leave the servers to the stores that wait to wake, as after an election."""
+        most = self._periods.awake_max + EXCESS_MAX
+        return self._replication.lacks_spares() and len(self._periods.with_streams()) < most
 
     def run(self) -> None:
         """Take the next step for each log that has a stream."""
@@ -168,8 +179,10 @@ class Sleeping:
             sorted(awake, key=lambda one: (awake[one][1], one)) if len(awake) > most else []
         )
         for incarnation in idle_first[: len(awake) - most]:
-            is_mine = self._is_my_turn(("end", incarnation, periods[incarnation].after))
-            is_idle = not most or now - awake[incarnation][1] >= IDLE_S
+            period, (entry, since) = periods[incarnation], awake[incarnation]
+            is_mine = self._is_my_turn(("end", incarnation, period.after))
+            is_empty = period != FIRST and entry <= period.after
+            is_idle = now - since >= (EMPTY_S if is_empty else IDLE_S if most else 0.0)
             if is_mine and is_idle and (runtime := self._runtime(incarnation)):
                 log_of(runtime).end_period()
 

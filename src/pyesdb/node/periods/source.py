@@ -79,6 +79,12 @@ class StoreSource:
 
         def written(found: bool | PyesdbError) -> None:  # noqa: FBT001
             if found is False:  # after an error, the catalog may still record the stream
+                newer = self.record()
+                is_same = not newer.contradicts(after, self.chain(after))
+                if newer.version > record.version and newer.ends_with(after, after) and is_same:
+                    # Only an end or a deletion was recorded, so the store still needs a period.
+                    self._record(newer, after, on_done, spare)
+                    return
                 self._replication.return_spare(self.runtime.incarnation, spare)
             on_done(None if isinstance(found, bool) else found)
 
