@@ -8,6 +8,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -113,6 +114,13 @@ def with_deleted_customer(db: pyesdb.Database, running: Running, name: str) -> p
     return store
 
 
+def purge_after_a_kill(db: pyesdb.Database, name: str) -> None:
+    """If the killed log server led the others, no stream can be deleted until their election."""
+    while True:
+        with suppress(pyesdb.Unavailable):
+            return db.remove_store(name, purge=True, missing_ok=True)
+
+
 def types(store: pyesdb.Store) -> list[str]:
     return [event.type for event in store.read("order-1", consistency="linearizable")]
 
@@ -166,7 +174,7 @@ def test_a_node_that_was_down_loses_the_bytes(db: pyesdb.Database, running: Runn
     wait_until_healthy(running.url)
     running.kill("c")
     result = store.scavenge(rewrite=True)
-    db.remove_store("gone", purge=True)
+    purge_after_a_kill(db, "gone")
     assert (result.erased, result.kept_by_cluster) == (False, True)
     assert not finish_erasure(db, "gone")
     check = "store", "erase", "gone", "--missing-ok", "--yes", "--url", running.url
@@ -190,7 +198,7 @@ def test_a_node_returns_after_its_streams_were_deleted(
     wait_until_healthy(running.url)
     running.kill("c")
     assert not store.scavenge(rewrite=True).erased
-    db.remove_store("left", purge=True)
+    purge_after_a_kill(db, "left")
     running.wait_until_erased("Di-of-Fir", "ab")
 
     running.start("c")
