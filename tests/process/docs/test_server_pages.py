@@ -9,6 +9,7 @@ import subprocess
 import sys
 from datetime import UTC, datetime
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import pytest
@@ -17,6 +18,7 @@ import pyesdb
 from pyesdb.cli import main
 from pyesdb.config.load import load
 from pyesdb.config.settings import SERVER
+from pyesdb.embedded.database import node_of
 from pyesdb.model.results import CertificateState
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import app
@@ -59,7 +61,9 @@ def test_every_metric_exists(tmp_path: Path) -> None:
         meter.backups = {"default": 1.0}
         meter.unreachable = 0  # as on a node of a cluster
         meter.certificate = lambda: CertificateState(datetime(2100, 1, 1, tzinfo=UTC))
-        _, answer = asyncio.run(get(application, "/metrics"))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(node_of(db), "periods", SimpleNamespace(awake=lambda: 0))
+            _, answer = asyncio.run(get(application, "/metrics"))
         application.close()
     assert named
     assert named - {name for name, *_ in samples(answer)} == set()
