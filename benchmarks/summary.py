@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from benchmarks import (
     busy_callers,
     chart,
+    concurrent_writers,
     conditions,
     disk_usage,
     failover,
@@ -102,9 +103,15 @@ def _many(text: str, row: str, case: str = "64 writers") -> list[Line]:
     ]
 
 
+def _spread(row: str) -> Line:
+    case = concurrent_writers.SPREAD
+    return Line("64 asyncio tasks over 50 stores", row, case, "pyesdb tasks", (" threads",))
+
+
 RATES = [
     Line("one writer", "single_writer", "1 event"),
     *_many("", "concurrent_writers"),
+    _spread("concurrent_writers"),
     *_many("conditional, ", "conditions", conditions.MANY),
     Line("batches of 100", "batches", "100 events"),
     Line(
@@ -120,6 +127,7 @@ RATES = [
     Line("64 asyncio tasks, 10 million events stored", "growth", growth.TASKS, "pyesdb 10M"),
     Line("one writer", "server", "1 event"),
     *_many("", "server"),
+    _spread("server"),
     Line("batches of 100", "server", "100 events"),
     Line("read all", "server", reads.ALL),
     Line("read a stream of ten events", "server", reads.APART),
