@@ -17,6 +17,7 @@ ON_NODES ?= tests/cluster/test_lives.py tests/cluster/test_local_cluster.py \
 ON_WEB ?= tests/process/console/test_browser.py::test_a_visit_by_keyboard_alone \
         tests/process/console/test_browser.py::test_a_page_of_another_origin_changes_nothing \
         $(patsubst %,tests/process/http/test_%.py,typescript manual rights) \
+        tests/process/kurrent/test_node.py::test_the_node_client_reads_and_writes_one_store \
         tests/process/worker/test_booking_example.py::test_from_the_first_booking_to_the_erasure
 # The tests that depend most on the Python version: threads, event loops, forks and annotations.
 ON_PYTHONS ?= $(CONTRACT) tests/unit/model tests/unit/golden tests/unit/server/test_blocking_connection.py tests/process/server/test_serve.py
@@ -124,7 +125,7 @@ nodes: $(VENV)/.test nats ## run a few tests on real cluster nodes
 	$(BIN)/python $(TESTS) -q -m 'not stress' $(ON_NODES)
 	$(MAKE) contract-cluster CONTRACT=tests/contract/test_idempotence.py
 
-web: $(VENV)/.check $(VENV)/.node ## run a few tests of the console, the HTTP API and the booking example
+web: $(VENV)/.check $(VENV)/.node ## run a few tests of the console, the HTTP API, KurrentDB's protocol and the booking example
 	$(BIN)/python $(TESTS) -q $(ON_WEB)
 
 postgres: $(VENV)/.test ## test read models in PostgreSQL
