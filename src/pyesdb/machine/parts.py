@@ -19,7 +19,7 @@ Result = tuple[int, int, int, int]
 def join(parts: tuple[StreamAppend, ...]) -> tuple[StreamAppend, ...]:
     """Return one part for each stream, or `parts` itself if no stream appears twice.
 
-    A joined part serves only for checks: its digest and its size are not those of its events.
+    A joined part serves only for checks: its digest and size do not match its events.
     """
     if len({part.stream for part in parts}) == len(parts):
         return parts
@@ -36,7 +36,7 @@ def join(parts: tuple[StreamAppend, ...]) -> tuple[StreamAppend, ...]:
 def split(
     tx: Tx, parts: Sequence[StreamAppend], joined: Sequence[StreamAppend], stored: Sequence[Result]
 ) -> list[Result]:
-    """Return the result of each part of a repeated call. `stored` has those of the joined parts."""
+    """Return the result of each part of a repeated call. `stored` is for the joined parts."""
     latest: dict[str, Result] = {}
     for whole, (stream, count, version, position) in zip(joined, stored, strict=True):
         before = _result(tx, stream, 0, version - count) if count else None

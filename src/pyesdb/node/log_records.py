@@ -44,7 +44,7 @@ def recording(incarnation: int, record: LogRecord) -> RecordLog:
 
 
 class LogRecords:
-    """The records of all logs. `streamless` and `id_of` are those of the `Catalog`."""
+    """The records of all logs. `streamless` and `id_of` come from the `Catalog`."""
 
     def __init__(
         self, system: StoreRuntime, streamless: Collection[int], id_of: Callable[[int], str]

@@ -162,7 +162,7 @@ class Sleeping:
     # -- ending periods
 
     def _end_periods(self, periods: Mapping[int, Period]) -> None:
-        """Record the periods that have ended, and end those of the stores idle longest."""
+        """Record the periods that have ended, and put the stores idle longest to sleep."""
         now, awake = time.monotonic(), dict[int, tuple[int, float]]()
         for incarnation, period in periods.items():
             runtime = self._runtime(incarnation)

@@ -32,7 +32,7 @@ def _joining(name: str) -> str:
 class JoinedPage:
     """The rows of a named statement as columns. Raises NoColumnsError.
 
-    Its attributes mean the same as those of `read.Page`.
+    Its attributes mean the same as in `read.Page`.
     """
 
     cut = False
