@@ -18,6 +18,7 @@ ON_WEB ?= tests/process/console/test_browser.py::test_a_visit_by_keyboard_alone 
         tests/process/console/test_browser.py::test_a_page_of_another_origin_changes_nothing \
         $(patsubst %,tests/process/http/test_%.py,typescript manual rights) \
         tests/process/kurrent/test_node.py::test_the_node_client_reads_and_writes_one_store \
+        tests/process/kurrent/test_access.py::test_tenants_with_the_same_streams_see_nothing_of_each_other \
         tests/process/worker/test_booking_example.py::test_from_the_first_booking_to_the_erasure
 # The tests that depend most on the Python version: threads, event loops, forks and annotations.
 ON_PYTHONS ?= $(CONTRACT) tests/unit/model tests/unit/golden tests/unit/server/test_blocking_connection.py tests/process/server/test_serve.py
