@@ -52,12 +52,14 @@ $(VENV)/.made:
 	@touch $@
 
 $(VENV)/.run: $(VENV)/.made requirements/run.txt pyproject.toml
-	$(PIP) install --quiet --no-deps --require-hashes -r requirements/run.txt
+	$(PIP) install --quiet --no-compile --no-deps --require-hashes -r requirements/run.txt
 	$(BIN)/python $(EDITABLE)
 	@touch $@
 
+# pip uses one core, so another one compiles the package meanwhile.
 $(VENV)/.test: $(VENV)/.run requirements/test.txt
-	$(PIP) install --quiet --no-compile --no-deps --require-hashes -r requirements/test.txt
+	$(BIN)/python -m compileall -q src & \
+		$(PIP) install --quiet --no-compile --no-deps --require-hashes -r requirements/test.txt && wait
 	@touch $@
 
 $(VENV)/.check: $(VENV)/.test requirements/check.txt

@@ -37,7 +37,11 @@ for ignored, handler in (
         signal.signal(ignored, handler)
 
 with suppress(ImportError):  # without pytest-xdist there is one worker
-    from tests.support.together import pytest_xdist_make_scheduler  # noqa: F401  (a hook)
+    from tests.support.together import (  # noqa: F401  (hooks)
+        pytest_make_collect_report,
+        pytest_restore_order,
+        pytest_xdist_make_scheduler,
+    )
 
 
 @pytest.fixture(scope="session")

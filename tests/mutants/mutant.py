@@ -56,28 +56,30 @@ class Mutant:
 
     def sources(self) -> dict[str, str]:
         """The changed files: path below src, and text."""
-        edits: dict[str, list[tuple[int, int, str]]] = defaultdict(list)
-        for change in self.changes:
-            file, start, end, replacement = located(change)
-            edits[file].append((start, end, replacement))
-        changed = {}
-        for file, of_file in edits.items():
-            text = texts()[file]
-            after = len(text)
-            for start, end, replacement in sorted(of_file, reverse=True):
-                if end > after:
-                    raise MutantError(f"two changes overlap in {file}")
-                text = text[:start] + replacement + text[end:]
-                after = start
-            if file.endswith(".py"):
+        edits = [located(change) for change in self.changes]
+        for file, start, end, indent in {edit.definition for edit in edits}:
+            if file.endswith(".py"):  # parsing the whole file would take much longer
                 try:
-                    ast.parse(text, file)
+                    ast.parse(("if True:\n" if indent else "") + _edited(file, start, end, edits))
                 except SyntaxError as error:
                     raise MutantError(f"the changed {file} is no Python: {error}") from error
-            changed[file] = text
-        return changed
+        files = {edit.definition.file for edit in edits}
+        return {file: _edited(file, 0, len(texts()[file]), edits) for file in files}
 
 
+def _edited(file: str, start: int, end: int, edits: list["Edit"]) -> str:
+    """A part of a file, with the edits that begin in it."""
+    text, parts = texts()[file], []
+    inside = [edit for edit in edits if edit.definition.file == file and start <= edit.start < end]
+    for edit in sorted(inside, key=lambda edit: edit.start):
+        if edit.start < start:
+            raise MutantError(f"two changes overlap in {file}")
+        parts += text[start : edit.start], edit.replacement
+        start = edit.end
+    return "".join(parts) + text[start:end]
+
+
+@cache
 def load(file: Path) -> Mutant:
     """Reads the file of one mutant."""
     try:
@@ -96,8 +98,17 @@ def load(file: Path) -> Mutant:
     return Mutant(file.stem, content["why"], content["catches"], changes, needs)
 
 
-def located(change: Change) -> tuple[str, int, int, str]:
-    """The file of a fragment, where it begins and ends there, and the text to put in its place."""
+class Edit(NamedTuple):
+    """Where a fragment begins and ends in the file of its definition, and its replacement."""
+
+    definition: "Definition"
+    start: int
+    end: int
+    replacement: str
+
+
+def located(change: Change) -> Edit:
+    """Finds the only place of a change's fragment."""
     function, fragment, replacement = change
     if function not in definitions():
         raise MutantError(f"nothing in src is named {function}")
@@ -106,11 +117,12 @@ def located(change: Change) -> tuple[str, int, int, str]:
     if fragment == replacement:
         raise MutantError(f"the change of {function} changes nothing")
     found = []
-    for file, start, end, indent in definitions()[function]:
+    for definition in definitions()[function]:
+        file, start, end, indent = definition
         wanted = _indented(fragment, indent)
         at = texts()[file].find(wanted, start, end)
         while at >= 0:
-            found.append((file, at, at + len(wanted), _indented(replacement, indent)))
+            found.append(Edit(definition, at, at + len(wanted), _indented(replacement, indent)))
             at = texts()[file].find(wanted, at + 1, end)
     if len(found) != 1:
         raise MutantError(f"{function} has the fragment {len(found)} times, not once: {fragment!r}")

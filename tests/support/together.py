@@ -1,4 +1,4 @@
-"""Which tests share a worker, because they share what takes long to make.
+"""How workers share what takes long to make: fixtures, and compiled modules.
 
 pytest-xdist 3.8 finds no groups under pytest 9.2 (it marks node ids by an attribute that pytest
 reads no more), so the scheduler here tells them by their ids.
@@ -6,6 +6,7 @@ reads no more), so the scheduler here tells them by their ids.
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from typing import Any
 
 import pytest
@@ -60,3 +61,28 @@ class Together(LoadScopeScheduling):
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Together | None:
     """Called once, by the process that hands out tests (`-n`)."""
     return Together(config, log) if config.getvalue("dist") == "loadgroup" else None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Let each worker begin at another file of a folder, so that they share the compiling.
+
+    In the same order, all workers of a fresh clone would compile each module at the same time.
+    """
+    report = yield
+    worker = getattr(collector.config, "workerinput", None)
+    if worker and report.passed and isinstance(collector, pytest.Directory):
+        count, files = worker["workercount"], report.result
+        first = int(worker["workerid"].removeprefix("gw")) % count * len(files) // count
+        report.result = files[first:] + files[:first]
+    return report
+
+
+@pytest.hookimpl(wrapper=True, specname="pytest_collection_modifyitems")
+def pytest_restore_order(config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
+    """Sort the files again, because all workers must have the tests in the same order."""
+    if hasattr(config, "workerinput"):
+        items.sort(key=lambda item: item.path)
+    return (yield)

@@ -33,7 +33,7 @@ def functions_of(file: str) -> set[str]:
     path = ROOT / file
     tree = ast.parse(path.read_text("utf-8")) if path.is_file() else ast.Module([], [])
     functions = (ast.FunctionDef, ast.AsyncFunctionDef)
-    return {node.name for node in ast.walk(tree) if isinstance(node, functions)}
+    return {node.name for node in tree.body if isinstance(node, functions)}
 
 
 def test_the_tests_that_must_notice_exist() -> None:

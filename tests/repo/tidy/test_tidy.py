@@ -6,7 +6,9 @@ import re
 import shutil
 import subprocess
 import tomllib
+from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
@@ -130,32 +132,47 @@ def test_a_design_note_names_no_file_that_is_gone() -> None:
     assert [path for path in named if not path.exists()] == []
 
 
-def test_every_module_says_what_it_is_for() -> None:
-    silent = [str(path.relative_to(SRC)) for path in SOURCES
-              if not ast.get_docstring(ast.parse(path.read_text("utf-8")))]  # fmt: skip
-    assert silent == []
-
-
 WALL_CLOCK = {
     ("time", "time"), ("time", "time_ns"), ("datetime", "now"), ("datetime", "utcnow"),
     ("datetime", "today"), ("date", "today"),
 }  # fmt: skip
 
 
+class Facts(NamedTuple):
+    """What the tests need from the syntax tree of a module."""
+
+    docstring: str | None
+    strings: set[str]
+    wall_clock_lines: list[int]
+
+
+@cache
+def facts_of(path: Path) -> Facts:
+    tree = ast.parse(path.read_text("utf-8"))
+    facts = Facts(ast.get_docstring(tree), set(), [])
+    for node in ast.walk(tree):
+        if type(node) is ast.Constant and isinstance(node.value, str):
+            facts.strings.add(node.value)
+        elif (
+            type(node) is ast.Attribute and (getattr(node.value, "id", ""), node.attr) in WALL_CLOCK
+        ):
+            facts.wall_clock_lines.append(node.lineno)
+    return facts
+
+
+def test_every_module_says_what_it_is_for() -> None:
+    assert [path.relative_to(SRC) for path in SOURCES if not facts_of(path).docstring] == []
+
+
 def test_wall_time_is_read_in_telemetry_only() -> None:
     """But for the uuid7 default of ids."""
     allowed = {SRC / "model" / "ids.py"}
-    found = []
-    for path in SOURCES:
-        if path in allowed or SRC / "telemetry" in path.parents:
-            continue
-        for node in ast.walk(ast.parse(path.read_text("utf-8"))):
-            match node:
-                case ast.Attribute(value=ast.Name(id=owner), attr=name):
-                    if (owner, name) in WALL_CLOCK:
-                        found.append(f"{path.relative_to(SRC)}:{node.lineno}")
-                case _:
-                    pass
+    found = [
+        f"{path.relative_to(SRC)}:{line}"
+        for path in SOURCES
+        if path not in allowed and SRC / "telemetry" not in path.parents
+        for line in facts_of(path).wall_clock_lines
+    ]
     assert found == []
 
 
@@ -170,12 +187,7 @@ def test_every_sql_statement_is_named_once_and_used() -> None:
         assert code == [], "a statement without a name"
     names = [name for text in texts for name in STATEMENT.findall(text)]
     assert sorted(names) == sorted(set(names))
-    words = {
-        node.value
-        for path in SOURCES
-        for node in ast.walk(ast.parse(path.read_text("utf-8")))
-        if isinstance(node, ast.Constant) and isinstance(node.value, str)
-    }
+    words = {word for path in SOURCES for word in facts_of(path).strings}
     assert [name for name in names if name not in words] == []
 
 

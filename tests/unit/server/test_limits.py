@@ -19,7 +19,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.model import limits
 from pyesdb.model import queries as q
-from pyesdb.server.calls import shared, shares
+from pyesdb.server.calls import service, shared, shares
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.server.raw_client import HELLO, raw
@@ -30,6 +30,12 @@ from tests.support.waiting import until
 @pytest.fixture
 def token(database: Any) -> str:
     return operations.add_token(database, "rude", stores=["*"], may=["manage"])
+
+
+@pytest.fixture
+def frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The server checks its connections for progress all the time."""
+    monkeypatch.setattr(service, "_CHECK_S", 0.05)
 
 
 @pytest.fixture
@@ -131,6 +137,7 @@ def reads(first: int, count: int) -> bytes:
     return m.frame([m.encode(call) for call in calls])
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_a_client_that_does_not_read_is_held_and_then_ended(
     server: Serving, token: str, polite: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -27,6 +27,7 @@ NOBODY = Identity("nobody", (), frozenset())
 
 BASES = (q.Query, a.Request, a.Job)
 KINDS = [*get_args(c.Command), *(kind for base in BASES for kind in base.__subclasses__())]
+KINDS.sort(key=str)  # workers import modules in different orders
 
 
 def made(kind: type[Any]) -> Any:
