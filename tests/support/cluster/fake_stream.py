@@ -27,7 +27,7 @@ class Server:
     async def ask(self, _: str) -> dict[str, Any]:
         return {"state": {"first_seq": 1, "last_seq": len(self.stored)}}
 
-    async def read(self, _: str, first: int) -> list[Stored]:
+    async def read(self, _: str, first: int, **__: float) -> list[Stored]:
         return self.stored[first - 1 :]
 
     async def read_one(self, _: str, number: int) -> Stored:

@@ -170,6 +170,9 @@ class SimulatedNode:
             found = cluster.returned.pop()
         cluster.timers.append(lambda: on_taken(found) if periods is self.periods else None)
 
+    def is_low_on_spares(self) -> bool:
+        return False
+
     def return_spare(self, incarnation: int, spare: Spare) -> None:
         self.cluster.returned.append(spare)
 

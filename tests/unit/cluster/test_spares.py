@@ -11,7 +11,7 @@ import pytest
 
 from pyesdb.cluster.logs import spares as spares_module
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.spares import KEPT, Spares, Streams
+from pyesdb.cluster.logs.spares import BUSY_LIFE_US, KEPT, KEPT_MAX, LIFE_US, Spares, Streams
 from pyesdb.cluster.placement import Placement
 from pyesdb.log.periods import LogRecord, Period
 from pyesdb.model.errors import Unavailable
@@ -74,6 +74,85 @@ def test_stores_do_not_wait_for_requests_that_are_stuck(monkeypatch: pytest.Monk
 
     run(take_many)
     assert {type(found) for found in taken} == {Spare}
+
+
+class Servers:
+    """Streams in memory, and the spares of one node."""
+
+    def __init__(self) -> None:
+        self.streams: list[str] = []
+        self.without_leader: set[str] = set()
+        self.misplaced: set[str] = set()
+        self.makes = True
+        self.taken: list[Any] = []
+        self.spares = Spares(Streams(self._make, self._is_usable, self._delete), lambda: 0)
+
+    async def _make(self, name: str) -> None:
+        if not self.makes:
+            await asyncio.Event().wait()
+        self.streams.append(name)
+
+    async def _is_usable(self, name: str) -> bool:
+        if name in self.without_leader:
+            raise Unavailable("no answer")
+        return name not in self.misplaced
+
+    async def _delete(self, name: str) -> None:
+        self.streams.remove(name)
+
+    async def wake(self, count: int) -> None:
+        """Take streams one after the other, each when the spares are complete again."""
+        for total in range(len(self.taken) + 1, len(self.taken) + count + 1):
+            self.spares.take(self.taken.append)
+            await until(lambda total=total: len(self.taken) == total)
+            await until(lambda: not (self.makes and self.spares._tasks))
+
+
+def test_a_spare_is_kept_through_an_election(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new stream would need an election of the leader of all servers first."""
+    monkeypatch.setattr(spares_module, "_AGAIN_S", 0.001)
+
+    async def test() -> None:
+        servers = Servers()
+        await servers.wake(1)
+        *silent, answering = servers.streams[1:]
+        servers.makes, servers.without_leader = False, set(silent)
+        await servers.wake(1)
+        assert servers.taken[-1].stream == answering
+        servers.spares.take(servers.taken.append)
+        servers.without_leader.clear()
+        await until(lambda: len(servers.taken) == 3)
+        assert servers.taken[-1].stream in silent
+        await servers.spares.close()
+        assert set(servers.streams) == {one.stream for one in servers.taken}
+
+    run(test)
+
+
+def test_a_node_that_wakes_many_stores_keeps_more_spares_for_a_short_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(spares_module, "_RECENT_S", 3600.0)
+
+    async def test() -> None:
+        servers = Servers()
+        await servers.wake(KEPT)
+        assert [one.until for one in servers.spares._ready] == [LIFE_US] * KEPT
+        await servers.wake(2 * KEPT_MAX)
+        assert [one.until for one in servers.spares._ready] == [BUSY_LIFE_US] * KEPT_MAX
+        assert not servers.spares.is_low()
+
+        servers.misplaced = set(servers.streams)
+        await servers.wake(1)
+        assert servers.spares._kept() == KEPT  # more would be wasted, too
+        servers.misplaced.clear()
+        await servers.wake(KEPT_MAX)
+        servers.makes = False
+        await servers.wake(KEPT_MAX - 1)
+        assert servers.spares.is_low()
+        await servers.spares.close()
+
+    run(test)
 
 
 _OLD, _ENDED, _OTHER = Period("old", 0), Period("ended", 3), Period("other", 5)

@@ -138,6 +138,24 @@ def test_a_new_leader_gets_the_first_question_that_the_former_one_never_answers(
     run(test)
 
 
+def test_a_missing_entry_is_read_again_after_an_election() -> None:
+    reads: list[int] = []
+
+    class Silent(Server):
+        async def read(self, _: str, first: int, **__: float) -> Any:
+            reads.append(first)
+            return await (super().read(_, first) if reads[1:] else asyncio.Future[Any]())
+
+    async def test() -> None:
+        store = Store(Silent(10))
+        store.log.start(0, 0, store.deliver)
+        await until(lambda: reads == [1])
+        store.log.elected()
+        await until(lambda: store.numbers == [1])
+
+    run(test)
+
+
 def test_a_copy_stays_too_old_whatever_becomes_of_a_batch() -> None:
     class Shortened(Server):
         async def ask(self, _: str) -> dict[str, Any]:

@@ -189,16 +189,19 @@ def test_a_period_does_not_end_before_the_call_that_began_it(
     assert second.periods.records.of(STORE).last == 2
 
 
-def test_no_period_ends_while_stores_wait_to_wake_unless_far_too_many_are_awake(
-    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("lack", "most"), [("lacks_spares", 1), ("is_low_on_spares", 0)])
+def test_no_period_ends_while_spares_are_short_unless_far_too_many_are_awake(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, lack: str, most: int
 ) -> None:
     node = cluster.nodes[0]
     node.post(append(1))
     cluster.settle()
-    monkeypatch.setattr(node, "lacks_spares", lambda: True, raising=False)
+    monkeypatch.setattr(node, "lacks_spares", lambda: False, raising=False)
+    monkeypatch.setattr(node, lack, lambda: True)
     monkeypatch.setattr(type(node.periods), "is_on", True)
-    for excess, last in (2, 1), (1, 2):
+    for excess, last in (most + 1, 1), (most, 2):
         monkeypatch.setattr(sleeping, "EXCESS_MAX", excess)
+        node.sleeping._changed.set()
         node.sleeping._run_if_due()
         cluster.settle()
         assert node.entry == last

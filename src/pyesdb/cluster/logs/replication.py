@@ -428,6 +428,10 @@ class Replication:
         """Whether stores wake faster than this node gets streams for them."""
         return any(spares.is_short() for spares in list(self._spares.values()))
 
+    def is_low_on_spares(self) -> bool:
+        """Whether this node's spares would not last through an election."""
+        return any(spares.is_low() for spares in list(self._spares.values()))
+
     def _spares_for(self, incarnation: int) -> Spares:
         replicas = self.placement.log_replicas(incarnation)
         if replicas not in self._spares:
@@ -444,13 +448,24 @@ class Replication:
         await self._make_placed(self._config(key, replicas, 1 + secrets.randbelow(1000)))
 
     async def _is_usable(self, replicas: int, key: str) -> bool:
-        """Whether a spare stream has a leader, and the servers that a new stream would get."""
-        found = await self._connection.ask(f"STREAM.INFO.{self._prefix}-{key}", None, _LEADER_S / 2)
+        """Whether a spare stream has the servers that a new stream would get.
+
+        Raises Unavailable while it has no leader.
+        """
+        try:
+            name = f"{self._prefix}-{key}"
+            found = await self._connection.ask(f"STREAM.INFO.{name}", None, _LEADER_S / 2)
+        except StreamError as error:
+            if error.number != NO_STREAM:
+                raise
+            return False
+        if not has_majority(found):
+            raise Unavailable("the stream has no leader at the moment")
         nodes, count = nodes_of(found), found["config"]["num_replicas"]
         is_placed = count == replicas and not self.placement.is_crowded(nodes, count)
         is_new = count <= replicas and now_us() - microseconds(found["created"]) < _LACKING_US
         is_off_drained = self.placement.rules.drained.isdisjoint(nodes)
-        return has_majority(found) and is_off_drained and (is_placed or is_new)
+        return is_off_drained and (is_placed or is_new)
 
     def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> StreamLog:
         """See `node.replication.Replication`."""

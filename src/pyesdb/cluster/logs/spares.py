@@ -18,13 +18,23 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from pyesdb.model.errors import PyesdbError, Unavailable
-from pyesdb.model.limits import EXPIRES_US
 from pyesdb.node.replication import OnSpare, Spare
 from pyesdb.telemetry.log import logger
 
 KEPT = 4
 """How many spare streams a node keeps, once it has woken a store."""
+KEPT_MAX = 16
+"""A node that wakes more stores keeps as many spares as it has used within `_RECENT_S`, up to this
+number. They last through an election, during which no stream can be created."""
+_RECENT_S = 10.0
 LIFE_US = 3_600_000_000
+BUSY_LIFE_US = 120_000_000
+"""Replaces LIFE_US while a node keeps more than KEPT spares, so that they are soon deleted if the
+node becomes idle or crashes."""
+_RECORDING_US = 30_000_000
+"""The least time that a spare must have left for the catalog to record it."""
+_ELECTION_S, _AGAIN_S = 15.0, 0.2
+"""How long a spare may be without a leader, and the pause between two checks of it."""
 _MAKING_MAX = 8
 _STUCK_S = 0.5
 """A request is stuck if one that was sent this much later has succeeded. It went to a server that
@@ -43,6 +53,7 @@ class Streams(NamedTuple):
 
     make: Callable[[str], Awaitable[object]]
     is_usable: Callable[[str], Awaitable[bool]]
+    """It raises Unavailable while a stream has no leader."""
     delete: Callable[[str], Awaitable[object]]
 
 
@@ -57,6 +68,9 @@ class Spares:
         self._making: dict[str, float] = {}
         """When each stream was requested (monotonic seconds). Stuck requests are left out."""
         self._checking = 0
+        self._leaderless: set[Spare] = set()
+        self._used: deque[float] = deque(maxlen=KEPT_MAX)
+        """When the last spares were handed out (monotonic seconds)."""
         self._probe: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -69,6 +83,15 @@ class Spares:
         """Whether more stores wait than the spares were meant for. Any thread may call this."""
         return len(self._waiting) > KEPT
 
+    def is_low(self) -> bool:
+        """Whether a busy node lacks most of its spares. Any thread may call this."""
+        kept = self._kept()
+        return kept > KEPT and 2 * len(self._ready) < kept
+
+    def _kept(self) -> int:
+        since = time.monotonic() - _RECENT_S
+        return max(KEPT, sum(at > since for at in self._used.copy()))
+
     def put_back(self, spare: Spare) -> None:
         """Keep a stream that the catalog has refused to record."""
         self._ready.append(spare)
@@ -79,19 +102,20 @@ class Spares:
         self._waiting.clear()
         for task in self._tasks:
             task.cancel()
-        unused, self._ready = self._ready, deque()
+        unused, self._ready = [*self._ready, *self._leaderless], deque()
         await asyncio.gather(*map(self._delete, unused))
 
     def _supply(self) -> None:
         while self._ready and self._checking < len(self._waiting):
             self._checking += 1
             self._start(self._check(self._ready.popleft()))
-        missing = KEPT + len(self._waiting) - len(self._ready) - self._checking
+        missing = self._kept() + len(self._waiting) - len(self._ready) - self._checking
         while len(self._making) < min(missing, _MAKING_MAX):
             self._request()
 
     def _request(self) -> None:
-        seconds = (self._now() + LIFE_US) // 1_000_000
+        life = LIFE_US if self._kept() == KEPT else BUSY_LIFE_US
+        seconds = (self._now() + life) // 1_000_000
         spare = Spare(f"s{seconds:x}x{secrets.token_hex(8)}", seconds * 1_000_000)
         self._making[spare.stream] = time.monotonic()
         self._start(self._make(spare))
@@ -111,23 +135,42 @@ class Spares:
 
     def _offer(self, spare: Spare) -> None:
         if self._waiting:
+            self._used.append(time.monotonic())
             self._waiting.popleft()(spare)
         else:
             self._ready.append(spare)
         self._supply()
 
     async def _check(self, spare: Spare) -> None:
-        """Offer a stream unless it has expired, or has lost its leader or its servers."""
-        is_usable = False
-        with suppress(Unavailable):
-            is_young = self._now() + EXPIRES_US < spare.until
-            is_usable = is_young and await self._streams.is_usable(spare.stream)
+        """Offer a stream once it has a leader, unless it has expired or lost its servers."""
+        is_usable = await self._is_usable(spare)
         self._checking -= 1
+        if is_usable is None:
+            self._supply()  # the store does not wait for this spare
+            is_usable = await self._after_election(spare)
         if is_usable:
             self._offer(spare)
         else:
+            self._used.clear()  # while a node is missing, each further spare would be wasted
             self._supply()
             await self._delete(spare)
+
+    async def _is_usable(self, spare: Spare) -> bool | None:
+        """Returns None while the stream has no leader."""
+        with suppress(Unavailable):
+            is_young = self._now() + _RECORDING_US < spare.until
+            return is_young and await self._streams.is_usable(spare.stream)
+        return None
+
+    async def _after_election(self, spare: Spare) -> bool:
+        """Wait until a stream has a leader; returns whether it is usable then."""
+        self._leaderless.add(spare)
+        is_usable, end = None, time.monotonic() + _ELECTION_S
+        while is_usable is None and time.monotonic() < end:
+            await asyncio.sleep(_AGAIN_S)
+            is_usable = await self._is_usable(spare)
+        self._leaderless.discard(spare)
+        return bool(is_usable)
 
     async def _make(self, spare: Spare) -> None:
         overtaken = time.monotonic() - _STUCK_S

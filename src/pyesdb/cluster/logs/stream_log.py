@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
 _ACKNOWLEDGED_S = 1.0
 """How long to wait for an acknowledgement before a batch is sent again."""
+_READ_S = 1.0
+"""How long to wait for a replica before reading again. It may be on a server that is cut off."""
 _AGAIN_S, _AGAIN_MAX_S = 0.05, 0.5
 """The first and the maximum delay before a batch is resent. The delay doubles each time."""
 _LATE_S = 0.05
@@ -282,7 +284,8 @@ class StreamLog:
             if len(self._ready) >= _WAITING_MAX:
                 return  # `_called` resumes reading
             before = self._next
-            for message in await self._connection.read(self.stream, before - self.after):
+            found = await self._connection.read(self.stream, before - self.after, wait_s=_READ_S)
+            for message in found:
                 number = self.after + message.number
                 self._early.setdefault(number, message._replace(number=number))
             self._early = {n: found for n, found in self._early.items() if n >= self._next}
@@ -399,8 +402,9 @@ class StreamLog:
     def elected(self) -> None:
         """Resend the requests in flight to the new leader. The old leader drops them silently."""
         reading = self._reading
-        if not self._compared and reading and not reading.cancelling() and reading.cancel():
-            self._reading = _task(self._begin(self._applied, self._clock))
+        if reading and not reading.cancelling() and reading.cancel():
+            again = self._read() if self._compared else self._begin(self._applied, self._clock)
+            self._reading = _task(again)
         for batch, task in list(self._sending.items()):
             if task.cancel():
                 self._sending[batch] = _task(self._send(batch))

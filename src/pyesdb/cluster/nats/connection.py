@@ -216,11 +216,12 @@ class NatsConnection:
         )
 
     async def read(
-        self, stream: str, first: int, count: int = 256, size: int = 1 << 20
+        self, stream: str, first: int, count: int = 256, size: int = 1 << 20, wait_s: float = API_S
     ) -> list[Stored]:
         """Read messages from any one replica of the stream, starting at number `first`.
 
-        Returns at most `count` messages, and about `size` bytes at most.
+        Returns at most `count` messages, and about `size` bytes at most. `wait_s` is the timeout
+        for each message.
         """
         inbox = self._client.new_inbox()
         answers = await self._client.subscribe(inbox)
@@ -230,7 +231,7 @@ class NatsConnection:
             subject = f"$JS.API.DIRECT.GET.{stream}"
             await self._client.publish(subject, msgspec.json.encode(body), reply=inbox)
             while True:
-                message = await answers.next_msg(timeout=API_S)
+                message = await answers.next_msg(timeout=wait_s)
                 if "Status" in (message.headers or {}):
                     return found
                 found.append(stored(message))

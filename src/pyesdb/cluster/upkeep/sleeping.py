@@ -55,7 +55,7 @@ WAITING_MAX = 200
 """How many streams wait for all nodes. For the older ones, a majority is enough."""
 EXCESS_MAX = 100
 """How many stores beyond `max_awake_stores` may keep their streams while others wait to wake."""
-SWEEP_S = 600.0
+SWEEP_S = 30.0
 """How often to search for streams that the catalog has not recorded."""
 _DELETE_TURNS = 15
 """A deletion makes all nodes sync a file, so a busy node gets more time before others repeat it."""
@@ -175,6 +175,8 @@ class Sleeping:
                 known = self._written.get(incarnation)
                 awake[incarnation] = known if known and known[0] == entry else (entry, now)
         self._written, most = awake, self._periods.awake_max
+        if self._replication.is_low_on_spares():  # each store that sleeps may need one soon
+            most += EXCESS_MAX
         idle_first = (
             sorted(awake, key=lambda one: (awake[one][1], one)) if len(awake) > most else []
         )
