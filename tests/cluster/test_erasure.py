@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import signal
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.cluster.nats.configuration import USER
+from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.process import process_of
 from pyesdb.operations import finish_erasure
 from pyesdb.operations.cluster import describe
@@ -114,13 +117,6 @@ def with_deleted_customer(db: pyesdb.Database, running: Running, name: str) -> p
     return store
 
 
-def purge_after_a_kill(db: pyesdb.Database, name: str) -> None:
-    """If the killed log server led the others, no stream can be deleted until their election."""
-    while True:
-        with suppress(pyesdb.Unavailable):
-            return db.remove_store(name, purge=True, missing_ok=True)
-
-
 def types(store: pyesdb.Store) -> list[str]:
     return [event.type for event in store.read("order-1", consistency="linearizable")]
 
@@ -174,7 +170,7 @@ def test_a_node_that_was_down_loses_the_bytes(db: pyesdb.Database, running: Runn
     wait_until_healthy(running.url)
     running.kill("c")
     result = store.scavenge(rewrite=True)
-    purge_after_a_kill(db, "gone")
+    db.remove_store("gone", purge=True)
     assert (result.erased, result.kept_by_cluster) == (False, True)
     assert not finish_erasure(db, "gone")
     check = "store", "erase", "gone", "--missing-ok", "--yes", "--url", running.url
@@ -198,7 +194,7 @@ def test_a_node_returns_after_its_streams_were_deleted(
     wait_until_healthy(running.url)
     running.kill("c")
     assert not store.scavenge(rewrite=True).erased
-    purge_after_a_kill(db, "left")
+    db.remove_store("left", purge=True)
     running.wait_until_erased("Di-of-Fir", "ab")
 
     running.start("c")
@@ -230,6 +226,23 @@ def test_an_unknown_file_of_a_log_server_is_reported(db: pyesdb.Database, runnin
     unknown.unlink()
     assert store.scavenge().erased
     assert running.files_with("Flo-of-Fir-Street") == []
+
+
+def test_a_stream_that_a_recovery_has_dropped_is_erased(
+    db: pyesdb.Database, running: Running
+) -> None:
+    """It looks like a spare that may still be recorded, but it has entries."""
+    store = with_deleted_customer(db, running, "Gil-of-Elm-Street")
+    kept = json.loads((running.cluster.folder / "a" / "log" / "server.json").read_bytes())
+    connection = NatsConnection(f"nats://127.0.0.1:{kept['port']}", USER, kept["password"])
+    connection.open(60)
+    with closing(connection):
+        key = f"s{int(time.time()) + 3600:x}x{'0' * 16}"
+        stream = {"name": f"pyesdb-{key}", "subjects": [f"pyesdb.log.{key}"], "num_replicas": 3}
+        connection.call(connection.ask(f"STREAM.CREATE.pyesdb-{key}", stream, 60), 60)
+        connection.call(connection.request(f"pyesdb.log.{key}", b"Gil-of-Elm-Street", 60), 60)
+    assert store.scavenge(rewrite=True).erased
+    assert running.files_with("Gil-of-Elm-Street") == []
 
 
 def end_period_of_catalog(db: pyesdb.Database) -> None:

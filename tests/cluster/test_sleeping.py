@@ -294,6 +294,26 @@ def test_a_stream_that_can_no_longer_be_recorded_is_deleted(
     upgraded.databases[0].create_store("other").append("s", NewEvent("E"))  # its spares are gone
 
 
+@pytest.mark.parametrize("is_first_period", [True, False])
+def test_the_upkeep_deletes_a_stream_that_a_purge_could_not(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, is_first_period: bool
+) -> None:
+    def fail(_: int) -> None:
+        raise pyesdb.Unavailable("no leader")
+
+    if not is_first_period:
+        nodes.raise_machine()
+    fill(nodes, 1)
+    nodes.raise_machine()
+    incarnation = nodes.databases[0].store("shop").info().incarnation
+    stream = record(nodes, "shop").current.stream or str(incarnation)
+    for logs in nodes.replications:
+        monkeypatch.setattr(logs, "delete", fail)
+    nodes.databases[0].remove_store("shop", purge=True)
+    nodes.sleeping[0].sweep()
+    until(lambda: stream not in nodes.replications[0].stream_names())
+
+
 # -- real nodes
 
 

@@ -139,7 +139,8 @@ class SimulatedNode:
     def copies(self, wanted: ListCopies) -> list[CopyState]:
         if wanted.durable:
             self.synced = self.entry
-        return [CopyState("shop", STORE, self.entry, "", marks=self.store.peek(progress.marks))]
+        marks = self.store.peek(progress.marks)
+        return [CopyState("shop", STORE, self.entry, marks[self.entry].hex(), marks=marks)]
 
     # -- as a context
 

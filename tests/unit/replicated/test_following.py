@@ -101,6 +101,7 @@ def test_the_log_of_an_erased_store_is_deleted_once_it_has_a_leader(
 
     with monkeypatch.context() as patch:
         patch.setattr(logs, "delete", delete)
+        patch.setattr(Periods, "is_on", False)
         with pytest.raises(Unavailable):
             database.remove_store("shop", purge=True)
         reconcile.sweep(node)
@@ -108,6 +109,21 @@ def test_the_log_of_an_erased_store_is_deleted_once_it_has_a_leader(
     reconcile.sweep(node)
     assert not logs.has_log(incarnation)
     assert not list(node.layout.trash.iterdir())
+
+
+def test_a_purge_leaves_a_log_without_a_leader_to_the_upkeep(
+    database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    database.create_store("shop").append("s", NewEvent("E"))
+    node: Any = node_of(database)
+
+    def delete(incarnation: int) -> None:
+        raise Unavailable("no leader")
+
+    monkeypatch.setattr(node.replication, "delete", delete)
+    database.remove_store("shop", purge=True)
+    assert not list(node.layout.trash.iterdir())
+    assert not node.layout.folder("shop").exists()
 
 
 def test_the_follower_deletes_the_log_of_an_erased_store(
@@ -125,6 +141,7 @@ def test_the_follower_deletes_the_log_of_an_erased_store(
         real(incarnation)
 
     monkeypatch.setattr(logs, "delete", delete)
+    monkeypatch.setattr(Periods, "is_on", False)
     with suppress(Unavailable):
         database.remove_store("shop", purge=True)
     until(lambda: not logs.has_log(incarnation))

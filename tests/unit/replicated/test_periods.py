@@ -17,6 +17,7 @@ from pyesdb.model.outcomes import Appended, Done
 from pyesdb.model.results import CopyState
 from pyesdb.model.versions import ANY
 from pyesdb.node.periods.periods import log_of
+from pyesdb.store.reading import progress
 from pyesdb.store.writing.applier import end_in
 from tests.support.options import chosen
 from tests.support.replicated.members import FAULTS, Call
@@ -239,6 +240,38 @@ def test_only_equal_copies_of_its_own_nodes_replace_a_stream(
     }
     assert sleeping.is_safe(5, "abc", found, needs_all=True) is of_all
     assert sleeping.is_safe(5, "abc", found, needs_all=False) is of_most
+
+
+@pytest.mark.parametrize("wakes", [False, True])
+def test_the_chain_of_most_copies_replaces_that_of_a_diverged_copy(
+    cluster: SimulatedCluster, wakes: bool
+) -> None:
+    first, second, third = cluster.nodes
+    first.post(append(1))
+    cluster.settle()
+    log_of(first.store).end_period()
+    cluster.settle()
+    record, right = first.periods.records.of(STORE), first.store.peek(progress.last).chain
+    periods = (*record.periods, Period("next", 2, b"other")) if wakes else record.periods
+    wrong = LogRecord(record.version, periods, *((None, b"") if wakes else (2, b"other")))
+    third.copies = lambda wanted: [CopyState("shop", STORE, 2, b"other".hex(), marks={2: b"other"})]
+    first.periods.records.write(STORE, wrong, lambda _: None)
+    cluster.settle()
+    assert second.store.halted
+
+    cluster.upkeep(first)
+    cluster.settle()
+    found = second.periods.records.of(STORE)
+    assert (found.contradicts(2, right), found.contradicts(2, b"other")) == (False, True)
+    writing = second.post(append(2))
+    cluster.settle()
+    assert isinstance(writing.answer, Appended)
+
+
+def test_one_copy_does_not_change_a_recorded_chain() -> None:
+    record = LogRecord(1, (Period("s", 0),), 5, b"x")
+    other = CopyState("shop", STORE, 5, b"y".hex(), marks={5: b"y"})
+    assert sleeping.corrected(record, "abc", {"a": other, "d": other}) == record
 
 
 def test_a_stream_is_not_recorded_after_its_time(cluster: SimulatedCluster) -> None:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from pyesdb.cluster.nats import leftovers
 from pyesdb.cluster.peers import answers_of, ask_each
 from pyesdb.cluster.upkeep.catalog_periods import CatalogPeriods
+from pyesdb.cluster.upkeep.sleeping import unused_streams
 from pyesdb.concurrency.background import repeating
 from pyesdb.log.periods import Period
 from pyesdb.model.administration import DescribeServer, EraseTraces
@@ -172,6 +173,16 @@ class Erasure:
             for period in self._periods.records.of(incarnation).periods
             if period.after < entry
         }
+
+        def delete_unrecorded() -> bool:
+            """A recovery leaves streams that no record names, so they may belong to any store."""
+            written = [name.rpartition("-")[2] for name in leftovers.written_streams(server)]
+            for key in unused_streams(self._node, written, are_written=True):
+                former.add(key)
+                replication.delete_stream(key)
+            return True
+
+        _wait(delete_unrecorded, "")
         _wait(lambda: former.isdisjoint(replication.stream_names()), "a stream is not deleted yet")
         left: dict[int, Path] | None = None  # the leftovers that every search has found
 

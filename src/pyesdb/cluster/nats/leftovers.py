@@ -36,6 +36,11 @@ def find(server: LogServer, existing: Collection[str]) -> dict[int, Path] | None
             return None
 
 
+def written_streams(server: LogServer) -> list[str]:
+    """Return the names of the server's streams that have had a message."""
+    return [stream["name"] for stream in _streams(server) if stream["state"]["last_seq"]]
+
+
 def _files(folder: Path, skipped: Collection[str]) -> Iterator[os.DirEntry[str]]:
     with os.scandir(folder) as entries:
         found = [one for one in entries if one.name not in skipped]
@@ -48,14 +53,20 @@ def _files(folder: Path, skipped: Collection[str]) -> Iterator[os.DirEntry[str]]
 
 def _names_in_use(server: LogServer, existing: Collection[str]) -> set[str]:
     """The names of the server's streams among `existing`, and of the Raft groups that it needs."""
-    state, groups = server.monitor.ask("/jsz?streams=true&raft=true"), server.monitor.ask("/raftz")
-    if state is None or (groups is None and server.cluster.others):
+    streams, groups = _streams(server), server.monitor.ask("/raftz")
+    if groups is None and server.cluster.others:
         raise Unavailable("the log server does not answer")
     # By default, /raftz lists the group of all servers. Its log has no entries of streams.
     names = {name for of_account in (groups or {}).values() for name in of_account}
-    accounts: list[dict[str, Any]] = state.get("account_details") or []
-    for account in accounts:
-        for stream in account.get("stream_detail", ()):
-            if stream["name"] in existing:
-                names |= {stream["name"], stream.get("stream_raft_group", "")}
+    for stream in streams:
+        if stream["name"] in existing:
+            names |= {stream["name"], stream.get("stream_raft_group", "")}
     return names
+
+
+def _streams(server: LogServer) -> list[dict[str, Any]]:
+    state = server.monitor.ask("/jsz?streams=true&raft=true")
+    if state is None:
+        raise Unavailable("the log server does not answer")
+    accounts: list[dict[str, Any]] = state.get("account_details") or []
+    return [stream for account in accounts for stream in account.get("stream_detail", ())]

@@ -83,6 +83,47 @@ def is_safe(
     return max(agreeing, default=0) >= (len(hosts) if needs_all else len(hosts) // 2 + 1)
 
 
+def corrected(
+    record: LogRecord, hosts: Collection[str], copies: Mapping[str, CopyState]
+) -> LogRecord:
+    """Return a record with the chains that most of a store's `hosts` have at its periods' ends.
+
+    One node records an end without asking the others, and its replica may have diverged.
+    """
+
+    def agreed(entry: int, recorded: bytes) -> bytes:
+        chains = [copies[host].marks.get(entry) for host in hosts if host in copies]
+        most = [one for one in chains if one and chains.count(one) > max(1, len(hosts) // 2)]
+        return most[0] if most and recorded else recorded
+
+    periods = [replace(one, chain=agreed(one.after, one.chain)) for one in record.periods]
+    return replace(record, periods=tuple(periods), chain=agreed(record.last or 0, record.chain))
+
+
+def unused_streams(node: Context, streams: Collection[str], *, are_written: bool) -> list[str]:
+    """Select the streams that the catalog does not record, and never will. Raises Unavailable.
+
+    `streams` are keys that were listed before this call. A stream with messages (`are_written`) has
+    been recorded before, so it does not wait for the time in its name.
+    """
+    assert node.periods is not None
+    records = node.periods.records
+
+    def is_unused(stream: str, now: int) -> bool:
+        if stream.isdecimal():
+            is_needed = FIRST in records.of(int(stream)).periods
+            return stream != "0" and (not is_needed or node.catalog.erased(int(stream)))
+        until = recordable_until(stream)
+        return until is not None and (are_written or until < now) and records.owner(stream) is None
+
+    if not any(is_unused(stream, records.now()) for stream in streams):
+        return []
+    node.system.catch_up(_ASK_S)
+    clock = node.system.applier.clock  # no later entry has an earlier time
+    records.refresh()
+    return [stream for stream in streams if is_unused(stream, clock)]
+
+
 class Sleeping:
     """A thread that ends periods and deletes their streams. `others` are the other nodes."""
 
@@ -237,6 +278,9 @@ class Sleeping:
         unneeded: dict[int, list[Period]] = {}
         for one in mine:
             hosts, ends = self._replication.placement.hosts(one), ended[one]
+            if (record := corrected(logs[one], hosts, copies[one])) != logs[one]:
+                self._write(one, record)
+                continue
             safe = {
                 period
                 for period, last in ends.items()
@@ -275,16 +319,5 @@ class Sleeping:
         These are mostly the spares of nodes that have crashed.
         """
         streams = self._replication.stream_names()
-        if any(self._is_unused(stream, self._records.now()) for stream in streams):
-            self._node.system.catch_up(_ASK_S)
-            clock = self._node.system.applier.clock  # no later entry has an earlier time
-            self._records.refresh()
-            for stream in streams:
-                if self._is_unused(stream, clock):
-                    self._replication.delete_stream(stream)
-
-    def _is_unused(self, stream: str, now: int) -> bool:
-        if stream.isdecimal():
-            return FIRST not in self._records.of(int(stream)).periods and stream != "0"
-        until = recordable_until(stream)
-        return until is not None and until < now and self._records.owner(stream) is None
+        for stream in unused_streams(self._node, streams, are_written=False):
+            self._replication.delete_stream(stream)

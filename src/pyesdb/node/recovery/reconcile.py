@@ -32,6 +32,7 @@ from pyesdb.model.errors import (
     PyesdbError,
     StoreFailed,
     StoreStarting,
+    Unavailable,
     WrongExpectedVersion,
 )
 from pyesdb.model.ids import uuid7_bytes
@@ -373,7 +374,11 @@ def _wipe(node: Context, erased: c.Record) -> None:
         if now is not None and now.incarnation == erased.incarnation:
             to_trash(node, erased)
         if node.replication:  # first: while its directory is there, this is tried again
-            node.replication.delete(erased.incarnation)
+            try:
+                node.replication.delete(erased.incarnation)
+            except Unavailable:  # with periods, the cluster's upkeep deletes the streams later
+                if not (node.periods and node.periods.is_on):
+                    raise
         delete(node.layout, trash_folder(node, erased))
 
 
