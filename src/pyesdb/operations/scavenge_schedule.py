@@ -17,6 +17,8 @@ from pyesdb.telemetry.log import logger
 
 CHECK_S = 10.0
 """How often to check whether a round is due."""
+AGAIN_S = 60.0
+"""The pause before failed scavenges are repeated. It doubles each time, until the next round."""
 
 
 class ScavengeSchedule:
@@ -32,6 +34,9 @@ class ScavengeSchedule:
         self._every_s = every_s
         self._is_own = is_own
         self._round = self._current_round()
+        self._failed: set[int] = set()
+        """The incarnations whose last scavenge did not finish."""
+        self._again_s, self._again_at = AGAIN_S, 0.0
         self._stop = threading.Event()
 
     def running(self) -> AbstractContextManager[None]:
@@ -40,37 +45,46 @@ class ScavengeSchedule:
         return repeating(self.scavenge_due, "pyesdb-scavenges", check_s, self._stop)
 
     def scavenge_due(self) -> list[str]:
-        """Run a round if one is due, and return the ids of the scavenged stores."""
+        """Run a round, or repeat failed scavenges, if due. Returns the scavenged stores' ids."""
         current = self._current_round()
-        if current == self._round:
+        is_round = current != self._round
+        if not is_round and not (self._failed and now_us() / 1e6 >= self._again_at):
             return []
         stores = self._db.list_stores().values()
-        self._round = current
+        self._round, self._again_s = current, AGAIN_S if is_round else 2 * self._again_s
+        failed, self._failed = self._failed, set()
         done: list[str] = []
         for info in stores:
-            if info.status == pyesdb.StoreStatus.FROZEN or not self._is_own(info.incarnation):
+            has_failed = info.incarnation in failed
+            is_due = has_failed or (is_round and self._is_own(info.incarnation))
+            if info.status == pyesdb.StoreStatus.FROZEN or not is_due:
                 continue
             try:
-                if self._scavenge(info.store_id):
+                if self._scavenge(info.store_id, has_failed=has_failed):
                     done.append(info.store_id)
             except pyesdb.DatabaseClosed:
                 raise
             except pyesdb.PyesdbError as error:
                 logger.error("The scavenge of store %s failed: %s", info.store_id, error)
+                self._failed.add(info.incarnation)
+        self._again_at = now_us() / 1e6 + self._again_s
         return done
 
     def _current_round(self) -> int:
         return int(now_us() / 1e6 // self._every_s)
 
-    def _scavenge(self, store_id: str) -> bool:
+    def _scavenge(self, store_id: str, *, has_failed: bool) -> bool:
+        """After a failure the file may be clean, while a cluster's log still has the events."""
         self._check_running()
         node = node_of(self._db)
         runtime = node.runtime(store_id)
-        if not is_worthwhile(runtime):  # a scavenge commits, so the next backup would be a full one
-            return False
+        if not has_failed and not is_worthwhile(runtime):
+            return False  # a scavenge commits, so the next backup would be a full one
         limit_s = runtime.config.timeout
         done = scavenge(node, runtime, limit_s, None, self._check_running, rewrite=None)
         logger.info("Scavenged store %s: %d events removed", store_id, done.events)
+        if done.kept_by_cluster and node.periods and node.periods.is_on:
+            self._failed.add(runtime.incarnation)
         if done.held_by:
             names = ", ".join(done.held_by)
             logger.warning("Store %s keeps hidden events for subscriptions: %s", store_id, names)

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.operations import back_up
-from pyesdb.operations.scavenge_schedule import ScavengeSchedule
+from pyesdb.embedded.database import node_of
+from pyesdb.node.scavenging import scavenge
+from pyesdb.operations import back_up, scavenge_schedule
+from pyesdb.operations.scavenge_schedule import AGAIN_S, ScavengeSchedule
 from tests.support.clock import Clock
+from tests.support.replicated.nodes import replicate
 from tests.support.server.serve_command import COMMAND
 from tests.support.waiting import until
 
@@ -60,6 +65,40 @@ def test_a_failing_store_stops_no_other(
         clock.move(seconds=DAY_S)
         assert schedule.scavenge_due() == ["b"]
     assert "The scavenge of store a failed" in caplog.text
+
+
+@pytest.mark.parametrize("in_cluster", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_a_failed_scavenge_is_repeated_before_the_next_round(
+    clock: Clock, data_dir: Path, monkeypatch: pytest.MonkeyPatch, in_cluster: bool
+) -> None:
+    """In a cluster the file is clean then, and only the log still has the events."""
+    failures = [True, True]
+
+    def fail(*args: Any, **options: Any) -> Any:
+        if failures and failures.pop():
+            raise pyesdb.Unavailable("no leader")
+        return scavenge(*args, **options)
+
+    if in_cluster:
+        replicate(monkeypatch)
+    with pyesdb.open(data_dir) as db:
+        if in_cluster:
+            erasure = SimpleNamespace(finish_scavenge=lambda _: not (failures and failures.pop()))
+            monkeypatch.setattr(node_of(db), "erasure", erasure)
+        else:
+            monkeypatch.setattr(scavenge_schedule, "scavenge", fail)
+        store = with_hidden_event(db, "a")
+        schedule = ScavengeSchedule(db, 100_000 * DAY_S)
+        schedule._round -= 1
+        for seconds, left in (0, 1), (0, 1), (AGAIN_S, 0), (AGAIN_S, 0):
+            clock.move(seconds=seconds)
+            schedule.scavenge_due()
+            assert len(failures) == left
+        clock.move(seconds=AGAIN_S)
+        assert schedule.scavenge_due() == ["a"]
+        assert store.stats().events == 0
+        clock.move(seconds=DAY_S)
+        assert schedule.scavenge_due() == []
 
 
 @pytest.mark.slow
