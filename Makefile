@@ -20,8 +20,15 @@ ON_WEB ?= tests/process/console/test_browser.py::test_a_visit_by_keyboard_alone 
         tests/process/kurrent/test_node.py::test_the_node_client_reads_and_writes_one_store \
         tests/process/kurrent/test_access.py::test_tenants_with_the_same_streams_see_nothing_of_each_other \
         tests/process/worker/test_booking_example.py::test_from_the_first_booking_to_the_erasure
+# A short run of KurrentDB's protocol that uses each of its libraries: h2, protobuf, RE2 and the client.
+ON_KURRENT ?= $(addprefix tests/process/kurrent/test_,multi_stream.py subscriptions.py \
+        streams.py::test_filters streams.py::test_any_bytes_come_back \
+        groups.py::test_retries_parking_and_replay import.py::test_a_client_reads_the_same_from_both \
+        $(addprefix bad_clients.py::test_,a_malformed_frame_ends_its_connection a_flood_ends_its_connection \
+        regular_expressions_that_explode))
 # The tests that depend most on the Python version: threads, event loops, forks and annotations.
-ON_PYTHONS ?= $(CONTRACT) tests/unit/model tests/unit/golden tests/unit/server/test_blocking_connection.py tests/process/server/test_serve.py
+ON_PYTHONS ?= $(CONTRACT) tests/unit/model tests/unit/golden tests/unit/server/test_blocking_connection.py tests/process/server/test_serve.py \
+        $(ON_KURRENT)
 PROJECTIONS = tests/unit/projections tests/process/projections
 VENV    := .venv
 BIN     := $(VENV)/bin
@@ -103,9 +110,9 @@ $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 	@touch $@
 
 .PRECIOUS: .venv-3.%/.made
-.venv-3.%/.made: requirements/test.txt pyproject.toml
+.venv-3.%/.made: requirements/test.txt requirements/kurrent.txt pyproject.toml
 	python=$$(tools/other-python.sh 3.$*) && tools/make-venv.sh "$$python" $(@D)
-	$(@D)/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --require-hashes -r requirements/test.txt
+	$(@D)/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --require-hashes -r requirements/test.txt -r requirements/kurrent.txt
 	$(@D)/bin/python $(EDITABLE)
 	@touch $@
 
@@ -206,8 +213,8 @@ python-3.%: .venv-3.%/.made
 pythons: $(OTHERS) nats ## run the contract tests on the other Python versions, and more tests on the newest; `make python-3.14` runs one version
 	$(MAKE) $(PYTHONS:%=python-%) ON_PYTHONS="$(ON_PYTHONS) $(PROJECTIONS)"
 	$(MAKE) python-$(lastword $(PYTHONS)) ON_PYTHONS="tests/unit tests/process tests/soak tests/cluster \
-		$(addprefix --ignore=,$(ON_PYTHONS) $(PROJECTIONS) tests/process/docs tests/process/versions) \
-		$(patsubst %,--ignore=tests/cluster/test_%.py,changing_nodes log_server misfits recovery take_over upgrade)"
+		$(addprefix --ignore=,$(ON_PYTHONS) $(PROJECTIONS) tests/process/docs tests/process/versions tests/process/kurrent) \
+		$(patsubst %,--ignore=tests/cluster/test_%.py,changing_nodes kurrent kurrent_groups log_server misfits recovery take_over upgrade)"
 
 lowest: .venv-lowest/.made nats ## test with the oldest release of each library that pyproject.toml allows
 	.venv-lowest/bin/python -m pip --disable-pip-version-check check
@@ -217,7 +224,7 @@ lowest: .venv-lowest/.made nats ## test with the oldest release of each library 
 		$(patsubst %,tests/process/http/test_%.py,appending following mcp requests site stores) \
 		tests/unit/server/test_frames.py tests/unit/server/test_blocking_connection.py tests/process/server/test_lost_connections.py \
 		tests/process/server/test_serve.py tests/cluster/test_log_server.py tests/cluster/test_replication.py \
-		tests/unit/cluster/test_stream_log.py
+		tests/unit/cluster/test_stream_log.py $(ON_KURRENT)
 	.venv-lowest/bin/python $(TESTS) -q $(BOTH_HALVES) tests/contract/test_data_kinds.py tests/contract/test_types.py
 
 # Many long tests mostly wait for other processes and use little CPU, so they run with more jobs.

@@ -19,6 +19,7 @@ lock test -c requirements/check.txt pyproject.toml --extra rich requirements/bui
 lock run -c requirements/check.txt pyproject.toml --extra rich --extra server requirements/build.in
 lock package -c requirements/check.txt pyproject.toml
 lock bench -c requirements/check.txt pyproject.toml --extra rich --extra cluster requirements/build.in requirements/bench.in
+lock kurrent -c requirements/check.txt pyproject.toml --extra kurrent --extra kurrent-import
 lock encryption --no-deps requirements/encryption.in
 lock demo --no-deps requirements/demo.in
 lock lock requirements/lock.in
