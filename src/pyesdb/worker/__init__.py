@@ -16,7 +16,7 @@
 
 from pyesdb.worker.aio import AsyncWorker
 from pyesdb.worker.declared import Defer
-from pyesdb.worker.status import Failure, WorkerStatus
+from pyesdb.worker.status import Failure, Turn, WorkerStatus
 from pyesdb.worker.sync import Worker
 
-__all__ = ["AsyncWorker", "Defer", "Failure", "Worker", "WorkerStatus"]
+__all__ = ["AsyncWorker", "Defer", "Failure", "Turn", "Worker", "WorkerStatus"]

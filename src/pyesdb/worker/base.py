@@ -1,5 +1,6 @@
 """The methods that `Worker` and `AsyncWorker` share."""
 
+import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, nullcontext
 from os import PathLike
@@ -24,9 +25,9 @@ class BaseWorker(Declaration):
     _stop_wanted = False
 
     def status(self) -> WorkerStatus:
-        """Return how many stores this worker serves, and which of them fail. Thread-safe."""
+        """Return how many stores this worker serves, and which fail or are busy. Thread-safe."""
         run = self._run
-        return WorkerStatus() if run is None else run.schedule.status()
+        return WorkerStatus() if run is None else run.schedule.status(time.monotonic())
 
     def stop(self) -> None:
         """End the current run after its events in flight, or the next run if there is none.

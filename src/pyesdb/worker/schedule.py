@@ -12,6 +12,7 @@ import heapq
 from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from datetime import timedelta
 from itertools import count
 from math import inf
 from typing import Any
@@ -19,7 +20,7 @@ from typing import Any
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.results import StoreReport, WatchedStore
 from pyesdb.worker.declared import Plan
-from pyesdb.worker.status import Failure, WorkerStatus
+from pyesdb.worker.status import Failure, Turn, WorkerStatus
 
 OPEN_MAX, OPEN_S = 32, 2.0
 """How many stores stay open after their turns, and for how long."""
@@ -76,7 +77,8 @@ class Schedule:
         self._tenants: dict[str, Tenant] = {}
         self._fresh: OrderedDict[Job, None] = OrderedDict()
         self._backlog: OrderedDict[Job, None] = OrderedDict()
-        self._running: set[Job] = set()
+        self._running: dict[Job, float] = {}
+        """The jobs that have a turn, and when it began, the earliest first."""
         self._timers: list[tuple[float, int, Job]] = []
         """A heap. An item is obsolete if its time is not the job's `due`."""
         self._numbers = count()
@@ -145,7 +147,7 @@ class Schedule:
                 if queue:
                     job, _ = queue.popitem(last=False)
                     job.running, job.changed = True, False
-                    self._running.add(job)
+                    self._running[job] = now
                     self._open.pop(job.tenant, None)
                     return job
             return None
@@ -154,7 +156,7 @@ class Schedule:
         """End a turn. The job gets the next one at `due`, or when its store changes."""
         with self._mutex:
             job.running, job.paused = False, paused
-            self._running.discard(job)
+            self._running.pop(job, None)
             if due <= now:
                 self._queue(job, self._backlog)
             elif job.changed and (job.tenant.gone or not paused):
@@ -187,11 +189,15 @@ class Schedule:
             waiting = (due == job.due for due, _, job in self._timers)
             return not (self._fresh or self._backlog or self._running or any(waiting))
 
-    def status(self) -> WorkerStatus:
-        """Count the tenants, and list the failures."""
+    def status(self, now: float) -> WorkerStatus:
+        """Count the tenants, and list the failures and the turns."""
         with self._mutex:
             jobs = [job for tenant in self._tenants.values() for job in tenant.jobs]
             busy = {job.tenant for job in (*self._fresh, *self._backlog, *self._running)}
-            stores = len(self._tenants)
+            stores, running = len(self._tenants), list(self._running.items())
+        turns = tuple(
+            Turn(job.tenant.store_id, job.plan.name, timedelta(seconds=max(0, now - began)))
+            for job, began in running
+        )
         failures = sorted(filter(None, [job.failure for job in jobs]), key=lambda one: one.since)
-        return WorkerStatus(stores, sum(not tenant.gone for tenant in busy), tuple(failures))
+        return WorkerStatus(stores, sum(not tenant.gone for tenant in busy), tuple(failures), turns)

@@ -1,7 +1,7 @@
 """What a worker reports about itself."""
 
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 
 
 @dataclass(frozen=True)
@@ -20,13 +20,27 @@ class Failure:
 
 
 @dataclass(frozen=True)
+class Turn:
+    """A consumer or a projection (`name`) that has been working in one store for `duration`.
+
+    A turn ends after about 0.1 s, unless it waits for its handler or for the store.
+    """
+
+    store_id: str
+    name: str
+    duration: timedelta
+
+
+@dataclass(frozen=True)
 class WorkerStatus:
     """The state of one worker process.
 
     `stores`: how many stores it serves. `busy`: how many of them have a turn or wait for one.
     `failures`: the failing consumers and projections, the oldest failure first.
+    `turns`: the turns in progress, the longest first.
     """
 
     stores: int = 0
     busy: int = 0
     failures: tuple[Failure, ...] = ()
+    turns: tuple[Turn, ...] = ()

@@ -93,6 +93,19 @@ def test_a_failing_handler_is_retried_parked_and_reported(rig: Harness) -> None:
         rig.until(lambda: ("t-bad", 1) in rig.handled and not worker.status().failures)
 
 
+def test_the_status_shows_a_handler_that_hangs(local: Harness) -> None:
+    worker, began, may_end = local.worker(), threading.Event(), threading.Event()
+    worker.consumer("notes", E)(lambda *_: began.set() or may_end.wait(60))
+    write(local.db.create_store("t-1"))
+    with local.running(worker):
+        local.until(began.is_set)
+        [turn] = worker.status().turns
+        assert (turn.store_id, turn.name) == ("t-1", "notes")
+        local.until(lambda: worker.status().turns[0].duration > turn.duration)
+        may_end.set()
+        local.until(lambda: not worker.status().turns)
+
+
 def test_a_failure_ends_when_its_event_is_discarded(local: Harness) -> None:
     store, worker = local.db.create_store("t-1"), local.worker()
     worker.consumer("notes", E, max_retries=0)(lambda *_: 1 / 0)

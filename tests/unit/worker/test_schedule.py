@@ -70,7 +70,7 @@ def test_changed_stores_go_first_but_the_backlog_advances() -> None:
 def test_a_complete_report_drops_the_stores_that_it_lacks() -> None:
     schedule = started("a", "b")
     report(schedule, "b", complete=True)
-    assert (schedule.status().stores, take(schedule).tenant.gone) == (1, True)
+    assert (schedule.status(0).stores, take(schedule).tenant.gone) == (1, True)
 
 
 def test_few_stores_stay_open_and_none_for_long() -> None:
