@@ -108,6 +108,18 @@ def test_claimed_events_stay_in_flight_until_they_are_settled(shop: Shop) -> Non
     assert mailer.figures("in_flight", "lag", "position") == [0, 0, 3]
 
 
+def test_a_claim_may_leave_out_hidden_events(shop: Shop) -> None:
+    mailer = Mailer(shop, "aba")
+    first = mailer.claim(limit=1)
+    shop.store.delete_stream("a")
+    mailer.nack(first, 1, action="return")
+    claimed = mailer.claim(hidden=False, wait=30)
+    assert attempts(claimed) == [(2, 1, "")]
+    mailer.settle(claimed, ack=[2])
+    assert mailer.claim()["events"] == []
+    assert mailer.figures("in_flight", "lag") == [0, 0]
+
+
 def calls_of(admin: httpx.Client, token_name: str) -> int:
     clients = ok(admin.get("/clients"))["clients"]
     return sum(client["calls"] for client in clients if client["name"] == token_name)

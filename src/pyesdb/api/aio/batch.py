@@ -14,6 +14,7 @@ from pyesdb.api.aio.consumer import AsyncConsumer, task_gone
 from pyesdb.api.backend import AsyncStoreBackend
 from pyesdb.api.consuming.claims import Step
 from pyesdb.api.consuming.consumer import ConsumerSteps
+from pyesdb.api.requests import check_hidden
 from pyesdb.concurrency.loops import Loop
 from pyesdb.model import queries as q
 from pyesdb.model.durations import to_datetime
@@ -40,12 +41,15 @@ class Batch(NamedTuple):
     expires: datetime
 
 
-async def claim(store: AsyncStoreBackend, name: str, limit: int, wait_s: float) -> Batch | None:
+async def claim(
+    store: AsyncStoreBackend, name: str, limit: int, wait_s: float, *, hidden: bool = True
+) -> Batch | None:
     """Claim up to `limit` events. Return None if there is none within `wait_s` seconds.
 
     After an error or a cancellation, the claimed events are released, and no attempt counts.
     """
     steps = _BatchSteps(store, name, await store.ask(q.SubscriptionToConsume(name)), limit, wait_s)
+    steps.hidden = check_hidden(hidden)
 
     async def start() -> tuple[AsyncStoreBackend, ConsumerSteps]:
         return store, steps

@@ -150,6 +150,9 @@ class ClaimRequest(Strict, kw_only=True):
         Meta(ge=0, le=WAIT_MAX_S),
         doc("How many seconds to wait for the first event, by default 0."),
     ] = 0
+    hidden: Annotated[
+        bool, doc("If false, deleted, truncated and expired events count as handled.")
+    ] = True
     settle: Annotated[Settlement | None, doc("Settle an earlier claim first.")] = None
 
 
@@ -186,7 +189,7 @@ async def claim_events(
     settled = UNSET if wanted.settle is None else await _settle(request, name, wanted.settle)
     store = await request.handle.backend(request.store_id)
     wait_s = min(wanted.wait, query.timeout / 2) if query.timeout else wanted.wait
-    found = await batch.claim(store, name, wanted.limit, wait_s)
+    found = await batch.claim(store, name, wanted.limit, wait_s, hidden=wanted.hidden)
     if found is None:
         return Claimed([], None, None, settled)
     events: list[ClaimedEvent] = []

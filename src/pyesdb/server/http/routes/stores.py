@@ -200,7 +200,8 @@ async def get_store(request: Request) -> Store:
 async def create_store(request: Request, body: NewStore | None) -> Store:
     """Create a store.
 
-    The status is 200 if the store already exists with these settings.
+    The status is 200 if the store already exists with these settings. So a repetition is safe, and
+    needs no `Idempotency-Key`.
     """
     db, settings = request.handle.db, given(body)
     try:

@@ -39,7 +39,10 @@ class StreamSummary(msgspec.Struct):
     """A stream, without its custom metadata."""
 
     stream: str
-    state: Literal["active", "deleted", "tombstoned"]
+    state: Annotated[
+        Literal["active", "deleted", "tombstoned"],
+        doc("A stream that has metadata, but has never had events, is `deleted` at version -1."),
+    ]
     version: int
     first_version: Annotated[int, doc("The version of the first visible event.")]
     count: Annotated[int, doc("The number of visible events.")]
