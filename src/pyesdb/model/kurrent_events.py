@@ -16,6 +16,8 @@ from pyesdb.model.refusals import over_limit
 
 LINK = "$>"
 """The type of an event whose data, REVISION@STREAM, points to another event."""
+DELETED = 2**63 - 1
+"""The value of `$tb` (truncate before) that marks a stream as deleted."""
 DECLARED_JSON = f"{OCTETS}; declared=json"
 """The stored content type of data that was declared as JSON, but is not JSON."""
 _WRAP_START, _WRAP_END = b'{"$bytes":"', b'"}'

@@ -91,6 +91,20 @@ def test_groups_are_created_or_listed(
         assert "already in use" in {one.group: one.reason for one in done.groups}["g"]
 
 
+def test_a_group_that_starts_past_the_end_of_its_stream_keeps_its_start(
+    open_server: KurrentServer, native: pyesdb.Store, client: Any
+) -> None:
+    client.append_to_stream("a", events=event(), current_version=ANY)
+    client.create_subscription_to_stream("g", "a", stream_position=3)
+    with open_server.open() as db:
+        target = new_store(db)
+        transfer.import_kurrentdb(target, open_server.address(native.id))
+    with open_server.client(target.id) as moved:
+        moved.append_to_stream("a", events=[event() for _ in range(3)], current_version=0)
+        with moved.read_subscription_to_stream("g", "a") as events:
+            assert next(events).stream_position == 3
+
+
 def test_a_killed_command_continues(
     open_server: KurrentServer, native: pyesdb.Store, tmp_path: Path
 ) -> None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, cast
 from pyesdb.model import encoding
 from pyesdb.model import errors as e
 from pyesdb.model.durations import to_us
+from pyesdb.model.kurrent_events import DELETED
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent.encoding import made_up_event
 from pyesdb.server.kurrent.request import END
@@ -19,8 +20,6 @@ if TYPE_CHECKING:
     from pyesdb.server.kurrent.request import Request
 
 METADATA_PREFIX = "$$"
-DELETED = 2**63 - 1
-"""The value of `$tb` (truncate before) that marks a stream as deleted."""
 
 
 async def read_metadata(request: Request, name: str) -> RecordedEvent | None:

@@ -67,9 +67,8 @@ def _create(store: pyesdb.Store, given: Any, start: int) -> str:
         events = store.read(given.event_source, from_version=start, limit=1, missing_ok=True)
         first = events.first()
         after = events.head if first is None else first.position - 1
-        group = Group(
-            given.event_source, given.group_name, start, settings, Selection(), _GENERATION, after
-        )
+        names = given.event_source, given.group_name
+        group = Group(*names, start, settings, Selection(), _GENERATION, after, first_version=start)
         try:
             info = store.subscription_info(group.name)
         except pyesdb.SubscriptionNotFound:

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 import pyesdb
+from pyesdb.model.kurrent_events import DELETED
 from pyesdb.transfer.engine import BATCH
 from pyesdb.transfer.errors import TargetChanged
 from pyesdb.transfer.kurrent.positions import old_position_of, tag_of
@@ -15,8 +16,6 @@ from pyesdb.transfer.kurrent.source import SourceStream
 
 PLACEHOLDER = "$Omitted"
 """The type of the empty, hidden events that use up the revisions of events that were left out."""
-_DELETED = 2**63 - 1
-"""The value of `$tb` (truncate before) that marks a stream as deleted."""
 _AGE_MAX_S = 100 * 365 * 86_400
 
 
@@ -89,14 +88,14 @@ def changed(stream: str) -> TargetChanged:
 def _settings_of(metadata: dict[str, Any]) -> dict[str, Any]:
     """Return the arguments of `set_stream_metadata`. `$acl` is left out: it is not enforced."""
     custom = {key: value for key, value in metadata.items() if key != "$acl"}
-    if custom.get("$tb") == _DELETED:
+    if custom.get("$tb") == DELETED:
         del custom["$tb"]
 
     def pop(key: str, most: int) -> int | None:
         value = custom.pop(key, None)
         return min(value, most) if type(value) is int and value > 0 else None
 
-    count, age = pop("$maxCount", _DELETED), pop("$maxAge", _AGE_MAX_S)
+    count, age = pop("$maxCount", DELETED), pop("$maxAge", _AGE_MAX_S)
     return {"max_count": count, "max_age": age, "custom": custom}
 
 
