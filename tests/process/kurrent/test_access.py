@@ -7,6 +7,7 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -91,6 +92,26 @@ def test_each_call_needs_its_right(tls_server: KurrentServer, db: pyesdb.Databas
         pytest.raises(errors.GrpcError, match="not be enforced"),
     ):
         admin.set_stream_metadata("a", metadata={"$acl": {"$r": "ops"}})
+
+
+def test_a_token_that_may_only_write_repeats_an_append(
+    tls_server: KurrentServer, db: pyesdb.Database
+) -> None:
+    store, token = tenant(db, "write")
+    with tls_server.client(store, token) as writer:
+
+        def append(expected: Any, new: Any, trace: int) -> int:
+            traced = replace(new, metadata=b'{"trace": %d}' % trace)
+            return writer.append_to_stream("a", current_version=expected, events=traced)
+
+        first, second = event(), event()
+        with pytest.raises(errors.WrongCurrentVersionError):
+            append(0, second, 0)
+        assert [append(NO_STREAM, first, trace) for trace in (0, 1)] == [1, 1]
+        assert [append(0, second, trace) for trace in (0, 0, 1)] == [2, 2, 2]
+        with pytest.raises(errors.WrongCurrentVersionError):
+            append(7, second, 0)
+    assert db.store(store).version("a") == 1
 
 
 def test_a_removed_token_ends_its_subscriptions(

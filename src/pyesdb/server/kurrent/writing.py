@@ -34,6 +34,8 @@ STATE_CODES: dict[ExpectedVersion, int] = {
 }
 """The numbers for states where the protocol has a revision."""
 STATES = {code: state for state, code in STATE_CODES.items()}
+_UNCOUNTED = StreamState.ANY, StreamState.EXISTS
+"""The expected states that do not determine the revisions of the new events."""
 _EVENT_OVERHEAD_BYTES = 100
 """How much larger than in the store an event may be in its message."""
 
@@ -121,15 +123,16 @@ async def store_once(request: Request, parts: Sequence[Append]) -> list[Stored]:
     """Store an append atomically, and return a result for each part.
 
     KurrentDB recognizes a repeated append by the ids of its events alone. A store also compares
-    their content, which differs if the client adds a new trace id to each attempt.
+    their content, which differs if the client adds a new trace id to each attempt. So the ids are
+    compared here after a conflict, or else they become the command id.
     """
     written = [part for part in parts if part.events]
-    if any(part.expected in (StreamState.ANY, StreamState.EXISTS) for part in written):
+    if any(part.expected in _UNCOUNTED or not request.may_read for part in written):
         return await _store_with_command_id(request.store, parts, written)
     try:
         return _results(await _append(request.store, parts, None))
     except e.WrongExpectedVersion:
-        if written and request.may_read and (found := await _find_stored(request, parts)):
+        if written and (found := await _find_stored(request, parts)):
             return found
         raise
 
@@ -137,7 +140,7 @@ async def store_once(request: Request, parts: Sequence[Append]) -> list[Stored]:
 async def _store_with_command_id(
     store: AsyncStore, parts: Sequence[Append], written: Sequence[Append]
 ) -> list[Stored]:
-    """Store an append in which a stream has no expected revision. `written` begins `parts`.
+    """Store an append whose repetition a read cannot find. `written` begins `parts`.
 
     A store also records a refusal, for the command id and the content, and it may be out of date.
     So a refused append is sent again with the same id, and with a random check that always holds.
@@ -159,14 +162,15 @@ async def _store_with_command_id(
 
 
 def _command_id(parts: Sequence[Append]) -> UUID:
-    """Derive an id from the streams and the event ids.
+    """Derive an id from the streams, their expected revisions, and the event ids.
 
     It begins with a zero byte. A store skips its look-up for an id above all recorded ones, so a
     random high id would slow down the appends of all other clients.
     """
     digest = blake2b(digest_size=15)
     for part in parts:
-        digest.update(f"{len(part.events)}@{part.stream}\0".encode())
+        revision = None if part.expected in _UNCOUNTED else code_of(part.expected)
+        digest.update(f"{len(part.events)}@{revision}@{part.stream}\0".encode())
         digest.update(b"".join([event._record[1] for event in part.events]))
     return UUID(bytes=b"\0" + digest.digest())
 
