@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
@@ -21,6 +20,7 @@ from pyesdb.server.kurrent.metadata import METADATA_PREFIX, read_metadata
 from pyesdb.server.kurrent.request import END, now
 from pyesdb.server.kurrent.status import Code, Failure, stream_deleted
 from pyesdb.server.web.exchange import PART_BYTES
+from pyesdb.server.web.fetching import CATCHING_UP_S, fetch
 
 if TYPE_CHECKING:
     from pyesdb.api.aio.events import AsyncEvents
@@ -33,10 +33,7 @@ TOMBSTONE_CHECK_S, TOMBSTONE_CHECK_MAX_S = 1.0, 10.0
 grows with the idle time."""
 CHECKPOINT_CHECK_S = 1.0
 """How often a filtered subscription checks how many events its selector has skipped."""
-_CATCHING_UP_S = 0.02
-"""How often a follower that finds no events checks whether it has caught up."""
 _DEFAULT_WINDOW = 32
-_FETCHED_MAX = 256
 _FIRST_EVENT = made_up_event("$store", 0, 0, "$StoreCreated", b"", 0)
 
 
@@ -131,17 +128,10 @@ class _Reader(ABC):
         await self.flush()
         if follower.caught_up:
             self.request.call.release_answer()
+        else:
+            await self.request.handle.give_way()
         events: list[RecordedEvent] = []
-        limit = asyncio.timeout(wait_s)
-        try:
-            async with limit:  # a follower whose call is cancelled loses no event
-                while not (events and follower.caught_up) and len(events) < _FETCHED_MAX:
-                    events.append(await anext(follower))
-                    if len(events) == 1 and not limit.expired():
-                        limit.reschedule(0)
-        except TimeoutError:
-            if not limit.expired():
-                raise
+        await fetch(follower, wait_s, events.append)
         return events
 
 
@@ -308,7 +298,7 @@ class _AllReader(_Reader):
                     if interval != END and follower.position > checkpoint:
                         checkpoint = self._say_checkpoint(follower.position)
                     self._say_caught_up(follower.position)
-                for event in await self.fetch(follower, live_wait_s if is_live else _CATCHING_UP_S):
+                for event in await self.fetch(follower, live_wait_s if is_live else CATCHING_UP_S):
                     await self._emit_selected(event)
                     if event.position - checkpoint >= interval:
                         checkpoint = self._say_checkpoint(event.position)

@@ -147,7 +147,7 @@ def _examine(path: Path, misfits: dict[int, Misfit]) -> tuple[str, int]:
         typed_errors(path),
     ):
         if not other_programs.same_schema(connection):
-            return "its tables are not those of a store", 0
+            return "its tables differ from the tables of a store", 0
         for (said,) in connection.execute("PRAGMA integrity_check").fetchall():
             if said != "ok":
                 return str(said), 0

@@ -18,15 +18,12 @@ from pyesdb.server.http.problems import Problem, problem_of
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Routes
 from pyesdb.server.http.selectors import filter_of, with_filter
+from pyesdb.server.web.fetching import CATCHING_UP_S, fetch
 from pyesdb.server.web.streamed import Streamed
 
 routes = Routes("Reading")
 PROGRESS_S = 15.0
 """The time between two `progress` messages. Proxies close a connection that is idle for long."""
-_CATCHING_UP_S = 0.02
-"""How often a follower that finds no events checks whether it has caught up."""
-_STEP_EVENTS = 100
-_STEP_BYTES = 256 << 10
 
 
 @with_filter
@@ -90,6 +87,7 @@ async def _messages(
 ) -> AsyncGenerator[bytes]:
     now = asyncio.get_running_loop().time
     has_caught_up, progress_at = False, now() + PROGRESS_S
+    unsent: list[bytes] = []
     try:
         async with follower:
             while True:
@@ -99,34 +97,15 @@ async def _messages(
                 if now() >= progress_at:
                     progress_at = now() + PROGRESS_S
                     yield _progress(b"progress", follower)
-                wait_s = progress_at - now() if has_caught_up else _CATCHING_UP_S
-                async for part in _step(follower, form, wait_s):
-                    yield part
+                wait_s = progress_at - now() if has_caught_up else CATCHING_UP_S
+                await fetch(follower, wait_s, lambda event: unsent.append(_message(event, form)))
+                if unsent:
+                    yield b"".join(unsent)
+                    unsent.clear()
                     await request.handle.give_way()
     except Exception as error:  # noqa: BLE001  (the status was sent, so a message has the error)
-        yield b"event: problem\ndata: %b\n\n" % msgspec.json.encode(problem_of(error))
-
-
-async def _step(follower: AsyncFollower, form: Format, wait_s: float) -> AsyncGenerator[bytes]:
-    """Wait for an event, and yield it together with the events that were fetched with it."""
-    messages: list[bytes] = []
-    size, failure = 0, None
-    limit = asyncio.timeout(wait_s)
-    try:
-        async with limit:  # a follower whose call is cancelled loses no event
-            while len(messages) < _STEP_EVENTS and size < _STEP_BYTES:
-                messages.append(_message(await anext(follower), form))
-                size += len(messages[-1])
-                if follower.caught_up:
-                    break
-                if len(messages) == 1 and not limit.expired():
-                    limit.reschedule(0)
-    except Exception as error:  # noqa: BLE001  (raised below, after the earlier events)
-        failure = None if limit.expired() and type(error) is TimeoutError else error
-    if messages:
-        yield b"".join(messages)
-    if failure is not None:
-        raise failure
+        problem = msgspec.json.encode(problem_of(error))
+        yield b"".join(unsent) + b"event: problem\ndata: %b\n\n" % problem
 
 
 def _message(event: RecordedEvent, form: Format) -> bytes:

@@ -1,0 +1,40 @@
+"""Takes the events that a follower has fetched together, so that they can share one write."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from pyesdb.model.events import raw_metadata
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pyesdb.api.aio.follower import AsyncFollower
+    from pyesdb.model.events import RecordedEvent
+
+CATCHING_UP_S = 0.02
+"""How often a follower that finds no events checks whether it has caught up."""
+_EVENTS_MAX, _BYTES_MAX = 100, 256 << 10
+
+
+async def fetch(
+    follower: AsyncFollower, wait_s: float | None, take: Callable[[RecordedEvent], object]
+) -> None:
+    """Wait for an event, and pass it to `take`, followed by the events that need no wait.
+
+    If the follower raises an error, `take` already has the events before the error.
+    """
+    size, limit = 0, asyncio.timeout(wait_s)
+    try:
+        async with limit:  # a follower whose call is cancelled loses no event
+            for count in range(_EVENTS_MAX):
+                take(event := await anext(follower))
+                size += len(event.data) + len(raw_metadata(event))
+                if follower.caught_up or size >= _BYTES_MAX:
+                    break
+                if count == 0 and not limit.expired():
+                    limit.reschedule(0)
+    except TimeoutError:
+        if not limit.expired():
+            raise
