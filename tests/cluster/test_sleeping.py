@@ -18,6 +18,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.model.commands import Barrier, with_digest
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.operations.cluster import describe
+from pyesdb.operations.scavenge_schedule import ScavengeSchedule
 from pyesdb.store.offline.commit import commit_into, last_entry
 from tests.support.cluster.copies import are_equal, fill, truncate
 from tests.support.cluster.lost_logs import Shop, recover
@@ -161,6 +162,36 @@ def test_a_waiting_consumer_wakes_a_store_when_an_event_is_due(upgraded: Nodes) 
         consumer.flush()
         put_to_sleep(upgraded)
         assert consumer.get(60).last_reason == "deferred"
+
+
+def test_a_waiting_consumer_wakes_a_store_when_a_lease_expires(upgraded: Nodes) -> None:
+    fill(upgraded, 1)
+    first, second, _ = [database.store("shop") for database in upgraded.databases]
+    first.save_subscription("mail", select.stream("s"), ack_timeout=3)
+    data(upgraded.databases[1])  # its copy has the subscription then
+    with first.consume("mail") as stuck, second.consume("mail") as consumer:
+        held = stuck.get(60)
+        put_to_sleep(upgraded)
+        assert consumer.get(60).id == held.id
+
+
+@pytest.mark.parametrize("is_read", [True, False])
+def test_the_events_of_a_sleeping_store_expire(upgraded: Nodes, is_read: bool) -> None:
+    fill(upgraded, 1)
+    put_to_sleep(upgraded)
+    upgraded.databases[0].update_store("shop", max_age=0.001)
+    upgraded.close()
+    upgraded.open()
+    _, second, third = upgraded.databases
+    assert record(upgraded, "shop").last is not None
+    if is_read:
+        assert len(data(second)) == 1
+        node_of(second).duties.run("age")
+    else:
+        schedule = ScavengeSchedule(second, 86400)
+        schedule._round -= 1
+        assert schedule.scavenge_due() == ["shop"]
+    assert list(third.store("shop").read("s", missing_ok=True, consistency="linearizable")) == []
 
 
 def test_a_follower_gets_the_events_of_later_periods(upgraded: Nodes) -> None:
