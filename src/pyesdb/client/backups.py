@@ -82,10 +82,12 @@ def back_up(
     on_progress: OnProgress | None = None,
     *,
     own: bool = False,
+    removed: int = 0,
 ) -> BackupInfo:
     """Ask the server to write a backup, and download it into a new file.
 
     `own` allows a path inside a data directory, for a file that this database itself needs.
+    `removed` is the incarnation of a store in the trash.
     Progress reaches 50 % when the server has written the backup, and 100 % when the download is
     complete.
     """
@@ -109,7 +111,9 @@ def back_up(
     transfer = uuid4().bytes
     part = target.with_name(f"{target.name}.{uuid4().hex}.part")
     try:
-        info = ask(files.WriteBackup(transfer, wanted.store_id, str(target)), written)
+        names = transfer, wanted.store_id, str(target)
+        request = files.WriteTrashBackup(*names, removed) if removed else files.WriteBackup(*names)
+        info = ask(request, written)
         total = total or info.bytes
         _fetch(
             begin, transfer, info, part, lambda n: report((total + total * n // info.bytes) // 2)

@@ -230,11 +230,15 @@ class SyncRemoteDatabase(RemoteDatabase):
         """Send a short request with its own timeout, and return its answer."""
         return self._answer(request, call(self.connection, self._request(request, timeout_s)))
 
-    def copy_store(self, store_id: str, path: Path) -> None:
-        """Write a backup of a store into a new file, which may be inside a data directory."""
+    def copy_store(self, store_id: str, path: Path, removed: int = 0) -> None:
+        """Write a backup of a store into a new file, which may be inside a data directory.
+
+        `removed` is the incarnation of a store in the trash.
+        """
         from pyesdb.client.backups import back_up
 
-        back_up(self._administer, self._begin, BackUpStore(store_id, str(path)), own=True)
+        wanted = BackUpStore(store_id, str(path))
+        back_up(self._administer, self._begin, wanted, own=True, removed=removed)
 
     def close(self) -> None:
         """Release the events that consumers hold, and close the connection."""

@@ -50,6 +50,7 @@ from pyesdb.cluster.upkeep.memory import Memory
 from pyesdb.cluster.upkeep.moving_logs import EVERY_S as MOVE_EVERY_S
 from pyesdb.cluster.upkeep.moving_logs import MovingLogs
 from pyesdb.cluster.upkeep.sleeping import Sleeping
+from pyesdb.cluster.upkeep.trash import Trash
 from pyesdb.cluster.upkeep.truncation import Truncation
 from pyesdb.cluster.upkeep.zones import EVERY_S as ZONE_EVERY_S
 from pyesdb.cluster.upkeep.zones import Zones
@@ -174,6 +175,7 @@ def join(
             Sleeping(node, replication, peers, cluster.others).running(),
             LogScrubbing(replication, truncation).running(),
             Scrubbing(node, placement).running(),
+            Trash(node, placement, peers).running(),
             overview.running(),
         ):
             _record(node, replication, zones, is_new=known is None)

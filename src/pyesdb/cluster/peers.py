@@ -95,9 +95,17 @@ class Peers:
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
         """Write a backup of another node's replica into a new file; raises Unavailable."""
-        for member in self._having(store_id, incarnation):
+        self._fetch(self._having(store_id, incarnation), store_id, path)
+
+    def fetch_removed(self, store_id: str, incarnation: int, least: int, path: Path) -> None:
+        """Like `fetch`, for a replica in the trash that has the entry `least`."""
+        having = self._having(store_id, incarnation, least, removed=True)
+        self._fetch(having, store_id, path, incarnation)
+
+    def _fetch(self, members: list[Member], store_id: str, path: Path, removed: int = 0) -> None:
+        for member in members:
             try:
-                self.database(member).copy_store(store_id, path)
+                self.database(member).copy_store(store_id, path, removed)
             except PyesdbError as error:
                 logger.warning("store %s cannot be copied from %s: %s", store_id, member, error)
                 path.unlink(missing_ok=True)
@@ -139,18 +147,23 @@ class Peers:
                 )
             time.sleep(_POLL_S)
 
-    def _having(self, store_id: str, incarnation: int) -> list[Member]:
+    def _having(
+        self, store_id: str, incarnation: int, least: int = 0, *, removed: bool = False
+    ) -> list[Member]:
         """Return the other nodes that have a replica, with the most up-to-date replica first.
 
         The log may no longer contain the entries that an older replica needs.
         """
+        wanted = (
+            ListCopies(removed=True, store_ids=(store_id,)) if removed else ListCopies(store_id)
+        )
         found: list[tuple[int, Member]] = []
         for member in self._cluster.others:
             with suppress(PyesdbError):
                 found += [
                     (copy.entry, member)
-                    for copy in self.copies(member, ListCopies(store_id))
-                    if copy.incarnation == incarnation and not copy.problem
+                    for copy in self.copies(member, wanted)
+                    if copy.incarnation == incarnation and copy.entry >= least and not copy.problem
                 ]
         return [member for _, member in sorted(found, key=itemgetter(0), reverse=True)]
 

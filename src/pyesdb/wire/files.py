@@ -48,6 +48,18 @@ class WriteBackup(Request[BackupInfo], frozen=True):
     """The name of the file in error messages."""
 
 
+class WriteTrashBackup(Request[BackupInfo], frozen=True):
+    """Like `WriteBackup`, for a store in the trash. Nodes of a cluster send it to each other."""
+
+    CHANGES: ClassVar[bool] = False
+    LONG: ClassVar[bool] = True
+
+    transfer: bytes
+    store_id: str
+    name: str
+    incarnation: int
+
+
 class FetchPart(Request[Part], frozen=True):
     """The next bytes of a backup."""
 
@@ -86,4 +98,4 @@ class EndTransfer(Request[None], frozen=True):
     transfer: bytes
 
 
-TransferRequest = WriteBackup | FetchPart | SendPart | RestoreSent | EndTransfer
+TransferRequest = WriteBackup | WriteTrashBackup | FetchPart | SendPart | RestoreSent | EndTransfer

@@ -21,6 +21,7 @@ from pyesdb.cluster.peers import SILENT, answers_of, ask_each
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep.checks import CLOCK_S
 from pyesdb.cluster.upkeep.duplicates import find_duplicates
+from pyesdb.cluster.upkeep.trash import lacking
 from pyesdb.concurrency.background import in_background
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import (
@@ -66,6 +67,7 @@ WATCH_S = 5.0
 """How often to poll the other nodes."""
 AGAIN_S = 1.0
 """How long a lagging replica may take to catch up before it is reported as late."""
+_WITH_MARKS = ListCopies(marks=True)
 
 
 class _Seen(NamedTuple):
@@ -178,17 +180,22 @@ class Overview:
         copies = self._copies(running)
         logs |= self._sleeping(periods, logs)
         stores = self._stores(pattern, copies, logs, missing)
-        if any(copy.problem for store in stores for copy in store.copies):
+        trash = self._lacking_in_trash(running)
+        if any(trash.values()) or any(copy.problem for store in stores for copy in store.copies):
             time.sleep(AGAIN_S)  # give lagging replicas time to catch up
             copies = self._copies(running)
             logs |= self._sleeping(periods, logs)
             stores = self._stores(pattern, copies, logs, missing)
+            trash = self._lacking_in_trash(running)
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
             changed = (before ^ self._ready()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
         nodes = [self._node(member, seen.get(member.name)) for member in self._cluster.members]
         placement = self._replication.placement
         left = stores_left(node_of(self._database), placement, copies, logs)
+        left = {
+            name: count + len(set[int]().union(*trash.values())) for name, count in left.items()
+        }
         certificates = self._certificates(seen)
         duplicates = find_duplicates(self._cluster, running, self._peers)
         for place, node in enumerate(nodes):
@@ -200,6 +207,9 @@ class Overview:
             nodes[place] = node = msgspec.structs.replace(node, left=left.get(node.name), zone=zone)
             if isinstance(error := copies.get(node.name), PyesdbError):
                 what = f"its copies are not known: {error}"
+                nodes[place] = msgspec.structs.replace(node, problem=node.problem or what)
+            elif count := len(trash.get(node.name, ())):
+                what = f"it has not copied {count:,} of the stores in the trash yet"
                 nodes[place] = msgspec.structs.replace(node, problem=node.problem or what)
         warnings = (
             *placement.warnings(),
@@ -249,9 +259,24 @@ class Overview:
             > (found := placement.replicas_of(record.incarnation))
         ]
 
-    def _copies(self, others: Sequence[Member]) -> dict[str, list[CopyState] | PyesdbError]:
+    def _lacking_in_trash(self, others: Sequence[Member]) -> dict[str, set[int]]:
+        """Return the removed stores that each node has yet to copy from another node."""
+        own = node_of(self._database)
+        removed = {one.incarnation: one.store_id for one in own.catalog.trash()}
+        if not removed or not (own.periods and own.periods.is_on):
+            return {}
+        asked = ListCopies(removed=True, store_ids=tuple(set(removed.values())))
+        copies = {
+            name: [copy for copy in answer if copy.incarnation in removed]
+            for name, answer in self._copies(others, asked).items()
+            if isinstance(answer, list)
+        }
+        return lacking(self._replication.placement, copies)
+
+    def _copies(
+        self, others: Sequence[Member], asked: ListCopies = _WITH_MARKS
+    ) -> dict[str, list[CopyState] | PyesdbError]:
         """List the replicas of this node and of the nodes in `others`, by node."""
-        asked = ListCopies(marks=True)
         found = ask_each(others, lambda one: self._peers.ask(one, asked, COPIES_S), COPIES_S)
         return {**found, self._cluster.node: self._backend(self._cluster.node).administer(asked)}
 

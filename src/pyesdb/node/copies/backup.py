@@ -18,12 +18,19 @@ from pyesdb.machine.forgetting import CLEAN, FORGOTTEN
 from pyesdb.machine.state import newest_state
 from pyesdb.model.checks import check_progress
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.errors import Corrupt, Forked, RequestError, StoreRemoved, Unavailable
+from pyesdb.model.errors import (
+    Corrupt,
+    Forked,
+    RequestError,
+    StoreNotFound,
+    StoreRemoved,
+    Unavailable,
+)
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.model.results import BackupInfo
 from pyesdb.node.catalog.catalog import READY, Record
 from pyesdb.node.node import Node
-from pyesdb.node.recovery import reconcile
+from pyesdb.node.recovery import purging, reconcile
 from pyesdb.node.replication import StoreElsewhere
 from pyesdb.sqlite import archive, backup, cipher, files, new_file, other_programs
 from pyesdb.sqlite.backup import FileSnapshot, Progress
@@ -125,21 +132,33 @@ def write_backup(node: Node, store_id: str, file: Path, on_progress: Progress | 
     with closing(snapshot_of(node, store_id)) as moment:
         copy = node.running(store_id) if node.replication and store_id != SYSTEM else None
         try:
-            manifest, digest = _write(node, store_id, moment, file, on_progress)
+            info = _write(node, store_id, moment, file, on_progress)
         except Corrupt:
             # else the backup is what is damaged
             if copy is not None and other_programs.misfits(copy.path):
                 copy.give_up_copy("a backup cannot read all of its pages")
             raise
         moment.check()
-    return BackupInfo(
-        str(file),
-        store_id,
-        manifest.incarnation,
-        manifest.position,
-        digest.bytes,
-        digest.sha256,
-    )
+    return info
+
+
+def find_in_trash(node: Node, store_id: str, incarnation: int) -> tuple[Record, Path]:
+    """Return the record and the file of a store in the trash; raises StoreNotFound."""
+    record = purging.find(node, store_id, incarnation)
+    if record is None or not (path := reconcile.trash_folder(node, record) / "store.db").exists():
+        raise StoreNotFound(f"The trash has no store {store_id!r} with incarnation {incarnation}.")
+    return record, path
+
+
+def write_trash_backup(
+    node: Node, record: Record, source: Path, file: Path, on_progress: Progress | None
+) -> BackupInfo:
+    """Like `write_backup`, for what `find_in_trash` has returned."""
+    keys = node.keys.of(record.store_id)
+    with closing(FileSnapshot(source, read_only=node.strictly_read_only, keys=keys)) as moment:
+        info = _write(node, record.store_id, moment, file, on_progress, record)
+        moment.check()
+    return info
 
 
 def snapshot_of(node: Node, store_id: str) -> FileSnapshot:
@@ -191,21 +210,36 @@ def _new_path(node: Node, path: object) -> Path:
 
 
 def _write(
-    node: Node, store_id: str, moment: FileSnapshot, part: Path, on_progress: Progress | None
-) -> tuple[archive.Manifest, archive.Digest]:
+    node: Node,
+    store_id: str,
+    moment: FileSnapshot,
+    part: Path,
+    on_progress: Progress | None,
+    removed: Record | None = None,
+) -> BackupInfo:
     """Write a complete, durable backup under a temporary name."""
     copy_of(node, moment, part, on_progress)
     digest, encrypted = archive.Digest(part), archive.encrypted(part)
-    manifest = _manifest(node, store_id, moment, digest.bytes, digest.sha256, encrypted=encrypted)
+    manifest = _manifest(
+        node, store_id, moment, digest.bytes, digest.sha256, encrypted=encrypted, removed=removed
+    )
     archive.seal(part, manifest, digest)
-    return manifest, digest
+    place = str(part), store_id, manifest.incarnation, manifest.position
+    return BackupInfo(*place, digest.bytes, digest.sha256)
 
 
 def _manifest(
-    node: Node, store_id: str, moment: FileSnapshot, size: int, sha256: str, *, encrypted: bool
+    node: Node,
+    store_id: str,
+    moment: FileSnapshot,
+    size: int,
+    sha256: str,
+    *,
+    encrypted: bool,
+    removed: Record | None = None,
 ) -> archive.Manifest:
-    """Describe a snapshot whose copy has this size and hash."""
-    record = _CATALOG if store_id == SYSTEM else node.catalog.get(store_id)
+    """Describe a snapshot whose copy has this size and hash. `removed`: it is in the trash."""
+    record = removed or (_CATALOG if store_id == SYSTEM else node.catalog.get(store_id))
     if record is None:
         raise StoreRemoved(f"store {store_id!r} was removed")
     template = node.catalog.template(record.template) if record.template else None

@@ -293,7 +293,7 @@ def list_copies(node: Context, wanted: ListCopies) -> list[CopyState]:
     found += [_checked(node, copy) for copy in here if copy is not None]
     if wanted.removed:
         for id_ in [None] if wanted.store_ids is None else wanted.store_ids:
-            found += _removed_copies(node, id_)
+            found += _removed_copies(node, id_, durable=wanted.durable)
     return found
 
 
@@ -313,19 +313,22 @@ def _copy(node: Context, record: c.Record, wanted: ListCopies) -> CopyState | No
 
 
 def resting_state(node: Context, record: c.Record, *, durable: bool = False) -> CopyState | None:
-    """The state of a replica without a runtime; None if it is missing or cannot be read.
+    """The state of a replica without a runtime; None if it is missing or cannot be read."""
+    try:
+        return _cached_state(node, record, node.layout.file(record.store_id), durable=durable)
+    except PyesdbError:
+        return None
 
-    Unless it must be `durable`, the file is read only if it has changed.
-    """
-    path = node.layout.file(record.store_id)
+
+def _cached_state(
+    node: Context, record: c.Record, path: Path, *, durable: bool
+) -> CopyState | None:
+    """Unless the state must be `durable`, the file is read only if it has changed."""
     stamp = record.store_id, content_stamp(path)
     known = node.file_states.get(record.incarnation)
     if known is not None and known[0] == stamp and not durable:
         return known[1]
-    try:
-        found = _file_state(record, path, durable=durable) if path.exists() else None
-    except PyesdbError:
-        return None
+    found = _file_state(record, path, durable=durable) if path.exists() else None
     if found is not None:
         last = {found.entry: found.marks[found.entry]}
         node.file_states[record.incarnation] = stamp, replace(found, marks=last)
@@ -359,13 +362,13 @@ def _checked(node: Context, copy: CopyState) -> CopyState:
     return replace(copy, problem=problem, cause=CopyState.MISFIT)
 
 
-def _removed_copies(node: Context, store_id: str | None) -> list[CopyState]:
-    """The replicas in the trash that can be recovered, after a sync."""
+def _removed_copies(node: Context, store_id: str | None, *, durable: bool) -> list[CopyState]:
+    """The replicas in the trash that can be recovered."""
     found: list[CopyState | None] = []
     for record in node.catalog.trash(store_id):
         path = reconcile.trash_folder(node, record) / "store.db"
         try:
-            found.append(_file_state(record, path, durable=True) if path.exists() else None)
+            found.append(_cached_state(node, record, path, durable=durable))
         except PyesdbError as error:
             found.append(CopyState(record.store_id, record.incarnation, 0, "", str(error)))
     return [copy for copy in found if copy is not None]

@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Generator, Iterable
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -20,7 +21,7 @@ from msgspec.structs import replace
 from pyesdb.concurrency.timer import timer
 from pyesdb.model import administration as a
 from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError, Unavailable, error_for
-from pyesdb.node.copies.backup import write_backup
+from pyesdb.node.copies.backup import find_in_trash, write_backup, write_trash_backup
 from pyesdb.node.recovery import drafts
 from pyesdb.server.access.templates import check_template
 from pyesdb.server.calls.space import Space, SpaceClaim
@@ -159,7 +160,7 @@ class Transfers:
         key = client.identity.name, request.transfer
         try:
             match request:
-                case files.WriteBackup():
+                case files.WriteBackup() | files.WriteTrashBackup():
                     return self._write_backup(client, request, on_step)
                 case files.FetchPart():
                     with self._using(client, request) as transfer:
@@ -184,7 +185,10 @@ class Transfers:
                 del self._failed[next(iter(self._failed))]
 
     def _write_backup(
-        self, client: TransferClient, request: files.WriteBackup, on_step: OnProgress
+        self,
+        client: TransferClient,
+        request: files.WriteBackup | files.WriteTrashBackup,
+        on_step: OnProgress,
     ) -> BackupInfo:
         self._begin(client, request)
         node = self._database.node
@@ -198,9 +202,15 @@ class Transfers:
                 on_step(done, total)
 
             if transfer.written is None:  # otherwise this is a repeated request
-                size = size_with_log(node.layout.file(request.store_id))
+                if isinstance(request, files.WriteTrashBackup):
+                    record, source = find_in_trash(node, request.store_id, request.incarnation)
+                    write = partial(write_trash_backup, node, record, source)
+                else:
+                    source = node.layout.file(request.store_id)
+                    write = partial(write_backup, node, request.store_id)
+                size = size_with_log(source)
                 self.space.claim(transfer.claim, size, COPIES * size)
-                transfer.written = write_backup(node, request.store_id, transfer.path, step)
+                transfer.written = write(transfer.path, step)
                 size = transfer.written.bytes
                 transfer.claim.size = transfer.claim.needed = transfer.claim.used = size
             return replace(transfer.written, path=request.name)

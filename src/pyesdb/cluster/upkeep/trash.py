@@ -1,0 +1,176 @@
+"""Keeps this node's replicas of the stores in the trash complete.
+
+A removed store follows no log, so its files are all that it has. A replica that is missing,
+outdated or damaged is replaced with the replica of another node.
+
+Invariants:
+- A replica is replaced only with a verified one that has all its entries.
+- No replica is added to the trash after its store was erased or recovered.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Mapping
+from contextlib import AbstractContextManager, suppress
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.upkeep import copy_scrubbing
+from pyesdb.concurrency.background import repeating
+from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, Unavailable
+from pyesdb.node.locking import locked
+from pyesdb.node.recovery import drafts, purging, reconcile, unpacking
+from pyesdb.node.replicas.copies import STEP_S
+from pyesdb.sqlite import files, pages
+from pyesdb.sqlite.errors import typed_errors
+from pyesdb.store.offline import commit
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from pyesdb.cluster.peers import Peers
+    from pyesdb.cluster.placement import Placement
+    from pyesdb.model.results import CopyState
+    from pyesdb.node.catalog.catalog import Record
+    from pyesdb.node.node import Node
+
+EVERY_S = 2.0
+"""How often to check for replicas that are due. It is also the first pause after a failure."""
+_AGAIN_MAX_S = 60.0
+
+
+def lacking(placement: Placement, copies: Mapping[str, list[CopyState]]) -> dict[str, set[int]]:
+    """Return the incarnations that each node has yet to copy. `copies` are the nodes' trashes."""
+    entries: dict[int, dict[str, int]] = {}
+    for name, listed in copies.items():
+        for copy in listed:
+            if not copy.problem:
+                entries.setdefault(copy.incarnation, {})[name] = copy.entry
+    return {
+        name: {
+            incarnation
+            for incarnation, found in entries.items()
+            if found.get(name, -1) < max(found.values()) and name in placement.hosts(incarnation)
+        }
+        for name in copies
+    }
+
+
+class Trash:
+    """A thread that checks each replica in the trash after a start, and then once a day."""
+
+    def __init__(self, node: Node, placement: Placement, peers: Peers) -> None:
+        assert node.periods is not None
+        self._node = node
+        self._periods = node.periods
+        self._placement = placement
+        self._peers = peers
+        self._stopped = threading.Event()
+        self._position = 0
+        self._removed: list[Record] = []
+        """The stores that were in the trash at that position of the catalog."""
+        self._due: dict[int, tuple[float, float]] = {}
+        """When each is due again, and the pause after its next failure, by `Record.removal`."""
+
+    def running(self) -> AbstractContextManager[None]:
+        """Check the replicas for the duration of a block."""
+        return repeating(self.check, "pyesdb-trash", EVERY_S, self._stopped)
+
+    def check(self) -> None:
+        """Check the replicas that are due. Nodes of an earlier machine version cannot send any."""
+        if not self._periods.is_on:
+            return
+        _, position = self._node.catalog.count()
+        if position != self._position:
+            self._position, self._removed = position, self._node.catalog.trash()
+            first = 0.0, EVERY_S
+            self._due = {one.removal: self._due.get(one.removal, first) for one in self._removed}
+        due = [
+            record
+            for record in self._removed
+            if self._due[record.removal][0] <= time.monotonic()
+            and self._placement.keeps(record.incarnation)
+        ]
+        for record in sorted(due, key=lambda one: self._file(one).exists()):  # missing ones first
+            if self._stopped.is_set():
+                return
+            pause_s = self._due[record.removal][1]
+            try:
+                self._repair(record)
+            except DatabaseClosed:
+                raise
+            except PyesdbError as error:
+                is_lasting = pause_s < _AGAIN_MAX_S <= 2 * pause_s
+                (logger.warning if is_lasting else logger.debug)(
+                    "store %s in the trash has no complete copy here: %s", record.store_id, error
+                )
+                again = time.monotonic() + pause_s, min(_AGAIN_MAX_S, 2 * pause_s)
+            else:
+                again = time.monotonic() + copy_scrubbing.EVERY_S, EVERY_S
+            self._due[record.removal] = again
+
+    def _file(self, record: Record) -> Path:
+        return reconcile.trash_folder(self._node, record) / "store.db"
+
+    def _is_in_trash(self, record: Record) -> bool:
+        return purging.find(self._node, record.store_id, record.incarnation) is not None
+
+    def _repair(self, record: Record) -> None:
+        """Replace a replica unless it is complete. Raises PyesdbError if it is not complete yet."""
+        log, path = self._periods.records.of(record.incarnation), self._file(record)
+        in_place = self._node.layout.file(record.store_id)
+        is_in_place = (
+            in_place.exists() and commit.incarnation_of(in_place, None) == record.incarnation
+        )
+        if is_in_place or (log.last is None and log.version):
+            raise Unavailable("its removal is in progress")
+        last, entry = log.last or 0, -1
+        least = last if path.exists() else 0  # any replica is better than none
+        with suppress(Corrupt):
+            if path.exists() and not pages.damaged(path, self._pause, 1):
+                entry = commit.last_entry(path, None)
+                least = entry + 1
+        if entry < last and self._fetch(record, least) < last:
+            raise Unavailable("no running node has its last entry")
+
+    def _pause(self, *_: int) -> None:
+        if self._stopped.wait(copy_scrubbing.PAUSE_S):
+            raise DatabaseClosed
+
+    def _fetch(self, record: Record, least: int) -> int:
+        """Put another node's replica with entry `least` into the trash; returns its last entry."""
+        with drafts.new_draft(self._node) as draft:
+            if not self._is_in_trash(record):  # an erasure waits only for the drafts that it finds
+                raise Unavailable("it has left the trash")
+            backup = draft.folder / "backup"
+            self._peers.fetch_removed(record.store_id, record.incarnation, least, backup)
+            entry = unpacking.unpack(backup, draft.file).seq
+            backup.unlink()
+            draft.sync()
+            deadline = time.monotonic() + STEP_S
+            locked(self._node, record.store_id, deadline, lambda: self._place(record, draft))
+        return entry
+
+    def _place(self, record: Record, draft: drafts.Draft) -> None:
+        """Move a draft into the trash. The caller holds the store's lock."""
+        layout, path = self._node.layout, self._file(record)
+        if not self._is_in_trash(record):
+            return
+        with typed_errors(path):
+            if path.exists() and commit.has_other_history(path, draft.file, None):
+                raise Unavailable(f"{path} has events that the other nodes do not have")
+            if path.parent.exists():  # it is deleted with the draft
+                os.rename(path.parent, draft.folder / "former")
+            new = draft.folder / "new"
+            new.mkdir(mode=0o700)
+            os.rename(draft.file, new / path.name)
+            files.sync(new)
+            os.rename(new, path.parent)
+            files.sync(layout.trash)
+            if not self._is_in_trash(record):  # a recovery under another id takes another lock
+                with suppress(FileNotFoundError):
+                    os.rename(path.parent, new)
+        logger.warning("store %s in the trash was copied from another node", record.store_id)

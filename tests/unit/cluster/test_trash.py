@@ -1,0 +1,55 @@
+"""Replicas in the trash, on one node with simulated logs."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent
+from pyesdb.cluster.placement import Placement
+from pyesdb.cluster.upkeep.trash import Trash, lacking
+from pyesdb.embedded.database import node_of
+from pyesdb.model.results import CopyState
+from pyesdb.node.copies.backup import find_in_trash, write_trash_backup
+from tests.support.replicated.nodes import replicate
+
+
+def test_a_node_lacks_what_another_node_has_more_of() -> None:
+    copies = {
+        "a": [CopyState("x", 1, 5, ""), CopyState("y", 2, 3, "")],
+        "b": [CopyState("x", 1, 4, ""), CopyState("z", 3, 0, "", "it is damaged")],
+        "c": [CopyState("x", 1, 5, "")],
+    }
+    assert lacking(Placement("abc", "a", 3), copies) == {"a": set(), "b": {1, 2}, "c": {2}}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_erased", [False, True])
+def test_a_store_that_leaves_the_trash_during_its_copy_does_not_return(
+    data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_erased: bool
+) -> None:
+    replicate(monkeypatch)
+    with pyesdb.open(data_dir) as db:
+        node = node_of(db)
+        incarnation = db.create_store("shop").append("s", NewEvent("E")).token.incarnation
+        db.remove_store("shop")
+        assert node.reconciler is not None
+        node.reconciler.stop()  # it would delete an erased store later
+        record, file = find_in_trash(node, "shop", incarnation)
+        write_trash_backup(node, record, file, tmp_path / "backup", None)
+        shutil.rmtree(file.parent)
+
+        def fetch(_id: str, _incarnation: int, _least: int, path: Path) -> None:
+            shutil.copy(tmp_path / "backup", path)
+            if is_erased:
+                db.erase_from_trash("shop")
+
+        peers: Any = SimpleNamespace(fetch_removed=fetch)
+        Trash(node, Placement("a", "a", 1), peers).check()
+        assert list(node.layout.trash.iterdir()) == ([] if is_erased else [file.parent])
+        assert not list(node.layout.drafts.iterdir())
