@@ -209,8 +209,8 @@ class Overview:
                 what = f"its copies are not known: {error}"
                 nodes[place] = msgspec.structs.replace(node, problem=node.problem or what)
             elif count := len(trash.get(node.name, ())):
-                what = f"it has not copied {count:,} of the stores in the trash yet"
-                nodes[place] = msgspec.structs.replace(node, problem=node.problem or what)
+                lack = f"it has not copied {count:,} of the stores in the trash yet"
+                nodes[place] = msgspec.structs.replace(node, problem=node.problem or lack)
         warnings = (
             *placement.warnings(),
             *self._short_of_nodes(),
