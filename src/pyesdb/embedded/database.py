@@ -111,7 +111,10 @@ class EmbeddedDatabase:
 
     def administer(self, request: a.Request[T], on_progress: "OnProgress | None" = None) -> T:
         """The answer to a request about stores."""
-        if a.needs_newest_catalog(request):
+        is_plain = isinstance(request, a.CreateStore) and stores.needs_no_barrier(
+            self.node, request, self._max_stores
+        )
+        if a.needs_newest_catalog(request) and not is_plain:
             system = self.node.system  # a late node would refuse the change, or find nothing to do
             system.catch_up(system.config.timeout)
         return cast(T, self._answer(request, on_progress))

@@ -14,6 +14,7 @@ import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, StoreRemoved
 from pyesdb.embedded.database import node_of
 from pyesdb.log.contract import Standing, State
+from pyesdb.node.lifecycle import stores
 from pyesdb.node.replicas import copies
 from tests.support.replicated.nodes import replicate
 
@@ -63,3 +64,29 @@ def test_a_store_that_takes_no_entries_can_be_removed_recovered_and_read(
         stream.standing = Standing(State.OPEN, error=pyesdb.StoreFailed("lost"))
         db.remove_store("a")
         assert [event.type for event in db.recover_store("a").read("s")] == ["E"]
+
+
+@pytest.mark.slow
+def test_a_series_of_creations_takes_no_barriers(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replicate(monkeypatch)
+    with pyesdb.open(data_dir) as db:
+        db.save_template("plan", max_events=1)
+        db.create_store("used")
+        db.remove_store("used")
+        node: Any = node_of(db)
+        node.reconciler.stop()  # it may take a barrier at any time
+        taken: list[float] = []
+        monkeypatch.setattr(node.system, "catch_up", taken.append)
+
+        def barriers(store_id: str, **options: Any) -> int:
+            taken.clear()
+            db.create_store(store_id, **options)
+            return len(taken)
+
+        monkeypatch.setattr(stores, "_RECENT_US", 1 << 60)
+        assert barriers("plain", description="A tenant") == 0
+        assert barriers("used") == barriers("a", template="plan") == barriers("b", replicas=1) == 1
+        monkeypatch.setattr(stores, "_RECENT_US", -1)
+        assert barriers("later") == 1

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from pyesdb.config import settings as table
+from pyesdb.model.administration import CreateStore
 from pyesdb.model.checks import check_optional_int
 from pyesdb.model.errors import (
     AccessDenied,
@@ -35,6 +36,22 @@ from pyesdb.sqlite import replace_directory
 from pyesdb.telemetry.clock import now_us
 
 _TIMEOUT_S = 15.0
+_RECENT_US = 100_000
+"""A catalog whose last entry is younger than this had a majority a moment ago."""
+
+
+def needs_no_barrier(node: Node, request: CreateStore, max_stores: int | None) -> bool:
+    """Whether a node of a cluster can create a store without catching up with the catalog first.
+
+    The append itself detects a store with this id, and nothing else may depend on the catalog.
+    Without a majority a barrier is better, because its error says that nothing was stored.
+    """
+    if not (node.periods and node.periods.is_on) or request.template is not None:
+        return False
+    if "replicas" in request.settings or abs(now_us() - node.system.applier.clock) > _RECENT_US:
+        return False
+    has_room = max_stores is None or node.catalog.count()[0] < max_stores
+    return has_room and node.catalog.get(check_store_id(request.store_id)) is None
 
 
 def create_store(
