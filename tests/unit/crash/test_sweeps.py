@@ -126,6 +126,20 @@ def test_a_slow_store_does_not_hold_up_the_others(
     assert tenants.stored(stream) == [1] * 5
 
 
+def test_a_store_that_is_slow_after_its_commit_does_not_hold_up_the_others(
+    tenants: Tenants, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resume = threading.Event()
+    for store in tenants.stores[: ODD + 1]:
+        monkeypatch.setattr(runtime_of(store), "_on_commit", [lambda _: resume.wait()])
+    try:
+        tenants.post("slow-after")
+        assert tenants.answered(2) == {3, 4}
+    finally:
+        resume.set()
+    assert tenants.answered(3) == {0, 1, 2}
+
+
 @pytest.mark.parametrize(
     ("statement", "raised", "answer"),
     [

@@ -459,8 +459,13 @@ class Applier:
 
     def complete(self, entry: Entry) -> None:
         """Commit the transaction in which `entry` was applied, and notify the waiters."""
-        connection, tx = self._connection, self._tx
-        if connection is None or tx is None:
+        self.run_commit()
+        self.publish(entry)
+
+    def run_commit(self) -> None:
+        """The first half of `complete`: run COMMIT. Any thread may call this."""
+        connection = self._connection
+        if connection is None or self._tx is None:
             raise Internal("an entry was committed outside a transaction")
         try:
             connection.execute("COMMIT")
@@ -470,6 +475,12 @@ class Applier:
                 self.rollback()
                 raise found from error
             raise CommitInDoubtError(str(error), found) from error
+
+    def publish(self, entry: Entry) -> None:
+        """The second half of `complete`: check the log, and notify the waiters."""
+        connection, tx = self._connection, self._tx
+        if connection is None or tx is None:
+            raise Internal("the store's file was closed during a commit")
         if self._log_inode and time.monotonic() >= self._log_due:
             self._check_log(connection)
         tx.publish()

@@ -16,8 +16,8 @@ from pyesdb.sqlite.locks import LockFile
 from pyesdb.store.writing.applier import Applier, CommitInDoubtError
 from pyesdb.store.writing.pending import DONE, PendingCall, Wake, outcome_unknown, wake_all
 
-Prepared = tuple[Entry, list[Outcome], Wake]
-"""An entry that is applied but not committed, its outcomes, and the function that delivers them."""
+Applied = tuple[Entry, list[Outcome], Wake]
+"""An entry, its outcomes, and the function that delivers them."""
 
 
 class LockBusyError(Exception):
@@ -39,19 +39,31 @@ class WriteBatch:
         self._lock = lock
         self._on_moved = on_moved
         self._on_applied = on_applied
-        self.prepared: Prepared | Exception | None = None
-        """What `prepare` has left for `commit`: an open transaction, or the error that it met."""
+        self._uncommitted: Applied | None = None
+        self.swept: Applied | Exception | None = None
+        """What a sweep has left for `commit`: a committed entry, or the error that it met."""
 
     def prepare(self, wake: Wake) -> None:
-        """Do all that precedes COMMIT. `commit` must follow, and passes the answers to `wake`.
+        """In a sweep: do all that precedes COMMIT.
 
-        The caller is `in_sqlite` until then.
+        `run_commit` must follow, and the caller is `in_sqlite` until then. After that, `commit`
+        passes the answers to `wake`.
         """
         try:
             self._acquire()
-            self.prepared = *self._applier.prepare([call.command for call in self.calls]), wake
+            self._uncommitted = *self._applier.prepare([call.command for call in self.calls]), wake
         except Exception as error:  # noqa: BLE001  (`commit` handles it like its own errors)
-            self.prepared = error
+            self.swept = error
+
+    def run_commit(self) -> None:
+        """In a sweep, on any thread: run the COMMIT of the prepared entry, if there is one."""
+        applied, self._uncommitted = self._uncommitted, None
+        if applied is not None:
+            try:
+                self._applier.run_commit()
+                self.swept = applied
+            except Exception as error:  # noqa: BLE001  (as in `prepare`)
+                self.swept = error
 
     def commit(self) -> bool:
         """Commit all calls as one entry; returns False if another process holds the lock file."""
@@ -103,17 +115,17 @@ class WriteBatch:
 
         The lock file is held for this entry only, so that other processes get their turn.
         """
-        applier, prepared, wake = self._applier, self.prepared, wake_all
+        applier, swept, wake = self._applier, self.swept, wake_all
         try:
-            self.prepared = None
-            if prepared is None:
+            self.swept = None
+            if swept is None:
                 self._acquire()
                 entry, outcomes = applier.commit([call.command for call in calls])
-            elif isinstance(prepared, Exception):
-                raise prepared
+            elif isinstance(swept, Exception):
+                raise swept
             else:
-                entry, outcomes, wake = prepared
-                applier.complete(entry)
+                entry, outcomes, wake = swept
+                applier.publish(entry)
         finally:
             self._lock.release(applier)
         self._on_applied(entry)

@@ -51,7 +51,7 @@ from pyesdb.store.writing.pending import (
     outcome_unknown,
     wake_all,
 )
-from pyesdb.store.writing.pool import Turn, Work, WritePool
+from pyesdb.store.writing.pool import Prepared, Turn, WritePool
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
@@ -248,6 +248,11 @@ class WriteQueue(WaitingCalls):
         self._leader: object = None
         """A SyncCall, a Handover, _WORKER, _LOCK_WAITER, or None when the queue is idle."""
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the queue has no leader at this moment."""
+        return self._leader is None
+
     # -- callers
 
     def submit(self, command: Command, timeout_s: float) -> Outcome:
@@ -423,7 +428,7 @@ class WriteQueue(WaitingCalls):
         """Commit batches as _WORKER; returns leadership if the pool must take it."""
         try:
             for _ in range(batches):
-                if self._batch.prepared is None and not self._fill_batch(self.pace()):
+                if self._batch.swept is None and not self._fill_batch(self.pace()):
                     self._lock.release(self._applier)  # as in `_lead`
                     break
                 if not self._commit_batch(_WORKER):
@@ -532,13 +537,13 @@ class WriteQueue(WaitingCalls):
         few = len(self._queued) <= _SMALL_CALLS and self._queued_bytes <= _SMALL_BYTES
         return few and self._applier.open
 
-    def _prepare(self, handover: Handover, wake: Wake) -> Work | None:
-        """In a sweep: claim leadership and prepare one batch. Returns the work that commits it."""
+    def _prepare(self, handover: Handover, wake: Wake) -> Prepared | None:
+        """In a sweep: claim leadership and prepare one batch."""
         if not self._claim(handover, _WORKER):
             return None
         if self._fill_batch():
             self._batch.prepare(wake)
-        return partial(self._lead_on_worker, 1)
+        return Prepared(self._batch.run_commit, partial(self._lead_on_worker, 1))
 
     def _claim_and_lead(self, handover: object) -> None:
         """On another thread: claim leadership and lead, unless another thread was faster."""

@@ -2,8 +2,8 @@
 
 A thread normally commits one store at a time. If many stores wait, it commits them in a *sweep*:
 it prepares the transactions of all of them, other threads run their COMMITs at the same time, and
-the callers are woken together. Threads that each prepared a store would hand over the interpreter
-lock at every statement, and would wake the event loop once for each store.
+it then answers all callers together. Threads that each did more than COMMIT would hand over the
+interpreter lock at every statement and system call, and would wake the event loop for each store.
 
 Invariants:
 - Every store that was submitted is committed, and every answer that a sweep holds is delivered.
@@ -17,7 +17,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from pyesdb.concurrency.threads import start_thread
 from pyesdb.model.mutexes import new_lock
@@ -35,7 +35,17 @@ save. With more, the first store would hold its lock for too long."""
 PATIENCE_S = 0.02
 """How long the other leader waits for a sweep before it releases what the sweep holds."""
 
+T = TypeVar("T")
 Work = Callable[[], None]
+
+
+class Prepared(NamedTuple):
+    """The two steps that remain of a transaction in a sweep."""
+
+    commit: Work
+    """Runs COMMIT and nothing else."""
+    finish: Work
+    """Answers the calls, and passes the store's leadership on."""
 
 
 class Turn(NamedTuple):
@@ -45,9 +55,9 @@ class Turn(NamedTuple):
     """Commits the calls, outside a sweep."""
     is_small: Callable[[], bool]
     """Whether the transaction is quickly prepared."""
-    prepare: Callable[[Wake], Work | None]
-    """Does all that precedes COMMIT. Returns the rest, which passes the answered calls to the given
-    function, or None if another thread leads the store."""
+    prepare: Callable[[Wake], Prepared | None]
+    """Does all that precedes COMMIT. Returns None if another thread leads the store. The answered
+    calls will be passed to the given function."""
 
 
 class _Sweep:
@@ -57,10 +67,12 @@ class _Sweep:
         self.ended = threading.Event()
         self._committers = committers
         self._mutex = new_lock()
-        self._prepared: deque[Work] = deque()
+        self._prepared: deque[Prepared] = deque()
+        self._committed: deque[Work] = deque()
+        """The last steps of the stores whose COMMIT has ended."""
         self._answered: list[PendingCall] = []
         self._holds = True
-        """False once the sweep has taken too long. Answers are then delivered at once."""
+        """False once the sweep has taken too long. No store then waits for the others."""
         self._open = 1
         """Transactions that have not ended, plus one while more may be prepared."""
         self._all_committed = threading.Event()
@@ -72,25 +84,26 @@ class _Sweep:
                 for _ in range(SWEEP_MAX):
                     if (turn := turns()) is None:
                         break
-                    if (commit := turn.prepare(self._hold)) is not None:
+                    if (prepared := turn.prepare(self._hold)) is not None:
                         self._count(1)
-                        self._prepared.append(commit)
+                        self._prepared.append(prepared)
             finally:
                 self._count(-1)
-                self._start_commits(len(self._prepared) - 1)
+                self._start_threads(len(self._prepared) - 1)
                 self._commit_prepared()
                 self._all_committed.wait()
+                self._finish_committed()
         self._deliver()
 
     def release(self) -> None:
         """On another thread: continue without the store that delays the sweep."""
         self._deliver()
-        if not self._start_commits(len(self._prepared)):
+        if not self._start_threads(len(self._prepared) + len(self._committed)):
             with in_sqlite():
                 self._commit_prepared()
 
-    def _start_commits(self, count: int) -> bool:
-        """Let up to `count` threads commit. Returns False if the interpreter allows no more."""
+    def _start_threads(self, count: int) -> bool:
+        """Let up to `count` threads help. Returns False if the interpreter allows no more."""
         with suppress(RuntimeError):
             for _ in range(min(count, COMMITTERS)):
                 self._committers.submit(self._commit_prepared)
@@ -98,13 +111,20 @@ class _Sweep:
         return False
 
     def _commit_prepared(self) -> None:
+        """Run COMMITs until none is left. After `release`, also finish their stores at once."""
         while True:
-            try:
-                commit = self._prepared.popleft()
-            except IndexError:
+            if not self._holds:
+                self._finish_committed()
+            if (prepared := _first_of(self._prepared)) is None:
                 return
-            _run_logged(commit)
+            _run_logged(prepared.commit)
+            self._committed.append(prepared.finish)
             self._count(-1)
+
+    def _finish_committed(self) -> None:
+        while (finish := _first_of(self._committed)) is not None:
+            with in_sqlite():
+                _run_logged(finish)
 
     def _count(self, change: int) -> None:
         with self._mutex:
@@ -215,3 +235,11 @@ def _run_logged(work: Work) -> None:
         work()
     except Exception:  # noqa: BLE001  (other stores wait for this thread)
         logger.exception("committing the calls of a store")
+
+
+def _first_of(items: deque[T]) -> T | None:
+    """Remove and return the first item. Several threads may take items without a lock."""
+    try:
+        return items.popleft()
+    except IndexError:
+        return None
