@@ -148,3 +148,16 @@ def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clo
     share.begun(300, 30_000)
     assert not share.is_lone()
     assert (share.small, share.taken) == (1, 30_300)
+
+
+@pytest.mark.usefixtures("clock")
+@pytest.mark.parametrize("other", ["another store", None])
+def test_overlapping_calls_are_lone_only_as_commands_for_one_store(other: str | None) -> None:
+    share, many = Share(Workers(1), Recent()), [300] * (shares.LONE_CALLS + 1)
+    for _ in range(2):
+        share.begun(*many, written="orders")
+    assert share.is_lone()
+    share.begun(*many, written=other)
+    assert not share.is_lone()
+    share.begun(*many, written=other)
+    assert share.is_lone() is (other is not None)

@@ -143,6 +143,23 @@ def test_large_appends_are_checked_and_stored(database: Any, server: Serving) ->
     assert database.store().verify().ok
 
 
+def test_tasks_that_write_to_one_store_are_a_lone_caller(database: Any, server: Serving) -> None:
+    token, committers = token_of(database, "lone"), []
+    runtime = database._backend.node.runtime("default")
+    runtime._on_commit = [lambda _: committers.append(threading.current_thread().name)]
+
+    async def write() -> None:
+        async with pyesdb.open_async(server.url(token)) as db:
+            store = db.store()
+            for version in range(20):
+                appends = [store.append(f"s{number}", NewEvent("E")) for number in range(64)]
+                assert {found.version for found in await asyncio.gather(*appends)} == {version}
+
+    asyncio.run(write())
+    assert "test-server" in committers
+    assert database.store().verify().ok
+
+
 def test_a_stalled_query_stops_no_other_call(
     database: Any, server: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:

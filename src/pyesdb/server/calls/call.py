@@ -167,7 +167,9 @@ class ClientState:
         """Account for calls that arrived together, and return their states."""
         calls = [ClientCall(self, what, reply, n) for n, what in enumerate(sent, self.count + 1)]
         self.count += len(calls)
-        self.share.begun(*[call.size for call in calls])
+        written = {call.sent.store if call.sent.kind == "command" else None for call in calls}
+        store = written.pop() if len(written) == 1 else None
+        self.share.begun(*[call.size for call in calls], written=store)
         return calls
 
     def post(self, function: Callable[..., None], *arguments: Any) -> None:

@@ -128,11 +128,7 @@ class ClientCommands:
         call.pending = queued = _Queued(call, store, command, self._settled)
         left = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
         client.deadlines.add(call, client.loop.time() + left)
-        if (
-            len(client.calls) == 1
-            and isinstance(queue, WriteQueue)
-            and (loop := client.free_loop())
-        ):
+        if isinstance(queue, WriteQueue) and queue.is_idle and (loop := client.free_loop()):
             queue.pace = client.share.pace
             queue.post_alone(queued, loop.run_outside)
         else:

@@ -34,7 +34,8 @@ Queries are CPU-bound, so more threads would hardly be faster and would delay ot
 ALONE_S = 1.0
 """A token counts as the only active token once no other token has made a call for this long."""
 LONE_CALLS = 16
-"""A token counts as a lone caller after this many consecutive calls that overlapped no other."""
+"""A token counts as a lone caller after this many consecutive calls that overlapped no other, or
+that were all commands for one store."""
 WAITING_OF_ONE = THREADS // 2
 """How many threads one token may use for calls that can block.
 
@@ -180,6 +181,9 @@ class Share:
         """The number of the token's small calls in flight."""
         self._in_flight = self._in_turn = 0
         """The number of calls in flight, and of consecutive calls that were the only one."""
+        self._written: str | None = None
+        self._writes = 0
+        """The store of the last call, if it was a command, and its number of commands in a row."""
         self._cost = self._cost_before = self._window = 0.0
         """The token's cost in the current and previous windows, and the current window's start."""
         self._step_s = STEP_S
@@ -192,18 +196,26 @@ class Share:
         return QUERIES_ALONE if self._recent.is_alone(self) else QUERIES_OF_ONE
 
     def is_lone(self) -> bool:
-        """True if the token makes one call at a time, and no other token is active."""
-        return self._in_turn > LONE_CALLS and self._recent.is_alone(self)
+        """True if no other token is active, and this one has no calls that could run in parallel.
+
+        It then makes one call at a time, or all its calls wait for the commits of one store.
+        """
+        return max(self._in_turn, self._writes) > LONE_CALLS and self._recent.is_alone(self)
 
     # -- yielding
 
-    def begun(self, *sizes: int) -> None:
-        """Account for new calls, given their sizes in bytes."""
+    def begun(self, *sizes: int, written: str | None = None) -> None:
+        """Account for new calls, given their sizes in bytes.
+
+        If all of them are commands for one store, `written` is its id.
+        """
         now, total = time.monotonic(), sum(sizes)
         self._recent.called(self, now)
         self.add_cost(now, len(sizes) * CALL_S + total * BYTE_S)
         self._in_flight += len(sizes)
         self._in_turn = self._in_turn + 1 if self._in_flight == 1 else 0
+        is_same = written is not None and written == self._written
+        self._written, self._writes = written, self._writes + len(sizes) if is_same else 0
         self.taken += total
         self.small += len(sizes) if total <= SMALL_BYTES else sum(n <= SMALL_BYTES for n in sizes)
 
