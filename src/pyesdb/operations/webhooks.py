@@ -13,8 +13,7 @@ import time
 from base64 import b64decode, b64encode
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
-from http import HTTPStatus
-from typing import Any, cast
+from typing import cast
 from urllib.parse import urlsplit
 
 import msgspec
@@ -65,16 +64,6 @@ def signed(keys: Sequence[bytes], message_id: str, now_s: int, body: bytes) -> d
         "webhook-timestamp": str(now_s),
         "webhook-signature": " ".join(f"v1,{signature}" for signature in signatures),
     }
-
-
-class _FinalAnswer(http.client.HTTPResponse):
-    """Skips all interim answers, such as 103 Early Hints. `http.client` skips only 100."""
-
-    def begin(self) -> None:
-        super().begin()
-        while HTTPStatus.SWITCHING_PROTOCOLS < self.status < HTTPStatus.OK:
-            self.headers = cast(Any, None)  # else `begin` does nothing
-            super().begin()
 
 
 class Endpoint:
@@ -142,7 +131,6 @@ class Endpoint:
             if self._tls
             else http.client.HTTPConnection(*self._address, timeout=left_s)
         )
-        connection.response_class = _FinalAnswer
         return self._exchange(connection, headers, body, end)
 
     def _exchange(
@@ -163,7 +151,7 @@ class Endpoint:
                     text = b""
                     with suppress(OSError, http.client.HTTPException):  # the status is what counts
                         text = answer.read(ANSWER_BYTES_MAX)
-                        # after a 101, the connection no longer speaks HTTP
+                        # after a 1xx, the next request would receive the final answer of this one
                         reusable = answer.isclosed() and answer.status >= 200
                     return answer.status, text
         finally:

@@ -209,20 +209,6 @@ def test_an_answer_that_trickles_ends_at_the_timeout(receiver: Receiver, event: 
         Endpoint(receiver.url, KEYS, 0.2).post(event, "id")
 
 
-def test_interim_answers_are_skipped(receiver: Receiver, endpoint: Endpoint, event: Any) -> None:
-    statuses = [422, 204]
-
-    def hint(request: Request) -> None:
-        request.wfile.write(b"HTTP/1.1 102 X\r\n\r\nHTTP/1.1 103 X\r\nlink: </a>\r\n\r\n")
-        request.reply(statuses.pop())
-
-    receiver.answer = hint
-    endpoint.post(event, "id")
-    with pytest.raises(EventRefused, match="answered 422"):
-        endpoint.post(event, "id")
-    assert len({client for *_, client in receiver.received}) == 1
-
-
 def test_a_long_answer_is_not_read(receiver: Receiver, endpoint: Endpoint, event: Any) -> None:
     ended: list[str] = []
 
