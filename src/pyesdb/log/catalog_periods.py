@@ -138,6 +138,9 @@ class _OwnSource:
     def is_sealed(self) -> bool:
         return False
 
+    def sealing(self) -> int:
+        return 0
+
     def due(self) -> list[Command]:
         return []
 

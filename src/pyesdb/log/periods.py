@@ -73,6 +73,11 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
         return self.periods[0].after if self.periods else self.last or 0
 
     @property
+    def closed(self) -> int:
+        """The last entry of the last period that has ended."""
+        return self.periods[-1].after if self.last is None else self.last
+
+    @property
     def current(self) -> Period | None:
         """The open period."""
         return self.periods[-1] if self.last is None else None
@@ -122,6 +127,10 @@ class PeriodSource(Protocol):
 
     def is_sealed(self) -> bool:
         """Whether the store's file is sealed."""
+        ...
+
+    def sealing(self) -> int:
+        """The revision with which the store's file was last sealed or unsealed."""
         ...
 
     def due(self) -> list[Command]:
@@ -366,7 +375,7 @@ class PeriodLog:
             return None
         if not record.ends_with(self._applied, self.end.entry):  # the catalog is not current
             return None
-        if self._source.is_sealed() and not any(map(_seals, batches)):
+        if self._source.is_sealed() and not _has_new_seal(batches, self._source.sealing()):
             self._batches = {}  # the copies in the trash would lack another period
             return partial(_refuse, batches)
         self._asks = True
@@ -414,5 +423,7 @@ def _refuse(batches: list[Batch]) -> None:
             batch.on_sealed()
 
 
-def _seals(batch: Batch) -> bool:
-    return any(isinstance(command, Seal) for command in batch.commands)
+def _has_new_seal(batches: list[Batch], revision: int) -> bool:
+    """Every node seals a removed store, so a repeated `Seal` often lands after the `Close`."""
+    commands = [command for batch in batches for command in batch.commands]
+    return any(isinstance(one, Seal) and one.revision > revision for one in commands)

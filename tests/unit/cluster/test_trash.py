@@ -23,9 +23,10 @@ def test_a_node_lacks_what_another_node_has_more_of() -> None:
     copies = {
         "a": [CopyState("x", 1, 5, ""), CopyState("y", 2, 3, "")],
         "b": [CopyState("x", 1, 4, ""), CopyState("z", 3, 0, "", "it is damaged")],
-        "c": [CopyState("x", 1, 5, "")],
+        "c": [CopyState("x", 1, 6, "")],
     }
-    assert lacking(Placement("abc", "a", 3), copies) == {"a": set(), "b": {1, 2}, "c": {2}}
+    found = lacking(Placement("abc", "a", 3), copies, {1: 5, 2: 0, 3: 2})
+    assert found == {"a": set(), "b": {1, 2}, "c": {2}}
 
 
 @pytest.mark.slow

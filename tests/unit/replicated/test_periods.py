@@ -305,8 +305,9 @@ def test_calls_behind_the_end_of_a_sealed_store_are_refused(cluster: SimulatedCl
     first.post(c.required(c.Seal, ("lab", STORE), 1, sealed=True, revision=1))
     cluster.fall_asleep()
     calls = [second.post(append(1)), second.post(append(2)), read(second, [])]
+    calls.append(second.post(c.required(c.Seal, ("lab", STORE), 1, sealed=True, revision=1)))
     cluster.settle()
-    assert [getattr(call.answer, "code", None) for call in calls] == ["store_removed"] * 3
+    assert [getattr(call.answer, "code", None) for call in calls] == ["store_removed"] * 4
     assert not cluster.streams
 
     second.post(c.required(c.Seal, ("lab", STORE), 2, sealed=False, revision=2))

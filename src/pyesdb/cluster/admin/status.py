@@ -230,7 +230,7 @@ class Overview:
         for incarnation, period in periods.items():
             record, known = self._replication.record_of(incarnation), logs.get(incarnation)
             if (period is None or period != record.current) and not (known and known.is_asleep):
-                last = record.periods[-1].after if record.last is None else record.last
+                last = record.closed
                 found[incarnation] = LogSize(
                     "", incarnation, last + 1, last, 0, 0, "", is_asleep=True
                 )
@@ -271,7 +271,8 @@ class Overview:
             for name, answer in self._copies(others, asked).items()
             if isinstance(answer, list)
         }
-        return lacking(self._replication.placement, copies)
+        ends = {one: self._replication.record_of(one).closed for one in removed}
+        return lacking(self._replication.placement, copies, ends)
 
     def _copies(
         self, others: Sequence[Member], asked: ListCopies = _WITH_MARKS

@@ -42,13 +42,19 @@ EVERY_S = 2.0
 _AGAIN_MAX_S = 60.0
 
 
-def lacking(placement: Placement, copies: Mapping[str, list[CopyState]]) -> dict[str, set[int]]:
-    """Return the incarnations that each node has yet to copy. `copies` are the nodes' trashes."""
+def lacking(
+    placement: Placement, copies: Mapping[str, list[CopyState]], ends: Mapping[int, int]
+) -> dict[str, set[int]]:
+    """Return the incarnations that each node has yet to copy. `copies` are the nodes' trashes.
+
+    `ends` has the last entry that each store needs. Later entries are in the stream of its log.
+    """
     entries: dict[int, dict[str, int]] = {}
     for name, listed in copies.items():
         for copy in listed:
             if not copy.problem:
-                entries.setdefault(copy.incarnation, {})[name] = copy.entry
+                entry = min(copy.entry, ends[copy.incarnation])
+                entries.setdefault(copy.incarnation, {})[name] = entry
     return {
         name: {
             incarnation
@@ -72,8 +78,11 @@ class Trash:
         self._position = 0
         self._removed: list[Record] = []
         """The stores that were in the trash at that position of the catalog."""
-        self._due: dict[int, tuple[float, float]] = {}
-        """When each is due again, and the pause after its next failure, by `Record.removal`."""
+        self._due: dict[tuple[int, int], tuple[float, float]] = {}
+        """When each is due again, and the pause after its next failure.
+
+        The key is `Record.removal` with `LogRecord.closed`, which changes during the removal.
+        """
 
     def running(self) -> AbstractContextManager[None]:
         """Check the replicas for the duration of a block."""
@@ -86,20 +95,21 @@ class Trash:
         _, position = self._node.catalog.count()
         if position != self._position:
             self._position, self._removed = position, self._node.catalog.trash()
-            first = 0.0, EVERY_S
-            self._due = {one.removal: self._due.get(one.removal, first) for one in self._removed}
+        logs = self._periods.records
+        removed = {(one.removal, logs.of(one.incarnation).closed): one for one in self._removed}
+        self._due = {key: self._due.get(key, (0.0, EVERY_S)) for key in removed}
         due = [
-            record
-            for record in self._removed
-            if self._due[record.removal][0] <= time.monotonic()
-            and self._placement.keeps(record.incarnation)
+            (key, record)
+            for key, record in removed.items()
+            if self._due[key][0] <= time.monotonic() and self._placement.keeps(record.incarnation)
         ]
-        for record in sorted(due, key=lambda one: self._file(one).exists()):  # missing ones first
+        due.sort(key=lambda pair: self._file(pair[1]).exists())  # the missing replicas come first
+        for key, record in due:
             if self._stopped.is_set():
                 return
-            pause_s = self._due[record.removal][1]
+            pause_s = self._due[key][1]
             try:
-                self._repair(record)
+                self._repair(record, key[1])
             except DatabaseClosed:
                 raise
             except PyesdbError as error:
@@ -110,7 +120,7 @@ class Trash:
                 again = time.monotonic() + pause_s, min(_AGAIN_MAX_S, 2 * pause_s)
             else:
                 again = time.monotonic() + copy_scrubbing.EVERY_S, EVERY_S
-            self._due[record.removal] = again
+            self._due[key] = again
 
     def _file(self, record: Record) -> Path:
         return reconcile.trash_folder(self._node, record) / "store.db"
@@ -118,16 +128,12 @@ class Trash:
     def _is_in_trash(self, record: Record) -> bool:
         return purging.find(self._node, record.store_id, record.incarnation) is not None
 
-    def _repair(self, record: Record) -> None:
-        """Replace a replica unless it is complete. Raises PyesdbError if it is not complete yet."""
-        log, path = self._periods.records.of(record.incarnation), self._file(record)
+    def _repair(self, record: Record, last: int) -> None:
+        """Replace a replica unless it is intact up to entry `last`. Raises PyesdbError."""
+        path, entry = self._file(record), -1
         in_place = self._node.layout.file(record.store_id)
-        is_in_place = (
-            in_place.exists() and commit.incarnation_of(in_place, None) == record.incarnation
-        )
-        if is_in_place or (log.last is None and log.version):
+        if in_place.exists() and commit.incarnation_of(in_place, None) == record.incarnation:
             raise Unavailable("its removal is in progress")
-        last, entry = log.last or 0, -1
         least = last if path.exists() else 0  # any replica is better than none
         with suppress(Corrupt):
             if path.exists() and not pages.damaged(path, self._pause, 1):

@@ -53,6 +53,10 @@ class StoreSource:
         """See `log.periods.PeriodSource`."""
         return self.runtime.applier.sealed
 
+    def sealing(self) -> int:
+        """See `log.periods.PeriodSource`."""
+        return self.runtime.applier.sealing
+
     def due(self) -> list[Command]:
         """See `log.periods.PeriodSource`."""
         return self.runtime.applier.due()

@@ -242,7 +242,8 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
     command = required(Seal, store, record.removal, sealed=True, revision=record.removal)
     try:
         if runtime.peek(answers.sealing) < record.removal:  # a repetition would wake the store
-            runtime.submit(command, max(0.0, deadline - time.monotonic()))
+            with suppress(StoreRemoved):  # another seal was first, and its period has ended
+                runtime.submit(command, max(0.0, deadline - time.monotonic()))
         if node.periods and node.periods.is_on and not record.purge:
             node.periods.end(runtime, deadline)
     except StoreRemoved:

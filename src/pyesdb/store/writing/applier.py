@@ -19,6 +19,7 @@ from pyesdb.concurrency.signals import Head, Signal
 from pyesdb.log.clock import LogClock
 from pyesdb.log.periods import End
 from pyesdb.machine import Tx, apply
+from pyesdb.machine.control import SEALING
 from pyesdb.machine.periods import last_close
 from pyesdb.machine.state import DEFERS_SINCE, State
 from pyesdb.model.commands import (
@@ -171,6 +172,11 @@ class Applier:
     def sealed(self) -> bool:
         """Whether the store is sealed. Kept while the file is closed."""
         return bool(self._meta.get("sealed"))
+
+    @property
+    def sealing(self) -> int:
+        """The revision of the last `Seal` that had an effect. Kept while the file is closed."""
+        return int(self._meta.get(SEALING, 0))
 
     def chain_after(self, entry: int) -> bytes:
         """The chain if the file ends with this entry, else b"". No entry may be in progress."""
