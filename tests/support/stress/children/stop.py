@@ -11,19 +11,19 @@ import pyesdb
 from pyesdb.store.writing.applier import Applier
 
 directory, name, _ = sys.argv[1:]
-apply = Applier.apply
+run_commit = Applier.run_commit
 armed: list[bool] = []
 
 
-def stopping(self: Applier, entry: object) -> object:
+def stopping(self: Applier) -> None:
     if armed:
         armed.clear()
         print("holding", flush=True)
         os.kill(os.getpid(), getattr(signal, name))
-    return apply(self, entry)  # type: ignore[arg-type]
+    run_commit(self)
 
 
-Applier.apply = stopping  # type: ignore[assignment,method-assign]
+Applier.run_commit = stopping  # type: ignore[method-assign]
 
 with pyesdb.open(directory) as db:
     store = db.store("contested")
