@@ -126,18 +126,30 @@ def test_a_slow_store_does_not_hold_up_the_others(
     assert tenants.stored(stream) == [1] * 5
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_store_that_is_slow_after_its_commit_does_not_hold_up_the_others(
     tenants: Tenants, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    resume = threading.Event()
-    for store in tenants.stores[: ODD + 1]:
-        monkeypatch.setattr(runtime_of(store), "_on_commit", [lambda _: resume.wait()])
+    stalled, resume = threading.Event(), threading.Event()
+
+    def stall_the_first(_: str) -> None:
+        if not stalled.is_set():
+            stalled.set()
+            resume.wait()
+
+    for store in tenants.stores:
+        monkeypatch.setattr(runtime_of(store), "_on_commit", [stall_the_first])
     try:
         tenants.post("slow-after")
-        assert tenants.answered(2) == {3, 4}
+        assert stalled.wait(WAIT_S)
+        idle = threading.Barrier(pool.COMMITTERS)  # a late committing thread would help anyway
+        list(tenants.pool._committers.map(idle.wait, [WAIT_S] * pool.COMMITTERS))
+        assert tenants.pool._sweep is not None
+        tenants.pool._sweep.release()  # as the other leader does after PATIENCE_S
+        others = tenants.answered(4)
     finally:
         resume.set()
-    assert tenants.answered(3) == {0, 1, 2}
+    assert others | tenants.answered(1) == {0, 1, 2, 3, 4}
 
 
 @pytest.mark.parametrize(

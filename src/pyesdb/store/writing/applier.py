@@ -377,7 +377,7 @@ class Applier:
         return entry, outcomes
 
     def prepare(self, commands: list[Command]) -> tuple[Entry, list[Outcome]]:
-        """Do all of `commit` that precedes COMMIT. `complete` must follow, on any thread.
+        """Do all of `commit` that precedes COMMIT. `complete`, or its two halves, must follow.
 
         The caller is `in_sqlite` until the transaction has ended.
         """
