@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.server.calls import shares
+from pyesdb.server.calls import commands, shares
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
@@ -158,6 +158,30 @@ def test_tasks_that_write_to_one_store_are_a_lone_caller(database: Any, server: 
     asyncio.run(write())
     assert "test-server" in committers
     assert database.store().verify().ok
+
+
+def test_overlapping_large_appends_are_not_checked_on_the_thread_of_the_loop(
+    database: Any, server: Serving, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real, threads = commands._admitted, []
+
+    def admitted(call: Any, command: Any) -> Any:
+        if call.is_large:
+            threads.append(threading.current_thread().name)
+        return real(call, command)
+
+    async def write() -> None:
+        async with pyesdb.open_async(server.url(token_of(database, "lone"))) as db:
+            store, event = db.store(), NewEvent("E", b"x" * 20_000)
+            await store.append("s", NewEvent("E"))
+            for _ in range(shares.LONE_CALLS):
+                await asyncio.gather(*[store.append("s", event) for _ in range(4)])
+
+    monkeypatch.setattr(commands, "_admitted", admitted)
+    monkeypatch.setattr(shares.Share, "ended", lambda *_: None)  # so that all calls overlap
+    asyncio.run(write())
+    assert len(threads) == 4 * shares.LONE_CALLS
+    assert "test-server" not in threads
 
 
 def test_a_stalled_query_stops_no_other_call(

@@ -346,13 +346,13 @@ class ClientCall:
     def on_thread(self, step: Callable[..., None], *arguments: Any) -> None:
         """Run a step on a thread, once the token's share has a free thread.
 
-        The step also waits while the client has too many unread answers. For a lone caller, the
-        thread of the event loop runs a step that only computes.
+        The step also waits while the client has too many unread answers. If a lone caller makes
+        one call at a time, the thread of the event loop runs a step that only computes.
         """
         client, sent = self.client, self.sent
         share, computes = client.share, sent.kind == "query" or self.is_large
         put = share.queries.put if computes else share.waiting.put
-        loop = client.free_loop() if computes else None
+        loop = client.free_loop() if computes and share.is_sequential else None
         if loop and client.shared.known(sent.store, sent.incarnation):  # a look-up may block
             put = loop.run_outside
 

@@ -1,7 +1,8 @@
 """Puts the commands of a client into the write queues of their stores, in the order of arrival.
 
 The thread that commits a queue also answers its commands. So a queued command blocks no thread, and
-many clients share a commit.
+many clients share a commit. A command that needs a thread first, such as a large one, can be
+overtaken by later commands.
 """
 
 from __future__ import annotations

@@ -195,10 +195,15 @@ class Share:
     def _queries_at_once(self) -> int:
         return QUERIES_ALONE if self._recent.is_alone(self) else QUERIES_OF_ONE
 
-    def is_lone(self) -> bool:
-        """True if no other token is active, and this one has no calls that could run in parallel.
+    @property
+    def is_sequential(self) -> bool:
+        """True if the token has lately made one call at a time."""
+        return self._in_turn > LONE_CALLS
 
-        It then makes one call at a time, or all its calls wait for the commits of one store.
+    def is_lone(self) -> bool:
+        """True if no other token is active, and this one's latest calls cannot run in parallel.
+
+        They came one at a time, or they were all commands for one store.
         """
         return max(self._in_turn, self._writes) > LONE_CALLS and self._recent.is_alone(self)
 

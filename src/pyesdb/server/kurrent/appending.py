@@ -130,7 +130,7 @@ class _Batch:
             self._proposed.release()
 
     async def prepare(self) -> None:
-        """Do all work that may wait, so that batches reach the store in their order."""
+        """Do all work that may wait, so that small batches reach the store in their order."""
         request = self._request
         try:
             if self._error is None:
