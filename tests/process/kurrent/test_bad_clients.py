@@ -273,6 +273,15 @@ def test_an_error_of_one_batch_does_not_end_the_call(connect: Connect, store: py
     assert [stored.json() for stored in store.read("a")] == list(range(398))
 
 
+def test_small_batches_do_not_overtake_large_ones(connect: Connect, store: pyesdb.Store) -> None:
+    padded = [b"%d" % n + b" " * (0 if n % 3 else 50_000) for n in range(30)]
+    batches = [batch_of(n, proposed(data)) for n, data in enumerate(padded)]
+    raw = connect()
+    raw.open_windows()
+    assert raw.call(BATCH, b"".join(batches)).status == (0, "")
+    assert [stored.json() for stored in store.read("a")] == list(range(30))
+
+
 def test_unfinished_requests_cannot_fill_the_memory(connect: Connect) -> None:
     raw, start = connect(), b"\0" + (16 << 20).to_bytes(4) + bytes(15 << 20)
     streams = [raw.start(BATCH, start, end=False) for _ in range(10)]

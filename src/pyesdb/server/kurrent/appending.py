@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pyesdb.model import errors as e
@@ -113,6 +114,7 @@ class _Batch:
         self._request = request
         # A copy, because a part of a message keeps the whole message in memory.
         self._head = m.BatchHead(correlation=first.correlation, target=first.target)
+        self.stream = first.target.stream.name
         self._timeout_s = _timeout_s(first.target)
         self._proposed = Proposed(request)
         self._events: list[NewEvent] = []
@@ -130,7 +132,7 @@ class _Batch:
             self._proposed.release()
 
     async def prepare(self) -> None:
-        """Do all work that may wait, so that small batches reach the store in their order."""
+        """Do all work that may wait, so that batches reach the store in their order."""
         request = self._request
         try:
             if self._error is None:
@@ -139,11 +141,18 @@ class _Batch:
         except Exception as error:  # noqa: BLE001  (the response has it)
             self._error = error
 
-    async def answer(self) -> None:
-        """Store the batch, and send its response."""
+    @property
+    def can_be_overtaken(self) -> bool:
+        """Whether the server may check this batch on a thread, while later calls pass it."""
+        return self._proposed.may_be_large
+
+    async def answer(self, earlier: asyncio.Task[None] | None) -> None:
+        """Store the batch once the task `earlier` has ended, and send its response."""
         request, target = self._request, self._head.target
         response = m.BatchResponse(correlation=self._head.correlation, stream=target.stream)
         try:
+            if earlier is not None:  # also after an error: the next batch waits only for this one
+                await asyncio.wait([earlier])
             if self._error is not None:
                 raise self._error
             response.success.CopyFrom(await self._store_in_time())
@@ -181,17 +190,23 @@ async def batch_append(request: Request) -> None:
     """Answer the method BatchAppend. Some clients send all their appends through one call."""
     open_batches: dict[bytes, _Batch] = {}
     in_flight: set[asyncio.Task[None]] = set()
+    awaited: dict[str, asyncio.Task[None]] = {}  # what the next batch of a stream must wait for
 
-    def finished(task: asyncio.Task[None]) -> None:
+    def finished(stream: str, task: asyncio.Task[None]) -> None:
         in_flight.discard(task)
+        if awaited.get(stream) is task:
+            del awaited[stream]
         if not task.cancelled() and (error := task.exception()):
             request.call.fail(failure_of(error))
 
     try:
         while (received := await _receive_batch(request, open_batches)) is not None:
             await received.prepare()
-            in_flight.add(task := asyncio.create_task(received.answer()))
-            task.add_done_callback(finished)
+            earlier = awaited.get(received.stream)
+            in_flight.add(task := asyncio.create_task(received.answer(earlier)))
+            task.add_done_callback(partial(finished, received.stream))
+            if earlier is not None or received.can_be_overtaken:
+                awaited[received.stream] = task
             if len(in_flight) >= BATCHES_IN_FLIGHT_MAX:
                 await asyncio.wait(in_flight, return_when=asyncio.FIRST_COMPLETED)
         for task in list(in_flight):

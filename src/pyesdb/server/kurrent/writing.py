@@ -14,6 +14,7 @@ from pyesdb.model.appends import Append
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.states import ExpectedVersion, StreamState
+from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.kurrent.status import Code, Failure, denied
 from pyesdb.server.web.steps import in_steps
 
@@ -104,6 +105,11 @@ class Proposed:
         self._request.call.hold(size)
         self._encoded += events
         self._size += size
+
+    @property
+    def may_be_large(self) -> bool:
+        """Whether the append may exceed a small call. Metadata can grow when it is stored."""
+        return 2 * self._size > SMALL_BYTES
 
     async def decode(self, decode: Callable[[bytes], T]) -> list[T]:
         """Decode the events, on a thread if they are many."""
