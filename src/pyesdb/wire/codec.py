@@ -145,10 +145,14 @@ def decode_outcome(data: bytes) -> Outcome:
     return _decode(_outcomes, data, "outcome")
 
 
+_MAY_HIDE = q.ReadAll, q.Examine, q.EventsAt, q.Poll
+"""The queries that older servers know without their field `hidden`."""
+
+
 def encode_query(query: Query) -> bytes:
     """Encode a query."""
-    read = getattr(query, "read", query)  # of a `ContinueRead`
-    if getattr(read, "hidden", True) is False:
+    read = query.read if isinstance(query, q.ContinueRead) else query
+    if isinstance(read, _MAY_HIDE) and read.hidden is False:
         return _encoder.encode(q.WithoutHidden(cast(Any, query)))
     return _encoder.encode(query)
 

@@ -23,6 +23,12 @@ def found_by(ask: Any, query: b.Previews) -> tuple[list[int], list[b.PreviewPage
     return [event.position for page in pages for event in page.events], pages
 
 
+@pytest.mark.parametrize("hidden", [True, False])
+def test_previews_can_be_asked_of_a_server(hidden: bool) -> None:
+    query = b.Previews(hidden=hidden)
+    assert codec.decode_query(codec.encode_query(query)) == query
+
+
 def test_a_preview_has_the_first_bytes_and_the_true_sizes(store: Any, ask: Any) -> None:
     big = NewEvent("Big", b"\xff" * 300_000, metadata={"note": "x" * 300_000}, tags=["a", "b"])
     store.append("s", [NewEvent("Empty", b"", content_type="text/plain"), big])
