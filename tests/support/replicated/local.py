@@ -5,6 +5,7 @@ LEADER = "it holds the leader or the lock file of a local write queue"
 CLOCK = "the time of an entry comes from the shared log"
 RENEWED = "a lost copy is made again from the shared log"
 IDLE = "a replicated store follows its log"
+ONE_ENTRY = "one entry creates a replicated store, so it is never half made"
 SYNCED = 'a replicated store has no durability "os"'
 
 MODULES = {
@@ -16,6 +17,8 @@ MODULES = {
 }
 
 TESTS = {
+    "test_a_store_that_was_frozen_while_it_was_being_made": ONE_ENTRY,
+    "test_one_that_is_being_made_is_waited_for_as_long_as_the_call_says": ONE_ENTRY,
     "test_one_that_was_lost_or_damaged": RENEWED,
     "test_missing_data_is_a_failure_never_a_new_empty_store": RENEWED,
     "test_an_event_that_kills_its_process_is_counted_and_parked_and_the_rest_flows": (

@@ -18,6 +18,7 @@ from pyesdb.model.selectors import select
 from pyesdb.node.catalog import catalog as c
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import reconcile
+from pyesdb.node.replicas import copies
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.store.reading.read import AllRead
 
@@ -58,7 +59,8 @@ def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
             if not reconcile.matches(node, record):
                 return StoreStatus.STARTING, "being recovered"
             elsewhere = node.replication and not node.replication.keeps(record.incarnation)
-            if not path.exists() and not elsewhere:
+            is_due = node.replication and copies.is_empty(node, record)  # any call would create it
+            if not path.exists() and not elsewhere and not is_due:
                 return StoreStatus.FAILED, f"{path} is missing: restore it from a backup"
             if path.exists() and not os.access(path, os.R_OK):
                 return StoreStatus.FAILED, f"{path} cannot be read: check its owner and mode"

@@ -85,6 +85,16 @@ def create_store(
         return
     reconcile.hook("noted StoreCreated")
     _finish_creation(node, store_id, made)
+    if data.get("streamless"):
+        _make_own_copy(node, store_id)
+
+
+def _make_own_copy(node: Node, store_id: str) -> None:
+    """Create this node's replica of a new store, so that creations cannot outrun the files."""
+    record = node.catalog.get(store_id)
+    if record and record.ready and node.replication and node.replication.keeps(record.incarnation):
+        with suppress(PyesdbError):  # the store exists, and the reconciler tries again
+            copies.make_copy(node, record, time.monotonic() + _TIMEOUT_S)
 
 
 def create_from_draft(
