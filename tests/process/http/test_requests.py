@@ -178,7 +178,7 @@ def test_details_do_not_speak_of_python(api: Api, shop: Shop) -> None:
         shop.append("gone", "E", expected="exists"),
         shop.append("$events", "E"),
         shop.append("s", "E", expected=[]),
-        shop.send("POST", "/events", {"appends": [part, part]}),
+        shop.send("POST", "/events", {"appends": [part, {**part, "expected": 3}]}),
         shop.send("POST", "/events", {"appends": [{**part, "stream": None, "expected": 1}]}),
     ]
     api.db.freeze_store(shop.id)

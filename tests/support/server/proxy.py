@@ -77,7 +77,7 @@ class Proxy:
         self.connections += 1
         try:
             above, up = await asyncio.open_connection("127.0.0.1", self.target)
-        except OSError:
+        except (OSError, asyncio.CancelledError):  # the proxy may be closed meanwhile
             writer.transport.abort()
             return
         self._writers |= {writer, up}
