@@ -52,6 +52,7 @@ def test_every_node_answers_every_route(cluster: Cluster) -> None:
 def _without_a_copy(clients: dict[str, httpx.Client]) -> None:
     tour, client = Tour("tour", replicas=1), clients["a"]
     for route in tour.routes():
+        print(route.name)  # a timeout does not say which route it was
         response = tour.send(client, route)
         assert response.is_success, (route.name, response.text)
         if route.name == "create_store":
