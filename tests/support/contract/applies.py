@@ -1,5 +1,6 @@
 """Tests of this directory that say nothing about some targets, each with its reason."""
 
+from tests.support.options import chosen
 from tests.support.replicated import local
 
 OPENING = "a server is opened by its address"
@@ -91,6 +92,12 @@ ELSEWHERE_TESTS = {
     "test_what_fails_late_leaves_a_default_store": "another node does what fails on one",
 }
 
+UPKEEP = "it needs untouched files, which the nodes read and write to let stores sleep"
+SLEEPING_TESTS = {
+    "test_a_short_stream_and_the_newest_events_take_one_statement": UPKEEP,
+    "test_what_is_written_beside_a_reader_of_this_process": UPKEEP,
+}
+
 APART = {
     "replicated": (local.MODULES, local.TESTS),
     "remote": (REMOTE_MODULES, REMOTE_TESTS),
@@ -105,5 +112,7 @@ def inapplicable(target: str, module: str, test: str, *, stopped: bool = False) 
     """Why a test does not apply to a target; "" if it does. `stopped`: it stops the clock."""
     if stopped and target.startswith("cluster"):
         return local.CLOCK
+    if chosen.sleeping and target.startswith("cluster") and test in SLEEPING_TESTS:
+        return SLEEPING_TESTS[test]
     modules, tests = APART.get(target, ({}, {}))
     return modules.get(module) or tests.get(test, "")
