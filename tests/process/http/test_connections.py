@@ -191,7 +191,7 @@ def test_long_requests_of_a_token_are_parsed_in_turns(
             sent.sendall(bytes(40_000))
             until(lambda: waiting or shop.store.stats().events)
             assert shop.serves_others()
-            assert shop.store.stats().events == 0
+            assert (len(waiting), shop.store.stats().events) == (1, 0)
         finally:
             may_step.set()
         assert answer(sent) == (b"0", False)

@@ -138,6 +138,14 @@ def test_no_schedule_loses_or_forks_an_entry(
     assert periods > 2 * SCHEDULES
 
 
+def test_a_file_does_not_follow_a_period_that_it_has_seen_end() -> None:
+    """After a power cut, the catalog may still name that period as the open one."""
+    period = Period("s", 3)
+    older = LogRecord(periods=(period,), last=None)
+    assert older.period_after(7, closed=3) == period
+    assert older.period_after(7, closed=7) is None
+
+
 def test_a_read_does_not_wake_a_store_and_a_write_does(cluster: SimulatedCluster) -> None:
     first, second, _ = cluster.nodes
     for number in 1, 2:
