@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import tarfile
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.node import directory
+from pyesdb.sqlite import files, formats
 from pyesdb.store.checking.verify import verify_file
 from pyesdb.telemetry.clock import set_source
 from tests.support.golden.look import HERE, continued, look
@@ -125,6 +127,9 @@ def test_appends_go_on_where_it_ended(golden: tuple[Path, dict[str, Any]]) -> No
             db.store("removed").version("s")
         made = db.create_store("removed")
         assert list(made.read_all()) == []
+    for name in seen["content"]:  # the first write has migrated the file
+        with closing(files.open_reader(base / "stores" / name / "store.db")) as connection:
+            assert formats.format_of(connection) == formats.FORMAT
 
 
 def test_the_machine_decides_as_it_did_and_the_chain_goes_on(
