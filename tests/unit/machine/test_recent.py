@@ -152,6 +152,7 @@ def test_an_old_recent_record_can_be_erased(new: Lab) -> None:
     assert new.rows("SELECT * FROM records WHERE id = ?", command.id) == []
 
 
+@pytest.mark.usefixtures("unrecorded")  # a fork rewrites the state of an earlier chain
 def test_a_fork_among_recent_events(new: Lab) -> None:
     for _ in range(3):
         new.append("s", events(1, tags=["a"]))
