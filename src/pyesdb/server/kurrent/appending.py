@@ -115,7 +115,8 @@ class _Batch:
         # A copy, because a part of a message keeps the whole message in memory.
         self._head = m.BatchHead(correlation=first.correlation, target=first.target)
         self.stream = first.target.stream.name
-        self._timeout_s = _timeout_s(first.target)
+        left_s = _timeout_s(first.target)
+        self._deadline = None if left_s is None else asyncio.get_running_loop().time() + left_s
         self._proposed = Proposed(request)
         self._events: list[NewEvent] = []
         self._error: Exception | None = None
@@ -167,10 +168,10 @@ class _Batch:
         request.call.release(_BATCH_BYTES)
 
     async def _store_in_time(self) -> m.Appended:
-        if self._timeout_s is not None and self._timeout_s <= 0:
+        if self._deadline is not None and self._deadline <= asyncio.get_running_loop().time():
             raise e.DeadlineExceeded
         request, target = self._request, self._head.target
-        async with asyncio.timeout(self._timeout_s):
+        async with asyncio.timeout_at(self._deadline):
             return await request.handle.run(lambda: _store(request, target, self._events))
 
 
