@@ -109,10 +109,6 @@ class ClientQueries:
 def _ask(call: ClientCall, store: EmbeddedStore, query: q.Query[Any]) -> None:
     if isinstance(query, q.Sql):
         _queue_sql(call, store, query)
-    elif isinstance(query, q.ContinueRead):
-        client = call.client
-        page = client.shared.next_page.ask(store, query, client.share, client.loop)
-        call.succeed(page, store.runtime)
     else:
         call.succeed(bounded(store.ask(query)), store.runtime)
 

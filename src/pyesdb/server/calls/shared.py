@@ -17,7 +17,6 @@ from pyesdb.server.access.audit import Refusals
 from pyesdb.server.access.paths import Paths
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.asgi import Scope
-from pyesdb.server.calls.next_page import NextPage
 from pyesdb.server.calls.shares import THREADS, Shares
 from pyesdb.server.calls.space import Space
 from pyesdb.server.calls.transfers import Transfers
@@ -82,7 +81,6 @@ class Shared:
         self.options = options
         self.pool = Workers(THREADS)
         self.shares = Shares(self.pool, options.connections_max)
-        self.next_page = NextPage()
         self.refusals = Refusals(database.node)
         self.paths = Paths(database.node)
         self._stores: dict[str, EmbeddedStore] = {}
