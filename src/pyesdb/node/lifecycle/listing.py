@@ -23,6 +23,7 @@ from pyesdb.sqlite.errors import typed_errors
 from pyesdb.store.reading.read import AllRead
 
 AUDIT_PAGE = 1000
+_COPIED = "this node copies it from another node. If this lasts, run `pyesdb cluster status`"
 Visible = Callable[[str], bool]
 """Whether a list may show the store of an id."""
 
@@ -61,7 +62,8 @@ def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
             elsewhere = node.replication and not node.replication.keeps(record.incarnation)
             is_due = node.replication and copies.is_empty(node, record)  # any call would create it
             if not path.exists() and not elsewhere and not is_due:
-                return StoreStatus.FAILED, f"{path} is missing: restore it from a backup"
+                remedy = _COPIED if node.replication else "restore it from a backup"
+                return StoreStatus.FAILED, f"{path} is missing: {remedy}"
             if path.exists() and not os.access(path, os.R_OK):
                 return StoreStatus.FAILED, f"{path} cannot be read: check its owner and mode"
             if failure := node.failure(record):
