@@ -32,7 +32,10 @@ A random replica answers each read, so there is about a 1 % chance that a node's
 that part from a given replica.
 """
 PAUSE_S = 0.05
-"""The pause before each read. A read returns at most 1 MiB."""
+"""The least pause before each read. A read returns at most 1 MiB."""
+_PAUSE_FACTOR = 20
+"""A pause is this many times as long as the last read, because reading delays the node's entries.
+It is at most this many times PAUSE_S."""
 
 
 class LogScrubbing:
@@ -74,14 +77,16 @@ class LogScrubbing:
 
     def _last_gap(self, log: LogSize) -> int:
         """Return the number of the last entry that is missing in the middle of a replica, or 0."""
-        gap, first = 0, max(1, log.first)
+        gap, first, read_s = 0, max(1, log.first), 0.0
         replicas = max(1, len(log.nodes))  # a single-node cluster's log lists no nodes
         while first <= log.last:
             reached = first - 1
             for _ in range(READS * replicas):
-                if self._stopped.wait(PAUSE_S):
+                if self._stopped.wait(max(PAUSE_S, _PAUSE_FACTOR * min(read_s, PAUSE_S))):
                     return 0
+                began = time.monotonic()
                 numbers = self._replication.numbers_from(log.incarnation, first)
+                read_s = time.monotonic() - began
                 gap = max(gap, last_gap(first, numbers))
                 reached = max([reached, *numbers])
             if reached < first:  # the log was deleted, or no replica answers
