@@ -42,7 +42,8 @@ class LockFile:
         self._owner: object = None
         # `with` on the lock itself: a signal can interrupt the `with` of a Condition half-way
         self._mutex = new_lock()
-        self._free = threading.Condition(self._mutex)
+        self._free: threading.Condition | None = None
+        """Made when a thread first waits, because a process keeps a lock file for every store."""
         self._queue: list[object] = []
         """Threads of this process that wait in `acquire`, in order of arrival."""
         self._opening = new_lock()
@@ -103,6 +104,7 @@ class LockFile:
             self._queue.append(place)
             try:
                 while self._owner is not None or self._queue[0] is not place:
+                    self._free = self._free or threading.Condition(self._mutex)
                     self._free.wait(_LOOK_S)
                 self._owner = owner
             finally:
@@ -157,7 +159,7 @@ class LockFile:
     def _disown(self) -> None:
         with self._mutex:
             self._owner = None
-            if self._queue:
+            if self._queue and self._free:
                 self._free.notify_all()
 
     def try_shared(self) -> bool:

@@ -58,6 +58,9 @@ One check is not enough, because the server is briefly disabled at startup.
 ROOM_BYTES = 64 << 20
 """The free disk space required to restart a server that a full disk has disabled."""
 ATTEMPTS = 5
+_ENVIRONMENT = {"GOGC": "50"}
+"""Defaults for the server's environment. By its own default, Go lets garbage double the heap, which
+is most of a node's memory when hundreds of streams come and go."""
 _PORT_TAKEN = re.compile(r"Error listening on port|Can't listen to the monitor port")
 
 
@@ -252,6 +255,7 @@ class LogServer:
                     stdin=subprocess.DEVNULL,
                     stdout=out,
                     stderr=out,
+                    env=_ENVIRONMENT | os.environ,
                     start_new_session=True,
                 )
             end = time.monotonic() + START_S
