@@ -10,13 +10,16 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb import NewEvent, select
+from pyesdb import NewEvent, StoreStatus, select
 from pyesdb.cluster.logs import spares
 from pyesdb.cluster.upkeep import memory, sleeping
 from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
 from pyesdb.embedded.database import node_of
 from pyesdb.model.commands import Barrier, with_digest
 from pyesdb.model.ids import uuid7_bytes
+from pyesdb.node.lifecycle.listing import status_of
+from pyesdb.node.replicas import copies
+from pyesdb.node.upkeep.stamps import content_stamp
 from pyesdb.operations.cluster import describe
 from pyesdb.operations.scavenge_schedule import ScavengeSchedule
 from pyesdb.store.offline.commit import commit_into, last_entry
@@ -103,6 +106,22 @@ def test_only_writes_give_a_store_a_stream(upgraded: Nodes) -> None:
         third.store("shop").append("s", NewEvent("E", 3))
 
 
+def test_a_missing_file_is_a_failure_only_after_the_first_write(upgraded: Nodes) -> None:
+    first, late, _ = upgraded.databases
+    node: Any = node_of(late)
+    node.reconciler.stop()  # it would make the file
+    first.create_store("shop")
+    node.system.catch_up(60)
+    assert status_of(node, node.catalog.get("shop")) == (StoreStatus.RUNNING, "")
+    assert not node.layout.file("shop").exists()
+
+    first.store("shop").append("s", NewEvent("E"))
+    node.system.catch_up(60)
+    status, reason = status_of(node, node.catalog.get("shop"))
+    assert status is StoreStatus.FAILED
+    assert "copies it from another node" in reason
+
+
 def test_the_stores_idle_longest_sleep_and_lose_their_runtimes(upgraded: Nodes) -> None:
     first = upgraded.databases[0]
     put_to_sleep(upgraded)
@@ -114,8 +133,8 @@ def test_the_stores_idle_longest_sleep_and_lose_their_runtimes(upgraded: Nodes) 
     until(lambda: not record(upgraded, "a").periods)
     assert [record(upgraded, store_id).last for store_id in "bc"] == [None, None]
     for database in upgraded.databases:
-        reconciler: Any = node_of(database).reconciler
-        until(lambda kept=reconciler._kept: kept.keys() == {"b", "c"})
+        node: Any = node_of(database)
+        until(lambda kept=node.reconciler._kept: kept.keys() == {"b", "c"})
     stores = {one.store_id: one for one in overview(upgraded).describe("?").stores}
     assert [(one.asleep, one.problem) for one in stores.values()] == [
         (True, ""),
@@ -292,6 +311,60 @@ def test_the_daily_check_repairs_a_sleeping_copy(
         until(lambda: path.exists() and path.stat().st_ino != os.fstat(file.fileno()).st_ino)
     until(lambda: are_equal(upgraded, "shop"))
     assert record(upgraded, "shop").last is not None
+
+
+def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
+    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch, tmp_path: Any
+) -> None:
+    stores = upgraded.base / upgraded.names[0] / "stores"
+    for store_id in "outdated", "unchanged":
+        upgraded.databases[0].create_store(store_id)
+    upgraded.close()
+    shutil.copytree(stores / "outdated", tmp_path / "outdated")
+    upgraded.open()
+    for store_id in "outdated", "unchanged":
+        upgraded.databases[0].store(store_id).append("s", NewEvent("E"))
+    put_to_sleep(upgraded)
+    node: Any = node_of(upgraded.databases[0])
+    until(lambda: all(map(node.opened.close, node.opened.all())))
+    for store_id in "outdated", "unchanged":
+        copies.resting_state(node, node.catalog.get(store_id))
+    upgraded.close()
+    shutil.rmtree(stores / "outdated")
+    shutil.copytree(tmp_path / "outdated", stores / "outdated")
+
+    opened: list[Any] = []
+    read = copies._file_state
+
+    def noting(found: Any, path: Any, **options: Any) -> Any:
+        opened.append(path.parent)
+        return read(found, path, **options)
+
+    monkeypatch.setattr(copies, "_file_state", noting)
+    upgraded.open()
+    node = node_of(upgraded.databases[0])
+    last = record(upgraded, "outdated").last
+    until(lambda: last_entry(stores / "outdated" / "store.db", None) == last)
+    until(lambda: "unchanged" in node.reconciler._known)
+    (store,) = overview(upgraded).describe("unchanged").stores
+    assert [(copy.equal, copy.problem) for copy in store.copies] == [(True, "")] * 3
+    assert stores / "outdated" in opened
+    assert stores / "unchanged" not in opened
+
+
+def test_the_state_of_a_store_that_falls_asleep_is_cached_as_its_file_has_it(
+    upgraded: Nodes,
+) -> None:
+    fill(upgraded, 2)
+    node: Any = node_of(upgraded.databases[1])
+    runtime = node.runtime("shop")
+    put_to_sleep(upgraded)
+    until(lambda: node.opened.close(runtime))
+    node.file_states.forget(runtime.incarnation)
+    copies.remember_state(node, runtime)
+    cached = node.file_states.get(runtime.incarnation, content_stamp(runtime.path))
+    read: Any = copies.resting_state(node, node.catalog.get("shop"), durable=True)
+    assert (cached.entry, cached.chain.hex(), cached.is_clean) == (read.entry, read.chain, True)
 
 
 def test_no_empty_file_replaces_the_last_copy_of_a_sleeping_store(upgraded: Nodes) -> None:

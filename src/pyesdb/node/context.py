@@ -14,11 +14,11 @@ from pyesdb.config import settings as table
 from pyesdb.model.config import Origin, StoreConfig
 from pyesdb.model.errors import PyesdbError, StoreRemoved
 from pyesdb.model.mutexes import new_rlock
-from pyesdb.model.results import CopyState
 from pyesdb.node.catalog.catalog import Catalog, Record, Template
 from pyesdb.node.directory import Layout
 from pyesdb.node.keyring import Keyring
 from pyesdb.node.periods.periods import Periods
+from pyesdb.node.replicas.file_states import FileStates
 from pyesdb.node.replication import Replication
 from pyesdb.node.upkeep.open_stores import OpenStores
 from pyesdb.sqlite.locks import LockFile
@@ -45,8 +45,7 @@ class Context(ABC):
         """None: only this directory has these stores."""
         self.periods: Periods | None = None
         """Set with `replication`, once the catalog is open."""
-        self.file_states: dict[int, tuple[object, CopyState]] = {}
-        """The cache of `replicas.copies.resting_state`, by incarnation."""
+        self.file_states = FileStates(base)
         self.leaving: set[int] = set()
         """The incarnations whose copies this node may be about to delete."""
         self.opened = OpenStores(read_only=read_only)

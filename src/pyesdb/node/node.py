@@ -45,6 +45,7 @@ from pyesdb.node.recovery.startup import settle
 from pyesdb.node.recovery.system_store import lost, make_system
 from pyesdb.node.replicas import copies
 from pyesdb.node.replicas.catalog import renew_catalog
+from pyesdb.node.replicas.file_states import SAVE_EVERY_S
 from pyesdb.node.replicas.reconciler import Reconciler
 from pyesdb.node.replication import Erasure, Replication
 from pyesdb.node.upkeep.poller import Poller
@@ -146,6 +147,8 @@ class Node(Context):
             self.system, self.catalog, replication, self.runtimes, self._configure
         )
         self.periods.records.refresh()
+        self.file_states.load()
+        self.duties.add("file states", self.file_states.save, SAVE_EVERY_S)
         replication.follow_records(self.periods.records)
         self.system.follow()
 
@@ -443,6 +446,7 @@ class Node(Context):
         self.watch.stop()
         if self.reconciler:
             self.reconciler.stop()
+            self.file_states.save()
         system = getattr(self, "system", None)
         for runtime in [*self.runtimes(), *([system] if system else [])]:
             runtime.close(error)

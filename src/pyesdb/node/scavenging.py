@@ -127,11 +127,13 @@ def clean_copy(node: Node, runtime: StoreRuntime) -> bool:
     the store says how far that was done here.
     """
     entry = runtime.applier.newest
-    if entry == _clean_at.get(runtime):  # so an idle store stays closed
+    if entry == _clean_at.get(runtime):
         return True
-    cleaned = runtime.peek(leftovers.cleaned)
-    if cleaned == cleaned_here(runtime.path):
+    if runtime.applier.cleaned == cleaned_here(runtime.path):  # so a closed store stays closed
         _clean_at[runtime] = entry
+        return True
+    cleaned = runtime.peek(leftovers.cleaned)  # the applier's value may not be committed yet
+    if cleaned == cleaned_here(runtime.path):
         return True
     if runtime.ended is None:
         _Emptying(node, runtime, lambda: None, rewrite=True).run(cleaned)

@@ -94,6 +94,7 @@ class StoreRuntime:
         """Whether the failure is damage of the file."""
         self.used = time.monotonic()
         """When a caller last used it (monotonic seconds). Background work does not count."""
+        self._made = self.used
         self._used_at_close = self.used
         """What `used` was when `close_if_idle` was called last."""
         self.has_max_age: bool | None = None
@@ -514,6 +515,11 @@ class StoreRuntime:
     def descriptors(self) -> int:
         """About how many it has: the log's index, lock files, and file and log per connection."""
         return 6 + 2 * self.readers.peak
+
+    @property
+    def was_used(self) -> bool:
+        """Whether a caller has ever used it. Otherwise it has only followed its log."""
+        return self.used > self._made
 
     @property
     def idle(self) -> bool:

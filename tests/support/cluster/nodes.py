@@ -180,15 +180,16 @@ class Nodes:
         return {name: list_copies(node_of(one), ListCopies("$system"))[0] for name, one in opened}
 
     def _having(self, store_id: str, incarnation: int, hosts: Collection[str] = NAMES) -> list[Any]:
-        found: list[Any] = []
+        """The backends that have a copy, the most up-to-date one first, as `Peers` lists them."""
+        found: list[tuple[int, Any]] = []
         for name, database in zip(self.names, self.databases, strict=False):  # some may be opening
             if name not in hosts:
                 continue
             backend: Any = database._backend
-            copies = backend.administer(ListCopies(store_id))
-            if any(copy.incarnation == incarnation and not copy.problem for copy in copies):
-                found.append(backend)
-        return found
+            for copy in backend.administer(ListCopies(store_id)):
+                if copy.incarnation == incarnation and not copy.problem:
+                    found.append((copy.entry, backend))
+        return [backend for _, backend in sorted(found, key=lambda pair: -pair[0])]
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
         for backend in self._having(store_id, incarnation, self.names):

@@ -49,7 +49,8 @@ class Memory:
             entry, since = known.get(runtime.incarnation, (-1, now))
             if entry != runtime.applier.newest:
                 entry, since = runtime.applier.newest, now
-            if now - max(since, runtime.used) >= OPEN_S and node.opened.close(runtime):
+            is_idle = now - max(since, runtime.used) >= OPEN_S
+            if is_idle and node.opened.close(runtime, was_used=runtime.was_used):
                 self._has_closed = True
             else:
                 self._entries[runtime.incarnation] = entry, since

@@ -176,7 +176,7 @@ class Sleeping:
         self._since, self._due = self._since | self._due, {}
         self._records.refresh()
         logs = self._periods.with_streams()
-        for incarnation in [one for one in logs if self._node.catalog.erased(one)]:
+        for incarnation in self._node.catalog.erased_among(logs):
             self._erase(incarnation, logs.pop(incarnation))
         self._end_periods({one: log.current for one, log in logs.items() if log.current})
         self._delete_streams(logs)

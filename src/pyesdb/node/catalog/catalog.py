@@ -524,6 +524,10 @@ class Catalog:
         """Whether a history was erased."""
         return self._read(lambda fold: incarnation in fold.erased)
 
+    def erased_among(self, incarnations: Iterable[int]) -> list[int]:
+        """Select the histories that were erased, with one read of the catalog."""
+        return self._read(lambda fold: [one for one in incarnations if one in fold.erased])
+
     def purged_by_id(self) -> dict[str, tuple[int, ...]]:
         """The incarnations that were erased on request, under each id that they have had."""
         found: dict[str, tuple[int, ...]] = {}

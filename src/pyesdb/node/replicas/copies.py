@@ -34,6 +34,7 @@ from pyesdb.model.results import CopyState
 from pyesdb.node.catalog import catalog as c
 from pyesdb.node.locking import locked
 from pyesdb.node.recovery import drafts, reconcile, unpacking
+from pyesdb.node.replicas.file_states import FileState
 from pyesdb.node.replication import StoreElsewhere
 from pyesdb.node.upkeep.stamps import content_stamp
 from pyesdb.sqlite import files
@@ -325,15 +326,23 @@ def _cached_state(
     node: Context, record: c.Record, path: Path, *, durable: bool
 ) -> CopyState | None:
     """Unless the state must be `durable`, the file is read only if it has changed."""
-    stamp = record.store_id, content_stamp(path)
-    known = node.file_states.get(record.incarnation)
-    if known is not None and known[0] == stamp and not durable:
-        return known[1]
+    stamp = content_stamp(path)
+    if not durable and (known := node.file_states.get(record.incarnation, stamp)):
+        return known.of(record.store_id, record.incarnation)
     found = _file_state(record, path, durable=durable) if path.exists() else None
     if found is not None:
-        last = {found.entry: found.marks[found.entry]}
-        node.file_states[record.incarnation] = stamp, replace(found, marks=last)
+        state = FileState(stamp, found.entry, found.marks[found.entry], found.is_clean)
+        node.file_states.put(record.incarnation, state)
     return found
+
+
+def remember_state(node: Context, runtime: StoreRuntime) -> None:
+    """Cache the state of a replica that was just closed, which saves opening it again."""
+    applier, stamp = runtime.applier, content_stamp(runtime.path)
+    entry, is_clean = applier.newest, applier.cleaned == cleaned_here(runtime.path)
+    chain = applier.chain_after(entry)
+    if chain and not runtime.open and not runtime.halted and stamp[0]:
+        node.file_states.put(runtime.incarnation, FileState(stamp, entry, chain, is_clean))
 
 
 def _file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | None:

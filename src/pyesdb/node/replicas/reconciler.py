@@ -5,7 +5,6 @@ from __future__ import annotations
 import threading
 import time
 from collections import OrderedDict
-from contextlib import suppress
 from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
@@ -189,14 +188,13 @@ class Reconciler:
         is_whole = running.incarnation == record.incarnation and not running.halted
         if not is_whole or running.applier.newest < last:
             return False
-        with suppress(PyesdbError):
-            return running.peek(leftovers.cleaned) == leftovers.cleaned_here(running.path)
-        return False
+        return running.applier.cleaned == leftovers.cleaned_here(running.path)
 
     def _let_go(self, store_id: str) -> None:
         """Close the files of a sleeping store. Its runtime ends with its last handle."""
-        if runtime := self._kept.pop(store_id, None):
-            self._node.opened.close(runtime)
+        runtime = self._kept.pop(store_id, None)
+        if runtime and self._node.opened.close(runtime, was_used=runtime.was_used):
+            copies.remember_state(self._node, runtime)
 
     def _keeps(self, record: c.Record) -> bool:
         replication = self._node.replication
@@ -229,7 +227,7 @@ class Reconciler:
             self._kept[record.store_id] = found
             return
         self._kept.pop(record.store_id, None)
-        node.file_states.pop(record.incarnation, None)
+        node.file_states.forget(record.incarnation)
         reconcile.reconcile(node, record.store_id, time.monotonic() + copies.STEP_S)
 
 

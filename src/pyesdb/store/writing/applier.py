@@ -20,6 +20,7 @@ from pyesdb.log.clock import LogClock
 from pyesdb.log.periods import End
 from pyesdb.machine import Tx, apply
 from pyesdb.machine.control import SEALING
+from pyesdb.machine.forgetting import CLEAN
 from pyesdb.machine.periods import last_close
 from pyesdb.machine.state import DEFERS_SINCE, State
 from pyesdb.model.commands import (
@@ -177,6 +178,12 @@ class Applier:
     def sealing(self) -> int:
         """The revision of the last `Seal` that had an effect. Kept while the file is closed."""
         return int(self._meta.get(SEALING, 0))
+
+    @property
+    def cleaned(self) -> int | None:
+        """See `leftovers.cleaned`. Kept while the file is closed; None if it was never opened."""
+        meta = self._meta
+        return int(meta.get(CLEAN, 0)) if meta else None
 
     def chain_after(self, entry: int) -> bytes:
         """The chain if the file ends with this entry, else b"". No entry may be in progress."""
