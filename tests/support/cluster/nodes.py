@@ -186,9 +186,11 @@ class Nodes:
             if name not in hosts:
                 continue
             backend: Any = database._backend
-            for copy in backend.administer(ListCopies(store_id)):
-                if copy.incarnation == incarnation and not copy.problem:
-                    found.append((copy.entry, backend))
+            found += [
+                (copy.entry, backend)
+                for copy in backend.administer(ListCopies(store_id))
+                if copy.incarnation == incarnation and not copy.problem
+            ]
         return [backend for _, backend in sorted(found, key=lambda pair: -pair[0])]
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
