@@ -148,7 +148,7 @@ class Node(Context):
         )
         self.periods.records.refresh()
         self.file_states.load()
-        self.duties.add("file states", self.file_states.save, SAVE_EVERY_S)
+        self.duties.add("file states", self._save_file_states, SAVE_EVERY_S)
         replication.follow_records(self.periods.records)
         self.system.follow()
 
@@ -241,6 +241,11 @@ class Node(Context):
             source.runtime = made
             made.applier.catalog = self.system.applier
         return made
+
+    def _save_file_states(self) -> None:
+        for incarnation in self.catalog.erased_among(self.file_states.incarnations()):
+            self.file_states.forget(incarnation)
+        self.file_states.save()
 
     def _catalog_committed(self, store_id: str) -> None:
         """Called after each entry of a replicated catalog, before its calls are answered."""

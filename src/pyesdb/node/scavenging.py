@@ -129,10 +129,11 @@ def clean_copy(node: Node, runtime: StoreRuntime) -> bool:
     entry = runtime.applier.newest
     if entry == _clean_at.get(runtime):
         return True
-    if runtime.applier.cleaned == cleaned_here(runtime.path):  # so a closed store stays closed
+    # The applier's value is never behind the file, and reading it leaves a closed store closed.
+    if runtime.applier.cleaned == cleaned_here(runtime.path):
         _clean_at[runtime] = entry
         return True
-    cleaned = runtime.peek(leftovers.cleaned)  # the applier's value may not be committed yet
+    cleaned = runtime.peek(leftovers.cleaned)  # that value may be unknown, or not committed yet
     if cleaned == cleaned_here(runtime.path):
         return True
     if runtime.ended is None:

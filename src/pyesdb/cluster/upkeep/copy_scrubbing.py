@@ -72,6 +72,7 @@ class Scrubbing:
         with suppress(PyesdbError):
             if path.exists() and not pages.damaged(path, self._pause, 1):
                 return
+        node.file_states.forget(record.incarnation)  # damage does not change a file's stamp
         if node.reconciler is not None:  # it replaces a replica that is missing or unreadable
             node.reconciler.check_again(record.store_id)
         with suppress(PyesdbError):

@@ -35,7 +35,7 @@ PAUSE_S = 0.05
 """The least pause before each read. A read returns at most 1 MiB."""
 _PAUSE_FACTOR = 20
 """A pause is this many times as long as the last read, because reading delays the node's entries.
-It is at most this many times PAUSE_S."""
+A read counts as PAUSE_S at most, so one that times out causes no long pause."""
 
 
 class LogScrubbing:

@@ -187,6 +187,7 @@ def _release(node: Context, replication: Replication, record: c.Record, deadline
 
     locked(node, record.store_id, deadline, delete)
     node.close_removed(record, error)  # a call may have opened it meanwhile
+    node.file_states.forget(record.incarnation)
     logger.info("store %s has moved to other nodes", record.store_id)
     return True
 
@@ -330,7 +331,7 @@ def _cached_state(
     if not durable and (known := node.file_states.get(record.incarnation, stamp)):
         return known.of(record.store_id, record.incarnation)
     found = _file_state(record, path, durable=durable) if path.exists() else None
-    if found is not None:
+    if found is not None and content_stamp(path) == stamp:
         state = FileState(stamp, found.entry, found.marks[found.entry], found.is_clean)
         node.file_states.put(record.incarnation, state)
     return found
@@ -341,7 +342,8 @@ def remember_state(node: Context, runtime: StoreRuntime) -> None:
     applier, stamp = runtime.applier, content_stamp(runtime.path)
     entry, is_clean = applier.newest, applier.cleaned == cleaned_here(runtime.path)
     chain = applier.chain_after(entry)
-    if chain and not runtime.open and not runtime.halted and stamp[0]:
+    # another file may be in the place of a runtime that has ended
+    if chain and runtime.ended is None and not (runtime.open or runtime.halted):
         node.file_states.put(runtime.incarnation, FileState(stamp, entry, chain, is_clean))
 
 

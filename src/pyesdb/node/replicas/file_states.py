@@ -35,6 +35,16 @@ class FileState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     chain: bytes
     is_clean: bool
 
+    @property
+    def exists(self) -> bool:
+        """Whether the stamp is that of an existing file."""
+        return self.stamp[0] > 0
+
+    @property
+    def has_log(self) -> bool:
+        """Whether the file's write-ahead log has content."""
+        return self.stamp[2] > 0
+
     def of(self, store_id: str, incarnation: int) -> CopyState:
         """Describe it as the replica of a store."""
         entry, chain = self.entry, self.chain
@@ -59,14 +69,18 @@ class FileStates:
         return found if found is not None and found.stamp == stamp else None
 
     def put(self, incarnation: int, state: FileState) -> None:
-        """Remember a state. Its stamp must have been taken before the file was read."""
-        if self._states.get(incarnation) != state:
+        """Remember a state. The file must have had that state when the stamp was taken."""
+        if state.exists and self._states.get(incarnation) != state:
             self._states[incarnation], self._has_changed = state, True
 
     def forget(self, incarnation: int) -> None:
-        """Drop the state of a store that was removed."""
+        """Drop the state of a file, so that the file is read when its state is next needed."""
         if self._states.pop(incarnation, None) is not None:
             self._has_changed = True
+
+    def incarnations(self) -> list[int]:
+        """The stores whose states are known."""
+        return list(self._states)
 
     def load(self) -> None:
         """Read the states that were saved."""
@@ -87,13 +101,15 @@ class FileStates:
                 return
             self._has_changed = False
             states = self._states.copy()
-            synced = {one: state for one, state in states.items() if not state.stamp[2]}
+            synced = {one: state for one, state in states.items() if not state.has_log}
             encoded = msgspec.msgpack.encode(synced)
             try:
                 self._path.touch(0o600)
                 self._path.write_bytes(_checksum(encoded) + encoded)
             except OSError as error:
                 self._has_changed = True
+                with suppress(OSError):  # on a full disk, it would take the space that was freed
+                    self._path.unlink()
                 logger.debug("%s cannot be written: %s", self._path, error)
 
 
