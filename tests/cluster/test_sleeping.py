@@ -18,6 +18,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.model.commands import Barrier, with_digest
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.node.lifecycle.listing import status_of
+from pyesdb.node.periods.source import call_later
 from pyesdb.node.replicas import copies
 from pyesdb.node.upkeep.stamps import content_stamp
 from pyesdb.operations.cluster import describe
@@ -365,6 +366,59 @@ def test_the_state_of_a_store_that_falls_asleep_is_cached_as_its_file_has_it(
     cached = node.file_states.get(runtime.incarnation, content_stamp(runtime.path))
     read: Any = copies.resting_state(node, node.catalog.get("shop"), durable=True)
     assert (cached.entry, cached.chain.hex(), cached.is_clean) == (read.entry, read.chain, True)
+
+    node.file_states.forget(runtime.incarnation)
+    node.close_removed(node.catalog.get("shop"), pyesdb.StoreStarting("its file is replaced"))
+    copies.remember_state(node, runtime)
+    assert runtime.incarnation not in node.file_states.incarnations()
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_errors_of_the_catalog_cost_a_store_no_further_streams(
+    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch, is_stored: bool
+) -> None:
+    """With `is_stored`, the first record is stored although its request has failed."""
+    shop = upgraded.databases[0].create_store("shop")
+    records, replication = periods(upgraded).records, upgraded.replications[0]
+    of_shop = shop.info().incarnation
+    write, offered, returned = records.write, list[Any](), list[Any]()
+
+    def failing(incarnation: int, wanted: Any, on_done: Any, *more: Any) -> None:
+        if incarnation == of_shop:
+            offered.append(wanted.periods[-1].stream)
+            if len(offered) <= 3:
+                return on_done(pyesdb.OutcomeUnknown("the catalog did not answer"))
+            if is_stored:
+                return write(incarnation, wanted, lambda _: write(incarnation, wanted, on_done))
+        return write(incarnation, wanted, on_done, *more)
+
+    monkeypatch.setattr(records, "write", failing)
+    monkeypatch.setattr(replication, "return_spare", lambda _, spare: returned.append(spare))
+    shop.append("s", NewEvent("E", 1))
+    assert offered == [record(upgraded, "shop").current.stream] * 4
+    assert returned == []
+
+
+def test_a_stream_that_is_lost_after_an_error_of_the_catalog_is_not_recorded(
+    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = upgraded.databases[0].create_store("shop")
+    of_shop, records, lost = shop.info().incarnation, periods(upgraded).records, list[str]()
+    write = records.write
+
+    def lose(on_done: Any) -> None:
+        upgraded.replications[0].delete_stream(lost[0])
+        on_done(pyesdb.OutcomeUnknown("the catalog did not answer"))
+
+    def failing(incarnation: int, wanted: Any, on_done: Any, *more: Any) -> None:
+        if incarnation != of_shop or lost:
+            return write(incarnation, wanted, on_done, *more)
+        lost.append(wanted.periods[-1].stream)
+        return call_later(0.0, lambda: lose(on_done))
+
+    monkeypatch.setattr(records, "write", failing)
+    shop.append("s", NewEvent("E", 1))
+    assert record(upgraded, "shop").current.stream != lost[0]
 
 
 def test_no_empty_file_replaces_the_last_copy_of_a_sleeping_store(upgraded: Nodes) -> None:

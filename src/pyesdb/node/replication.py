@@ -94,6 +94,13 @@ class Replication(Protocol):
         """Pass a stream for a store's next period to `on_taken`. It does not block."""
         ...
 
+    def retake_spare(self, incarnation: int, spare: Spare, on_taken: OnSpare) -> None:
+        """Like `take_spare`, but pass on a stream that the store has got before, if it still works.
+
+        It may have been lost with the logs since.
+        """
+        ...
+
     def return_spare(self, incarnation: int, spare: Spare) -> None:
         """Take back a stream that the catalog has refused to record. It does not block."""
         ...

@@ -153,7 +153,10 @@ class Nodes:
             time.sleep(0.2)
 
     def _incomplete_logs(self) -> list[str]:
-        """The streams without a leader, or without two replicas that have everything."""
+        """The streams without a leader, or without two replicas that have everything.
+
+        A spare stream that was made while a node was down is no log, and will never be used.
+        """
         complete: dict[str, bool] = {}
         for name in self.names:
             kept = json.loads((self.data(name) / "log" / "server.json").read_bytes())
@@ -162,6 +165,8 @@ class Nodes:
                 return [f"the group of {name}"]
             for account in state.get("account_details", []):
                 for stream in account.get("stream_detail", []):
+                    if stream["config"]["num_replicas"] < 3 and not stream["state"]["last_seq"]:
+                        continue
                     group: dict[str, Any] = stream.get("cluster") or {}
                     others: list[dict[str, Any]] = group.get("replicas") or []
                     known = complete.setdefault(stream["name"], False)
@@ -189,7 +194,7 @@ class Nodes:
 
     def _log_state(self, name: str) -> dict[str, Any]:
         """What a nats-server says on its monitoring port, which is on the loopback of its node."""
-        monitor, path = monitor_of(self.data(name)), "/jsz?accounts=true&streams=true"
+        monitor, path = monitor_of(self.data(name)), "/jsz?accounts=true&streams=true&config=true"
         if self.machines is None:
             return monitor.ask(path) or {}
         found = subprocess.run(

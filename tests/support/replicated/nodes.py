@@ -57,6 +57,9 @@ class Replicated:
         self.spares[name] = None
         on_taken(Spare(name, POSITION_MAX))
 
+    def retake_spare(self, incarnation: int, spare: Spare, on_taken: OnSpare) -> None:
+        on_taken(spare)
+
     def return_spare(self, incarnation: int, spare: Spare) -> None:
         del self.spares[spare.stream]
 

@@ -171,6 +171,10 @@ class SimulatedNode:
             found = cluster.returned.pop()
         cluster.timers.append(lambda: on_taken(found) if periods is self.periods else None)
 
+    def retake_spare(self, incarnation: int, spare: Spare, on_taken: OnSpare) -> None:
+        periods = self.periods
+        self.cluster.timers.append(lambda: on_taken(spare) if periods is self.periods else None)
+
     def is_low_on_spares(self) -> bool:
         return False
 

@@ -420,6 +420,21 @@ class Replication:
         """See `node.replication.Replication`."""
         self._connection.soon(self._spares_for(incarnation).take, on_taken)
 
+    def retake_spare(self, incarnation: int, spare: Spare, on_taken: OnSpare) -> None:
+        """See `node.replication.Replication`."""
+
+        async def retake() -> None:
+            try:
+                works = await self._spare_info(spare.stream) is not None
+            except Unavailable:
+                works = False
+            if works:
+                on_taken(spare)
+            else:
+                self.take_spare(incarnation, on_taken)
+
+        self._connection.soon(lambda: self._connection.start(retake()))
+
     def return_spare(self, incarnation: int, spare: Spare) -> None:
         """See `node.replication.Replication`. If `replicas` has changed, the spare is not used."""
         self._connection.soon(self._spares_for(incarnation).put_back, spare)
@@ -452,20 +467,27 @@ class Replication:
 
         Raises Unavailable while it has no leader.
         """
+        found = await self._spare_info(key)
+        if found is None:
+            return False
+        nodes, count = nodes_of(found), found["config"]["num_replicas"]
+        is_placed = count == replicas and not self.placement.is_crowded(nodes, count)
+        is_new = count <= replicas and now_us() - microseconds(found["created"]) < _LACKING_US
+        is_off_drained = self.placement.rules.drained.isdisjoint(nodes)
+        return is_off_drained and (is_placed or is_new)
+
+    async def _spare_info(self, key: str) -> dict[str, Any] | None:
+        """Return the info of a stream; None if it is gone. Raises Unavailable without a leader."""
         try:
             name = f"{self._prefix}-{key}"
             found = await self._connection.ask(f"STREAM.INFO.{name}", None, _LEADER_S / 2)
         except StreamError as error:
             if error.number != NO_STREAM:
                 raise
-            return False
+            return None
         if not has_majority(found):
             raise Unavailable("the stream has no leader at the moment")
-        nodes, count = nodes_of(found), found["config"]["num_replicas"]
-        is_placed = count == replicas and not self.placement.is_crowded(nodes, count)
-        is_new = count <= replicas and now_us() - microseconds(found["created"]) < _LACKING_US
-        is_off_drained = self.placement.rules.drained.isdisjoint(nodes)
-        return is_off_drained and (is_placed or is_new)
+        return found
 
     def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> StreamLog:
         """See `node.replication.Replication`."""

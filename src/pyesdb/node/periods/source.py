@@ -36,6 +36,8 @@ class StoreSource:
         self._replication = replication
         self._catalog_log = catalog_log
         self._configure = configure
+        self._in_doubt: tuple[int, Spare] | None = None
+        """A stream that the catalog may have recorded, and the entry after which it would begin."""
 
     def record(self) -> LogRecord:
         """See `log.periods.PeriodSource`."""
@@ -70,9 +72,17 @@ class StoreSource:
         return self._replication.log(self.runtime.store_id, self.runtime.incarnation, period)
 
     def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
-        """See `log.periods.PeriodSource`."""
+        """See `log.periods.PeriodSource`.
+
+        After an error, the same stream is offered again. A node whose catalog keeps failing would
+        otherwise leave several streams behind each second, for each store that waits.
+        """
         taken = partial(self._record, record, after, on_done)
-        self._replication.take_spare(self.runtime.incarnation, taken)
+        begins, spare = self._in_doubt or (None, None)
+        if spare is not None and begins == after and self._records.now() < spare.until:
+            self._replication.retake_spare(self.runtime.incarnation, spare, taken)
+        else:
+            self._replication.take_spare(self.runtime.incarnation, taken)
 
     def _record(
         self, record: LogRecord, after: int, on_done: OnDone, spare: Spare | PyesdbError
@@ -82,14 +92,17 @@ class StoreSource:
             return
 
         def written(found: bool | PyesdbError) -> None:  # noqa: FBT001
-            if found is False:  # after an error, the catalog may still record the stream
+            if isinstance(found, PyesdbError):
+                self._in_doubt = after, spare
+            elif not found:
                 newer = self.record()
                 is_same = not newer.contradicts(after, self.chain(after))
                 if newer.version > record.version and newer.ends_with(after, after) and is_same:
                     # Only an end or a deletion was recorded, so the store still needs a period.
                     self._record(newer, after, on_done, spare)
                     return
-                self._replication.return_spare(self.runtime.incarnation, spare)
+                if self._in_doubt != (after, spare):  # no two stores may get the same stream
+                    self._replication.return_spare(self.runtime.incarnation, spare)
             on_done(None if isinstance(found, bool) else found)
 
         period = Period(spare.stream, after, record.chain or self.chain(after))
