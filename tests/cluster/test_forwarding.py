@@ -241,6 +241,26 @@ def test_other_nodes_store_events_while_the_disk_of_one_is_full(
 
 
 @pytest.mark.slow
+def test_other_nodes_wake_a_store_while_the_catalog_of_one_cannot_be_written(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first append halts the catalog, and the later calls find it halted."""
+    served.nodes.raise_machine()
+    with pyesdb.open(served.url(0), timeout=LONGEST_S) as db, monkeypatch.context() as patch:
+        first, second = db.create_store("first"), db.create_store("second")
+        assert not first.exists("s")
+        served.nodes.catch_up()
+
+        def full(_: object) -> None:
+            raise pyesdb.DiskFull("no space is left")
+
+        patch.setattr(node_of(served.nodes.databases[0]).system.applier, "deliver", full)
+        assert first.append("s", NewEvent("E", 1)).version == 0
+        assert second.append("s", NewEvent("E", 2)).version == 0
+        assert second.read("s", consistency="linearizable").first().json() == 2
+
+
+@pytest.mark.slow
 def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:

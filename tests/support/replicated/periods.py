@@ -53,7 +53,7 @@ class SimulatedNode:
             streamless={STORE} if cluster.is_streamless else set(),
             id_of=lambda _: "shop",
             is_ready=lambda _: True,
-            erased=lambda _: False,
+            erased_among=lambda _: [],
             changed_after=lambda _: ([SimpleNamespace(incarnation=STORE)], 0),
         )
         self.synced = 0

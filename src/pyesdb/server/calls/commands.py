@@ -145,10 +145,12 @@ class ClientCommands:
         self._client.post(_answer_all, commands)
 
     def forward_halted(self) -> None:
-        """Forward the commands of a stopped replica: only another node can apply their entries."""
+        """Forward the commands that this node cannot apply (see `Shared.is_halted`)."""
         for call in list(self._client.calls):
             queued = call.pending
-            if call.forward and isinstance(queued, _Queued) and queued.store.runtime.halted:
+            if not (call.forward and isinstance(queued, _Queued)):
+                continue
+            if queued.store.runtime.halted or queued.store.node.system.halted:
                 call.forward(call, outcome_unknown(queued))
 
 

@@ -160,8 +160,7 @@ class Router:
     def forwards_at_once(self, call: ClientCall) -> bool:
         """Forward a call if this node is known to lack a working replica. True if forwarded."""
         elsewhere = self._forwarding.elsewhere(call.sent.incarnation)
-        store = self._client.shared.known(call.sent.store, call.sent.incarnation)
-        if elsewhere is None and (store is None or not store.runtime.halted):
+        if elsewhere is None and not self._client.shared.is_halted(call.sent):
             return False
         self.forward(call, elsewhere)
         return True

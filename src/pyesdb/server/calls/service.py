@@ -28,6 +28,8 @@ DRAIN_S = 10.0
 _DRAIN_CHECK_S = 0.02
 _RETRY_S, _CHECK_S = 1.0, 5.0
 """The delay after a failed read of the tokens, and the interval between connection checks."""
+_CHECK_IN_CLUSTER_S = 1.0
+"""Calls on a node that has just halted wait for a check, and may then wait for an election."""
 
 
 class Service:
@@ -106,7 +108,9 @@ class Service:
 
     async def _watch(self) -> None:
         """End the connections that are stuck, or whose token was removed by any process."""
-        changes = self.shared.database.node.system.changes
+        node = self.shared.database.node
+        changes = node.system.changes
+        every_s = _CHECK_S if node.replication is None else min(_CHECK_S, _CHECK_IN_CLUSTER_S)
         waiter = AsyncWaiter(asyncio.get_running_loop())
         try:
             while self.callers:
@@ -124,7 +128,7 @@ class Service:
                 for caller in list(self.callers):
                     self._check_token(caller)
                     caller.check()
-                await waiter.wait(_CHECK_S)
+                await waiter.wait(every_s)
         finally:
             changes.head.discard(waiter)
 

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from pyesdb.model.results import CertificateState, StoreFigures
     from pyesdb.server.access.login_link import LoginLink
     from pyesdb.server.access.tokens import Access
+    from pyesdb.wire.messages import Call
 
 Authenticate = Callable[[Scope], Identity | None]
 """Returns the client that sent a request, or None if it is unknown."""
@@ -103,6 +104,16 @@ class Shared:
         if found is None or found.ended is not None or found.incarnation != incarnation:
             return None
         return found
+
+    def is_halted(self, call: Call) -> bool:
+        """Whether this node applies no entries of a call's store.
+
+        That includes all stores while the catalog is halted, because it names their periods.
+        """
+        store = self.known(call.store, call.incarnation)
+        if store is not None and store.runtime.halted:
+            return True
+        return call.kind in ("command", "query") and self.database.node.system.halted
 
     def find(
         self, store_id: str, timeout_s: float | None = None, *, copying: bool = True
