@@ -44,6 +44,7 @@ from pyesdb.cluster.upkeep.checks import CLOCK_EVERY_S, EVERY_S, Checks
 from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
 from pyesdb.cluster.upkeep.duplicates import check_only_one
 from pyesdb.cluster.upkeep.heartbeats import Heartbeats
+from pyesdb.cluster.upkeep.leadership import Leadership
 from pyesdb.cluster.upkeep.log_generation import LogGeneration
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
 from pyesdb.cluster.upkeep.memory import Memory
@@ -157,10 +158,11 @@ def join(
         recovery = Recovery(cluster, server, connection, replication, peers, database)
         catalog, zones = CatalogWatch(node, cluster.others, peers), Zones(cluster, placement, node)
         moving = MovingLogs(server, connection, replication, node)
+        leadership = Leadership(server, connection, heartbeats)
         node.erasure = erasure = Erasure(node, server, replication, peers)
         for name, duty, every_s in (
             ("compare nodes", checks.report, EVERY_S),
-            ("clock", partial(_watch_clock, checks, heartbeats, moving), CLOCK_EVERY_S),
+            ("clock", partial(_watch_clock, checks, heartbeats, leadership), CLOCK_EVERY_S),
             ("move logs", moving.move, MOVE_EVERY_S),
             ("zones", zones.check, ZONE_EVERY_S),
             ("lost logs", recovery.report, REPORT_EVERY_S),
@@ -170,6 +172,7 @@ def join(
             database,
             catalog.running(has_log=has_log),
             truncation.running(),
+            leadership.running(),
             Memory(node).running(),
             erasure.running(),
             Sleeping(node, replication, peers, cluster.others).running(),
@@ -190,7 +193,7 @@ def _record(node: Node, replication: Replication, zones: Zones, *, is_new: bool)
     zones.record()
 
 
-def _watch_clock(checks: Checks, heartbeats: Heartbeats, moving: MovingLogs) -> None:
+def _watch_clock(checks: Checks, heartbeats: Heartbeats, leadership: Leadership) -> None:
     """While this node's clock is wrong, move its clients and log leadership to other nodes."""
     is_wrong = checks.is_clock_wrong()
     if is_wrong and not heartbeats.is_clock_wrong:
@@ -202,7 +205,7 @@ def _watch_clock(checks: Checks, heartbeats: Heartbeats, moving: MovingLogs) -> 
         logger.info("the clock of this node no longer differs from a majority")
     heartbeats.is_clock_wrong = is_wrong
     if is_wrong:
-        moving.step_down()
+        leadership.hand_over_logs()
 
 
 def _check_settings(config: Config | None) -> None:

@@ -1,4 +1,4 @@
-"""Requests that need nats-server's system user: removing a server, and reading all clocks."""
+"""Requests that need nats-server's system user: changing the group, and reading all clocks."""
 
 import asyncio
 import json
@@ -19,8 +19,17 @@ def remove_server(kept: Kept, peer: str) -> str:
 
     Returns "" on success, or else the reason for the failure.
     """
+    return _change(kept, "SERVER.REMOVE", {"peer_id": peer})
+
+
+def step_down(kept: Kept, successor: str) -> str:
+    """Make a server the leader of the group of all servers. Returns as `remove_server` does."""
+    return _change(kept, "META.LEADER.STEPDOWN", {"placement": {"preferred": successor}})
+
+
+def _change(kept: Kept, what: str, body: dict[str, Any]) -> str:
     try:
-        answer = asyncio.run(_remove(kept, peer))
+        answer = asyncio.run(_ask(kept, what, body))
     except (OSError, Error, ValueError) as error:
         return str(error) or type(error).__name__
     return "" if answer.get("success") else str(answer.get("error"))
@@ -63,10 +72,10 @@ async def _connect(kept: Kept) -> Any:
     )
 
 
-async def _remove(kept: Kept, peer: str) -> dict[str, Any]:
+async def _ask(kept: Kept, what: str, body: dict[str, Any]) -> dict[str, Any]:
     client = await _connect(kept)
     try:
-        body = json.dumps({"peer_id": peer}).encode()
-        return json.loads((await client.request("$JS.API.SERVER.REMOVE", body, TIMEOUT_S)).data)
+        answer = await client.request(f"$JS.API.{what}", json.dumps(body).encode(), TIMEOUT_S)
+        return json.loads(answer.data)
     finally:
         await client.close()

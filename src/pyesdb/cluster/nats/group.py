@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 from pyesdb.cluster.members import Cluster, Member, in_url
-from pyesdb.cluster.nats.administration import clocks, remove_server
+from pyesdb.cluster.nats.administration import clocks, remove_server, step_down
 from pyesdb.cluster.nats.configuration import Kept, node_of
 from pyesdb.cluster.nats.data import ServerData
 from pyesdb.cluster.nats.ports import LOOPBACK
@@ -84,6 +84,11 @@ class ServerGroup:
             if former.get("offline"):
                 why = remove_server(self._kept, str(former["peer"]))
                 logger.info("removing the server %s: %s", former["name"], why or "done")
+
+    def step_down(self, successor: str) -> None:
+        """Make another server the leader of the group."""
+        why = step_down(self._kept, successor)
+        logger.info("handing over the group of log servers to %s: %s", successor, why or "done")
 
     def missing(self) -> tuple[Member, ...]:
         """Return the other members whose servers are not connected to this node's server."""

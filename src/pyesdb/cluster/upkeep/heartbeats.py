@@ -8,6 +8,7 @@ count. A node with a wrong clock adds one to the count, so that its clients also
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -21,6 +22,10 @@ if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
 
 _SUBJECT = "pyesdb.heartbeat"
+_WHOLE = "pyesdb.heartbeat.whole"
+"""The subject of a second heartbeat, which a node sends while it hears from all nodes."""
+_JITTER = 2
+"""A node that runs may have missed this many heartbeats, because the nodes' timers differ."""
 BEAT_S = 1.0
 MISSED_MAX = 3
 """A node counts as unreachable once it has missed more heartbeats than this.
@@ -37,6 +42,8 @@ class Heartbeats:
         self._connection = connection
         self._own = cluster.node.encode()
         self._missed = {member.name.encode(): MISSED_MAX + 1 for member in cluster.members}
+        self._whole: dict[str, float] = {}
+        """When each node last said that it hears from all nodes (monotonic seconds)."""
         self._notify: Callable[[int], None] = lambda _: None
         self.is_clock_wrong = False
         """True if clients should prefer other nodes. A change is reported with the next
@@ -44,7 +51,8 @@ class Heartbeats:
 
     def start(self) -> None:
         """Start sending heartbeats. They stop when the connection is closed."""
-        self._connection.call(self._connection.subscribe(_SUBJECT, self._heard), API_S)
+        for subject, take in (_SUBJECT, self._heard), (_WHOLE, self._heard_whole):
+            self._connection.call(self._connection.subscribe(subject, take), API_S)
         self._connection.start(self._beat())
 
     def report_to(self, notify: Callable[[int], None]) -> None:
@@ -54,7 +62,17 @@ class Heartbeats:
 
     def is_reachable(self, node: str) -> bool:
         """Whether a node's heartbeats arrive."""
-        return self._missed[node.encode()] <= MISSED_MAX
+        return self._missed.get(node.encode(), 0) <= MISSED_MAX
+
+    def better_connected(self) -> frozenset[str]:
+        """The nodes that hear from all nodes, while this node does not.
+
+        If a node has stopped, the others cease to say so before this node misses it.
+        """
+        if max(self._missed.values()) <= MISSED_MAX:
+            return frozenset()
+        since = time.monotonic() - BEAT_S
+        return frozenset([node for node, at in self._whole.copy().items() if at > since])
 
     def _report(self) -> None:
         unreachable = sum(missed > MISSED_MAX for missed in self._missed.values())
@@ -65,6 +83,10 @@ class Heartbeats:
             self._missed[message.data] = 0
             self._report()
 
+    async def _heard_whole(self, message: Msg) -> None:
+        if message.data in self._missed and message.data != self._own:
+            self._whole[message.data.decode()] = time.monotonic()
+
     async def _beat(self) -> None:
         while True:
             for name in self._missed:
@@ -72,4 +94,6 @@ class Heartbeats:
             self._report()
             with suppress(Unavailable):
                 await self._connection.publish(_SUBJECT, self._own, BEAT_S / 10)
+                if max(self._missed.values()) <= _JITTER and not self.is_clock_wrong:
+                    await self._connection.publish(_WHOLE, self._own, BEAT_S / 10)
             await asyncio.sleep(BEAT_S)

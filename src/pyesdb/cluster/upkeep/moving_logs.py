@@ -82,16 +82,6 @@ class MovingLogs:
         except Unavailable as error:
             logger.debug("the logs are not moved now: %s", error)
 
-    def step_down(self) -> None:
-        """Hand over the leadership of all logs that this node's server leads."""
-        try:
-            for stream in self._replication.streams():
-                group = stream.get("cluster", {})
-                if group.get("leader") == self._server.server_name and group.get("replicas"):
-                    self._ask(f"STREAM.LEADER.STEPDOWN.{stream['config']['name']}", {})
-        except Unavailable as error:
-            logger.debug("leadership cannot be handed over now: %s", error)
-
     def _streams(self) -> tuple[list[dict[str, Any]], bool]:
         """Return the logs that answer, and whether all logs answered.
 

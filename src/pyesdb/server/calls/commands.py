@@ -91,9 +91,22 @@ class ClientCommands:
         if isinstance(command, AppendEvents):
             call.operation = "append"
         store = self._client.shared.known(call.sent.store, call.sent.incarnation)
-        if store is None or isinstance(command, full_disk.FREEING):
+        if isinstance(command, full_disk.FREEING) or (store is None and not call.forward):
             call.on_thread(_submit, command)
-        elif store in self._opening:
+        elif store is None:  # no thread waits while a store wakes, and the call can be forwarded
+            call.on_thread(self._look_up, command)
+        else:
+            return self._pass_to(call, command, store)
+        return None
+
+    def _look_up(self, call: ClientCall, command: Command) -> None:
+        call.on_loop(self._pass_to, command, call.store())
+
+    def _pass_to(
+        self, call: ClientCall, command: Command, store: EmbeddedStore
+    ) -> EmbeddedStore | None:
+        """Queue a command once its store is open. Returns the store if that was done at once."""
+        if store in self._opening:
             self._opening[store].append((call, command))
         elif store.runtime.applier.open:
             self._queue_first(call, command, store)

@@ -1,0 +1,104 @@
+"""Hands over the leadership of Raft groups while another node is a better leader.
+
+If two nodes cannot reach each other, the one that does not lead keeps calling elections, and each
+of them deposes the leader for several seconds. That ends when a node leads that reaches both.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any
+
+from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.connection import API_S
+from pyesdb.concurrency.background import repeating
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.nats.connection import NatsConnection
+    from pyesdb.cluster.nats.supervisor import LogServer
+    from pyesdb.cluster.upkeep.heartbeats import Heartbeats
+
+EVERY_S = 0.25
+"""An election begins four seconds after a link has failed, at the earliest. Heartbeats take three
+seconds to show that."""
+_ANSWER_S = 1.0
+
+
+class Leadership:
+    """The groups that this node's server leads: those of streams, and that of all servers."""
+
+    def __init__(
+        self, server: LogServer, connection: NatsConnection, heartbeats: Heartbeats
+    ) -> None:
+        self._server = server
+        self._connection = connection
+        self._heartbeats = heartbeats
+        self._better: frozenset[str] = frozenset()
+
+    def running(self) -> AbstractContextManager[None]:
+        """Hand over whenever that is necessary, for the duration of a block."""
+        return repeating(self.hand_over_if_cut_off, "pyesdb-leadership", EVERY_S)
+
+    def hand_over_if_cut_off(self) -> None:
+        """If this node misses a node that others reach, let those others lead."""
+        before, self._better = self._better, self._heartbeats.better_connected()
+        if not self._better:
+            return
+        if not before:
+            logger.warning(
+                "This node cannot reach all nodes, but node %s can, and takes over its logs. "
+                "Check the network between the nodes.",
+                " and ".join(sorted(self._better)),
+            )
+        state = self._state()
+        if successor := self._successor(state.get("meta_cluster")):
+            self._server.group.step_down(successor)
+        self._step_down(
+            {
+                stream["name"]: {"placement": {"preferred": successor}}
+                for stream in _streams(state)
+                if (successor := self._successor(stream.get("cluster")))
+            }
+        )
+
+    def hand_over_logs(self) -> None:
+        """Let any other servers lead the logs."""
+        led = [one for one in _streams(self._state()) if self._followers(one.get("cluster"))]
+        self._step_down({stream["name"]: {} for stream in led})
+
+    def _state(self) -> dict[str, Any]:
+        """Ask only the own server, because a list of all streams waits for the unreachable one."""
+        return self._server.monitor.ask("/jsz?streams=true") or {}
+
+    def _followers(self, group: dict[str, Any] | None) -> list[str]:
+        """The other servers of a Raft group, if this node's server leads it."""
+        if not group or group.get("leader") != self._server.server_name:
+            return []
+        replicas: list[dict[str, Any]] = group.get("replicas") or []
+        return [one["name"] for one in replicas]
+
+    def _successor(self, group: dict[str, Any] | None) -> str | None:
+        """The server that should lead a group instead of this node's, if there is one."""
+        followers = self._followers(group)
+        if all(self._heartbeats.is_reachable(node_of(name)) for name in followers):
+            return None
+        return next((name for name in followers if node_of(name) in self._better), None)
+
+    def _step_down(self, requests: dict[str, dict[str, Any]]) -> None:
+        """Send a request for each stream. The next round repeats those that fail."""
+
+        async def send_all() -> None:
+            asking = [
+                self._connection.ask(f"STREAM.LEADER.STEPDOWN.{name}", body, _ANSWER_S)
+                for name, body in requests.items()
+            ]
+            await asyncio.gather(*asking, return_exceptions=True)
+
+        self._connection.call(send_all(), API_S)
+
+
+def _streams(state: dict[str, Any]) -> list[dict[str, Any]]:
+    accounts: list[dict[str, Any]] = state.get("account_details") or []
+    return [stream for account in accounts for stream in account.get("stream_detail", ())]
