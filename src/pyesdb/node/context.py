@@ -18,8 +18,8 @@ from pyesdb.node.catalog.catalog import Catalog, Record, Template
 from pyesdb.node.directory import Layout
 from pyesdb.node.keyring import Keyring
 from pyesdb.node.periods.periods import Periods
-from pyesdb.node.replicas.file_states import FileStates
 from pyesdb.node.replication import Replication
+from pyesdb.node.upkeep.file_states import FileStates
 from pyesdb.node.upkeep.open_stores import OpenStores
 from pyesdb.sqlite.locks import LockFile
 from pyesdb.store.runtime import StoreRuntime

@@ -45,9 +45,9 @@ from pyesdb.node.recovery.startup import settle
 from pyesdb.node.recovery.system_store import lost, make_system
 from pyesdb.node.replicas import copies
 from pyesdb.node.replicas.catalog import renew_catalog
-from pyesdb.node.replicas.file_states import SAVE_EVERY_S
 from pyesdb.node.replicas.reconciler import Reconciler
 from pyesdb.node.replication import Erasure, Replication
+from pyesdb.node.upkeep.file_states import SAVE_EVERY_S
 from pyesdb.node.upkeep.poller import Poller
 from pyesdb.node.watching.store_watch import StoreWatch
 from pyesdb.sqlite import replace_directory

@@ -433,7 +433,8 @@ class Replication:
             else:
                 self.take_spare(incarnation, on_taken)
 
-        self._connection.soon(lambda: self._connection.start(retake()))
+        with suppress(RuntimeError):  # the connection is closed
+            self._connection.start(retake())
 
     def return_spare(self, incarnation: int, spare: Spare) -> None:
         """See `node.replication.Replication`. If `replicas` has changed, the spare is not used."""

@@ -34,8 +34,8 @@ from pyesdb.model.results import CopyState
 from pyesdb.node.catalog import catalog as c
 from pyesdb.node.locking import locked
 from pyesdb.node.recovery import drafts, reconcile, unpacking
-from pyesdb.node.replicas.file_states import FileState
 from pyesdb.node.replication import StoreElsewhere
+from pyesdb.node.upkeep.file_states import FileState
 from pyesdb.node.upkeep.stamps import content_stamp
 from pyesdb.sqlite import files
 from pyesdb.sqlite.errors import typed_errors

@@ -1,0 +1,91 @@
+"""Who leads while two nodes cannot reach each other. `make chaos` really separates them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from pyesdb.cluster.nats.connection import NatsConnection
+from pyesdb.cluster.nats.supervisor import LogServer
+from pyesdb.cluster.upkeep import heartbeats
+from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX, Heartbeats
+from pyesdb.cluster.upkeep.leadership import Leadership
+from tests.support.cluster.nodes import start_log_servers
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+Servers = dict[str, tuple[LogServer, NatsConnection]]
+
+
+@pytest.fixture
+def servers() -> Iterator[Servers]:
+    """Servers of their own, because a change of their leader would disturb other tests."""
+    with ExitStack() as stack:
+        found: Servers = {}
+        for server in start_log_servers("abc", stack):
+            connection = NatsConnection(server.url, server.user, server.password)
+            connection.open(60)
+            stack.callback(connection.close)
+            found[server.cluster.node] = server, connection
+        yield found
+
+
+def leaders(server: LogServer) -> list[str]:
+    """The leaders of the group of all servers, and of each stream."""
+    state: Any = server.monitor.ask("/jsz?streams=true") or {}
+    accounts: Any = state.get("account_details") or []
+    streams = [stream for account in accounts for stream in account.get("stream_detail", ())]
+    groups: Any = [state.get("meta_cluster"), *[stream.get("cluster") for stream in streams]]
+    return [(group or {}).get("leader", "") for group in groups]
+
+
+def test_the_node_that_reaches_both_gets_all_groups(servers: Servers) -> None:
+    middle, connection = servers["b"]
+    for number in range(4):
+        config = {"name": f"log{number}", "num_replicas": 3}
+
+        def create(config: Any = config) -> bool:
+            made = connection.start(connection.ask(f"STREAM.CREATE.{config['name']}", config))
+            return made.exception() is None
+
+        until(create)
+    ends: list[Leadership] = []
+    for own, missing in "ac", "ca":
+        heard: Any = SimpleNamespace(
+            better_connected=lambda: frozenset("b"), is_reachable=missing.__ne__
+        )
+        ends.append(Leadership(*servers[own], heard))
+
+    def is_handed_over() -> bool:
+        for end in ends:
+            end.hand_over_if_cut_off()
+        return leaders(middle) == [middle.server_name] * 5
+
+    until(is_handed_over)
+
+
+def test_only_a_node_that_hears_from_all_is_better_connected(
+    servers: Servers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(heartbeats, "BEAT_S", 0.2)
+    beats = {name: Heartbeats(link, server.cluster) for name, (server, link) in servers.items()}
+    lost: set[tuple[str, bytes]] = {("a", b"c"), ("c", b"a")}
+    for name, own in beats.items():
+
+        async def heard(message: Any, name: str = name, real: Any = own._heard) -> None:
+            if (name, message.data) not in lost:
+                await real(message)
+
+        monkeypatch.setattr(own, "_heard", heard)
+        own.start()
+    until(lambda: [one.better_connected() for one in beats.values()] == [{"b"}, set(), {"b"}])
+
+    lost.add(("b", b"c"))  # as if c had stopped
+    until(lambda: beats["b"]._missed[b"c"] > 3 * MISSED_MAX and not beats["a"].better_connected())
+    said = beats["a"]._whole["b"]
+    until(lambda: beats["b"]._missed[b"c"] > 6 * MISSED_MAX)
+    assert beats["a"]._whole["b"] == said
