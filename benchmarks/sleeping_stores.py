@@ -4,6 +4,7 @@ All nodes and their log servers run on this machine. A lost or doubled event fai
 """
 
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -22,11 +23,13 @@ from pyesdb.cluster.dev import LocalCluster
 TITLE = "Sleeping stores on three nodes"
 WHO = "pyesdb"
 WRITE, WAKE = "write to one store after the other", "first append to a sleeping store"
+WAKE_RESTARTED = f"{WAKE}, right after the restarts"
 UNITS = {
     CREATE: FAILOVER_UNITS[CREATE],
     WRITE: "stores/s",
     **{name: FAILOVER_UNITS[name] for name in (IDLE, RESIDENT, START)},
     WAKE: "ms",
+    WAKE_RESTARTED: "ms",
 }
 QUICK_STORES = 400
 WRITERS = 4
@@ -36,7 +39,7 @@ SETTLE_S = 12.0
 
 
 def run(plan: Plan) -> list[Case]:
-    """Create and write the stores, measure the idle nodes, restart each, and wake some stores."""
+    """Create and write the stores, measure the idle nodes, and wake stores around a restart."""
     cases = {name: Case(name, unit) for name, unit in UNITS.items()}
 
     def record(case: str, sample: float) -> None:
@@ -51,8 +54,10 @@ def run(plan: Plan) -> list[Case]:
             _fill(cluster, names, record)
             time.sleep(SETTLE_S * plan.seconds)
             measure_idle(cluster, 30 * plan.seconds, record)
+            woken = min(count // 8, 10 * plan.rounds)
+            _wake(cluster, names[:woken], partial(record, WAKE))
             _restart_each(cluster, record)
-            _wake(cluster, names[: min(count // 4, 10 * plan.rounds)], record)
+            _wake(cluster, names[woken : 2 * woken], partial(record, WAKE_RESTARTED))
     except Missing as reason:
         for case in cases.values():
             case.absent = {WHO: str(reason)}
@@ -88,14 +93,14 @@ def _restart_each(cluster: LocalCluster, record: Record) -> None:
         record(START, 1000 * (time.perf_counter() - start))
 
 
-def _wake(cluster: LocalCluster, names: list[str], record: Record) -> None:
+def _wake(cluster: LocalCluster, names: list[str], record: Callable[[float], None]) -> None:
     """Append to the stores that were written first, which have slept longest."""
     with pyesdb.open(cluster.url, timeout=PATIENCE_S) as db:
         for name in names:
             time.sleep(1 / WAKES_PER_S)
             start = time.perf_counter()
             _append(db, name, 1)
-            record(WAKE, 1000 * (time.perf_counter() - start))
+            record(1000 * (time.perf_counter() - start))
         for name in names:
             if (found := len(db.store(name).read_all().to_list())) != 2:
                 raise ValueError(f"{name} has {found} events, not 2")

@@ -14,6 +14,7 @@ from benchmarks import (
     reads,
     recovery,
     results,
+    sleeping_stores,
 )
 from benchmarks.results import Result
 from benchmarks.rounds import Case
@@ -133,6 +134,8 @@ RATES = [
     Line("read a stream of ten events", "server", reads.APART),
     Line("one writer", "cluster", "1 event"),
     *_many("", "cluster"),
+    Line("create 10,000 stores", "sleeping_stores", failover.CREATE),
+    Line("write once to each of them", "sleeping_stores", sleeping_stores.WRITE),
 ]
 COSTS = [
     Line("from an append to a follower", "following", following.SOON),
@@ -143,6 +146,10 @@ COSTS = [
     Line(
         "slowest append when a node is killed, 50 stores", "failover", failover.KILLED, failover.FEW
     ),
+    *[
+        Line(f"{case}, 10,000 stores", "sleeping_stores", case)
+        for case in (sleeping_stores.WAKE, failover.IDLE, failover.RESIDENT, failover.START)
+    ],
 ]
 
 
