@@ -259,6 +259,17 @@ def test_other_nodes_wake_a_store_while_the_catalog_of_one_cannot_be_written(
         assert second.append("s", NewEvent("E", 2)).version == 0
         assert second.read("s", consistency="linearizable").first().json() == 2
 
+        served.halt(1, "second")  # node 0 must send its forwarded call back
+        monkeypatch.setattr(forwarding.Forwarding, "nodes", by_port_of(served, 0))
+        with pyesdb.open(served.url(1), timeout=LONGEST_S) as other:
+            assert other.store("second").append("s", NewEvent("E", 3)).version == 1
+
+
+def by_port_of(served: Served, first: int) -> Any:
+    """`Forwarding.nodes`, with one node before all others."""
+    real, port = forwarding.Forwarding.nodes, served.ways[first].port
+    return lambda *given: sorted(real(*given), key=lambda one: one.hosts[0][1] != port)
+
 
 @pytest.mark.slow
 def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(

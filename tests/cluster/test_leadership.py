@@ -71,7 +71,7 @@ def test_the_node_that_reaches_both_gets_all_groups(servers: Servers) -> None:
 def test_only_a_node_that_hears_from_all_is_better_connected(
     servers: Servers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(heartbeats, "BEAT_S", 0.2)
+    monkeypatch.setattr(heartbeats, "BEAT_S", 0.3)
     beats = {name: Heartbeats(link, server.cluster) for name, (server, link) in servers.items()}
     lost: set[tuple[str, bytes]] = {("a", b"c"), ("c", b"a")}
     for name, own in beats.items():
@@ -86,6 +86,6 @@ def test_only_a_node_that_hears_from_all_is_better_connected(
 
     lost.add(("b", b"c"))  # as if c had stopped
     until(lambda: beats["b"]._missed[b"c"] > 3 * MISSED_MAX and not beats["a"].better_connected())
-    said = beats["a"]._whole["b"]
+    said = beats["a"]._hears_all["b"]
     until(lambda: beats["b"]._missed[b"c"] > 6 * MISSED_MAX)
-    assert beats["a"]._whole["b"] == said
+    assert beats["a"]._hears_all["b"] == said

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import shutil
+import threading
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,6 +22,7 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.node.lifecycle.listing import status_of
 from pyesdb.node.periods.source import call_later
 from pyesdb.node.replicas import copies
+from pyesdb.node.upkeep.file_states import FileStates
 from pyesdb.node.upkeep.stamps import content_stamp
 from pyesdb.operations.cluster import describe
 from pyesdb.operations.scavenge_schedule import ScavengeSchedule
@@ -354,36 +357,44 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
 
 
 def test_the_state_of_a_store_that_falls_asleep_is_cached_as_its_file_has_it(
-    upgraded: Nodes,
+    upgraded: Nodes, tmp_path: Any
 ) -> None:
     fill(upgraded, 2)
     node: Any = node_of(upgraded.databases[1])
     runtime = node.runtime("shop")
     put_to_sleep(upgraded)
     until(lambda: node.opened.close(runtime))
-    node.file_states.forget(runtime.incarnation)
-    copies.remember_state(node, runtime)
-    cached = node.file_states.get(runtime.incarnation, content_stamp(runtime.path))
+    own: Any = SimpleNamespace(file_states=FileStates(tmp_path))
+    copies.remember_state(own, runtime)
+    cached = own.file_states.get(runtime.incarnation, content_stamp(runtime.path))
     read: Any = copies.resting_state(node, node.catalog.get("shop"), durable=True)
     assert (cached.entry, cached.chain.hex(), cached.is_clean) == (read.entry, read.chain, True)
 
-    node.file_states.forget(runtime.incarnation)
+    own.file_states.forget(runtime.incarnation)
     node.close_removed(node.catalog.get("shop"), pyesdb.StoreStarting("its file is replaced"))
-    copies.remember_state(node, runtime)
-    assert runtime.incarnation not in node.file_states.incarnations()
+    copies.remember_state(own, runtime)
+    assert own.file_states.incarnations() == []
 
 
 @pytest.mark.parametrize("is_stored", [False, True])
 def test_errors_of_the_catalog_cost_a_store_no_further_streams(
     upgraded: Nodes, monkeypatch: pytest.MonkeyPatch, is_stored: bool
 ) -> None:
-    """With `is_stored`, the first record is stored although its request has failed."""
+    """With `is_stored`, the last request finds the record of an earlier one, which had failed."""
+    monkeypatch.setattr("pyesdb.cluster.logs.replication._LEADER_S", 60.0)
     shop = upgraded.databases[0].create_store("shop")
     records, replication = periods(upgraded).records, upgraded.replications[0]
     of_shop = shop.info().incarnation
     write, offered, returned = records.write, list[Any](), list[Any]()
 
-    def failing(incarnation: int, wanted: Any, on_done: Any, *more: Any) -> None:
+    answered = threading.Event()
+
+    def failing(incarnation: int, wanted: Any, then: Any, *more: Any) -> None:
+        def on_done(found: Any) -> None:
+            then(found)
+            if isinstance(found, bool) and incarnation == of_shop:
+                answered.set()
+
         if incarnation == of_shop:
             offered.append(wanted.periods[-1].stream)
             if len(offered) <= 3:
@@ -395,6 +406,7 @@ def test_errors_of_the_catalog_cost_a_store_no_further_streams(
     monkeypatch.setattr(records, "write", failing)
     monkeypatch.setattr(replication, "return_spare", lambda _, spare: returned.append(spare))
     shop.append("s", NewEvent("E", 1))
+    assert answered.wait(60)
     assert offered == [record(upgraded, "shop").current.stream] * 4
     assert returned == []
 

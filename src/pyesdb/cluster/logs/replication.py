@@ -425,8 +425,10 @@ class Replication:
 
         async def retake() -> None:
             try:
-                works = await self._spare_info(spare.stream) is not None
-            except Unavailable:
+                found = await self._spare_info(spare.stream)
+                works = found is not None and not found["state"]["last_seq"]
+            except Exception as error:  # noqa: BLE001  (the store must get an answer)
+                logger.debug("a stream cannot be offered again: %r", error)
                 works = False
             if works:
                 on_taken(spare)

@@ -88,7 +88,7 @@ class ServerGroup:
     def step_down(self, successor: str) -> None:
         """Make another server the leader of the group."""
         why = step_down(self._kept, successor)
-        logger.info("handing over the group of log servers to %s: %s", successor, why or "done")
+        logger.debug("handing over the group of log servers to %s: %s", successor, why or "done")
 
     def missing(self) -> tuple[Member, ...]:
         """Return the other members whose servers are not connected to this node's server."""

@@ -22,8 +22,12 @@ if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
 
 _SUBJECT = "pyesdb.heartbeat"
-_WHOLE = "pyesdb.heartbeat.whole"
-"""The subject of a second heartbeat, which a node sends while it hears from all nodes."""
+_HEARS_ALL = "pyesdb.heartbeat.all"
+"""The subject of a second heartbeat, which a node sends while it hears from all nodes.
+
+It must have done so for more than MISSED_MAX heartbeats in a row. By then the other nodes also hear
+from a node that has started, and a node that was paused has noticed who is missing.
+"""
 _JITTER = 2
 """A node that runs may have missed this many heartbeats, because the nodes' timers differ."""
 BEAT_S = 1.0
@@ -42,7 +46,8 @@ class Heartbeats:
         self._connection = connection
         self._own = cluster.node.encode()
         self._missed = {member.name.encode(): MISSED_MAX + 1 for member in cluster.members}
-        self._whole: dict[str, float] = {}
+        self._beats = 0
+        self._hears_all: dict[str, float] = {}
         """When each node last said that it hears from all nodes (monotonic seconds)."""
         self._notify: Callable[[int], None] = lambda _: None
         self.is_clock_wrong = False
@@ -51,7 +56,7 @@ class Heartbeats:
 
     def start(self) -> None:
         """Start sending heartbeats. They stop when the connection is closed."""
-        for subject, take in (_SUBJECT, self._heard), (_WHOLE, self._heard_whole):
+        for subject, take in (_SUBJECT, self._heard), (_HEARS_ALL, self._heard_hears_all):
             self._connection.call(self._connection.subscribe(subject, take), API_S)
         self._connection.start(self._beat())
 
@@ -64,15 +69,19 @@ class Heartbeats:
         """Whether a node's heartbeats arrive."""
         return self._missed.get(node.encode(), 0) <= MISSED_MAX
 
+    def reaches_all(self) -> bool:
+        """Whether the heartbeats of all nodes arrive."""
+        return max(self._missed.values()) <= MISSED_MAX
+
     def better_connected(self) -> frozenset[str]:
         """The nodes that hear from all nodes, while this node does not.
 
         If a node has stopped, the others cease to say so before this node misses it.
         """
-        if max(self._missed.values()) <= MISSED_MAX:
+        if self.reaches_all() or self._beats <= MISSED_MAX:  # it may only have started
             return frozenset()
         since = time.monotonic() - BEAT_S
-        return frozenset([node for node, at in self._whole.copy().items() if at > since])
+        return frozenset([node for node, at in self._hears_all.copy().items() if at > since])
 
     def _report(self) -> None:
         unreachable = sum(missed > MISSED_MAX for missed in self._missed.values())
@@ -83,17 +92,22 @@ class Heartbeats:
             self._missed[message.data] = 0
             self._report()
 
-    async def _heard_whole(self, message: Msg) -> None:
+    async def _heard_hears_all(self, message: Msg) -> None:
         if message.data in self._missed and message.data != self._own:
-            self._whole[message.data.decode()] = time.monotonic()
+            self._hears_all[message.data.decode()] = time.monotonic()
 
     async def _beat(self) -> None:
+        steady, last = 0, time.monotonic()
         while True:
+            is_late, last = time.monotonic() - last > 1.5 * BEAT_S, time.monotonic()
             for name in self._missed:
                 self._missed[name] += 1
             self._report()
+            self._beats += 1
+            hears_all = max(self._missed.values()) <= _JITTER
+            steady = steady + 1 if hears_all and not (is_late or self.is_clock_wrong) else 0
             with suppress(Unavailable):
                 await self._connection.publish(_SUBJECT, self._own, BEAT_S / 10)
-                if max(self._missed.values()) <= _JITTER and not self.is_clock_wrong:
-                    await self._connection.publish(_WHOLE, self._own, BEAT_S / 10)
+                if steady > MISSED_MAX:
+                    await self._connection.publish(_HEARS_ALL, self._own, BEAT_S / 10)
             await asyncio.sleep(BEAT_S)

@@ -7,6 +7,7 @@ of them deposes the leader for several seconds. That ends when a node leads that
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any
 
@@ -36,6 +37,7 @@ class Leadership:
         self._connection = connection
         self._heartbeats = heartbeats
         self._better: frozenset[str] = frozenset()
+        self._has_warned = False
 
     def running(self) -> AbstractContextManager[None]:
         """Hand over whenever that is necessary, for the duration of a block."""
@@ -43,30 +45,33 @@ class Leadership:
 
     def hand_over_if_cut_off(self) -> None:
         """If this node misses a node that others reach, let those others lead."""
-        before, self._better = self._better, self._heartbeats.better_connected()
+        self._better = self._heartbeats.better_connected()
         if not self._better:
+            self._has_warned &= not self._heartbeats.reaches_all()
             return
-        if not before:
+        if not self._has_warned:
+            self._has_warned = True
             logger.warning(
                 "This node cannot reach all nodes, but node %s can, and takes over its logs. "
                 "Check the network between the nodes.",
                 " and ".join(sorted(self._better)),
             )
         state = self._state()
-        if successor := self._successor(state.get("meta_cluster")):
-            self._server.group.step_down(successor)
-        self._step_down(
+        asked = self._step_down(
             {
                 stream["name"]: {"placement": {"preferred": successor}}
                 for stream in _streams(state)
                 if (successor := self._successor(stream.get("cluster")))
             }
         )
+        if successor := self._successor(state.get("meta_cluster")):
+            self._server.group.step_down(successor)
+        wait([asked], API_S)
 
     def hand_over_logs(self) -> None:
         """Let any other servers lead the logs."""
         led = [one for one in _streams(self._state()) if self._followers(one.get("cluster"))]
-        self._step_down({stream["name"]: {} for stream in led})
+        wait([self._step_down({stream["name"]: {} for stream in led})], API_S)
 
     def _state(self) -> dict[str, Any]:
         """Ask only the own server, because a list of all streams waits for the unreachable one."""
@@ -86,7 +91,7 @@ class Leadership:
             return None
         return next((name for name in followers if node_of(name) in self._better), None)
 
-    def _step_down(self, requests: dict[str, dict[str, Any]]) -> None:
+    def _step_down(self, requests: dict[str, dict[str, Any]]) -> Future[None]:
         """Send a request for each stream. The next round repeats those that fail."""
 
         async def send_all() -> None:
@@ -96,7 +101,7 @@ class Leadership:
             ]
             await asyncio.gather(*asking, return_exceptions=True)
 
-        self._connection.call(send_all(), API_S)
+        return self._connection.start(send_all())
 
 
 def _streams(state: dict[str, Any]) -> list[dict[str, Any]]:

@@ -426,6 +426,14 @@ class ClientCall:
         return True
 
 
+def halted() -> e.StoreStarting:
+    """The error for a call that another node must answer, because this one applies no entries."""
+    return e.StoreStarting(
+        "This node cannot apply entries at the moment. Nothing was stored. Use another node.",
+        begun=False,
+    )
+
+
 def too_late() -> e.DeadlineExceeded:
     """Return the error for a call whose deadline passed before its work began."""
     return e.DeadlineExceeded(

@@ -14,7 +14,7 @@ from pyesdb.model.results import ClientFigures
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import catalog_is_stuck
 from pyesdb.server.calls import visible
-from pyesdb.server.calls.call import ClientCall, ClientState, Invocation, Reply, stopping
+from pyesdb.server.calls.call import ClientCall, ClientState, Invocation, Reply, halted, stopping
 from pyesdb.server.calls.commands import ClientCommands
 from pyesdb.server.calls.forwarding import Forwarding, Router
 from pyesdb.server.calls.history import HistoryCheck
@@ -37,7 +37,7 @@ class Observer:
         return False
 
     def check_progress(self) -> None:
-        """Called every few seconds, so that the protocol can end a connection that is stuck."""
+        """Called periodically, so that the protocol can end a connection that is stuck."""
 
     def cluster_changed(self) -> None:
         """Called when the number of unreachable nodes changes."""
@@ -126,10 +126,16 @@ class Caller:
     def _begin(self, calls: list[ClientCall]) -> None:
         router, holds = self._router, self._history.holds
         commands: list[ClientCall] = []
+        shared, is_forwarded = self.client.shared, self.client.identity.is_forwarded
+        if router is not None and shared.database.node.system.halted:
+            self._commands.forward_halted()  # or the new calls would overtake them
         for call in calls:
             try:
                 if call.is_large:
                     _check_size(call.sent)
+                if is_forwarded and shared.needs_halted_catalog(call.sent):
+                    call.refuse(halted())
+                    continue
                 if (router is not None and router.forwards_at_once(call)) or holds(call):
                     continue
                 if call.sent.kind == "command":

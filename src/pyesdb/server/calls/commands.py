@@ -18,7 +18,7 @@ from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.outcomes import Outcome, Refused
 from pyesdb.node import full_disk
 from pyesdb.server.access.rights import needs
-from pyesdb.server.calls.call import too_late
+from pyesdb.server.calls.call import halted, too_late
 from pyesdb.store.writing.group_commit import WriteQueue
 from pyesdb.store.writing.pending import RemoteCall, outcome_unknown
 from pyesdb.wire import codec
@@ -158,13 +158,25 @@ class ClientCommands:
         self._client.post(_answer_all, commands)
 
     def forward_halted(self) -> None:
-        """Forward the commands that this node cannot apply (see `Shared.is_halted`)."""
-        for call in list(self._client.calls):
-            queued = call.pending
-            if not (call.forward and isinstance(queued, _Queued)):
-                continue
-            if queued.store.runtime.halted or queued.store.node.system.halted:
-                call.forward(call, outcome_unknown(queued))
+        """Pass on the commands that this node cannot apply, in the order of their arrival.
+
+        A command that another node has forwarded goes back to that node.
+        """
+        is_forwarded = self._client.identity.is_forwarded
+        waiting = [
+            queued
+            for call in self._client.calls
+            if isinstance(queued := call.pending, _Queued)
+            and (call.forward or is_forwarded)
+            and (queued.store.runtime.halted or queued.store.node.system.halted)
+        ]
+        for queued in sorted(waiting, key=lambda one: one.call.sent.n):
+            call, is_withdrawn = queued.call, queued.store.runtime.queue.withdraw(queued)
+            error = halted() if is_withdrawn else outcome_unknown(queued)
+            if call.forward:
+                call.forward(call, error)
+            else:
+                call.refuse(error)
 
 
 def _admitted(call: ClientCall, command: Command) -> Command:

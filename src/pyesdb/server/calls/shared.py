@@ -106,13 +106,12 @@ class Shared:
         return found
 
     def is_halted(self, call: Call) -> bool:
-        """Whether this node applies no entries of a call's store.
-
-        That includes all stores while the catalog is halted, because it names their periods.
-        """
+        """Whether a call needs entries that this node cannot apply."""
         store = self.known(call.store, call.incarnation)
-        if store is not None and store.runtime.halted:
-            return True
+        return (store is not None and store.runtime.halted) or self.needs_halted_catalog(call)
+
+    def needs_halted_catalog(self, call: Call) -> bool:
+        """Whether the catalog is halted, and a call may need it to find its store's period."""
         return call.kind in ("command", "query") and self.database.node.system.halted
 
     def find(
