@@ -69,8 +69,9 @@ class Context(ABC):
 
     def runtimes(self) -> list[StoreRuntime]:
         """The stores that have a handle or open files, without `$system`."""
-        with self._mutex:
-            return list(self._runtimes.values())
+        with self._mutex:  # `values()` fails if another thread drops a runtime meanwhile
+            references = self._runtimes.valuerefs()
+        return [runtime for reference in references if (runtime := reference()) is not None]
 
     def close_removed(self, record: Record, error: PyesdbError | None = None) -> None:
         """Close the files of a store that is being removed, or for another reason (`error`).

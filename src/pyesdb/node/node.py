@@ -254,6 +254,8 @@ class Node(Context):
                 self.periods.records.refresh()
         except PyesdbError as error:  # the next entry tries again
             logger.warning("the catalog's records of logs cannot be read: %s", error)
+        except Exception:  # noqa: BLE001  (the entry's calls must be answered)
+            logger.exception("following the catalog's records of logs")
         for listener in self.watch.on_commit:
             listener(store_id)
 
