@@ -17,6 +17,7 @@ from pyesdb.client.link import Link, OutgoingCall, PendingCall
 from pyesdb.concurrency.changes import Changes
 from pyesdb.concurrency.groups import close_members
 from pyesdb.concurrency.signals import Signal
+from pyesdb.concurrency.weak import alive
 from pyesdb.model.errors import AccessDenied, HistoryChanged, PyesdbError
 from pyesdb.model.mutexes import new_lock, new_rlock
 from pyesdb.wire import codec
@@ -220,11 +221,11 @@ class RemoteConnection:
     def known_of(self, store_id: str) -> list[Known]:
         """Return this client's state for each history of a store id that still has handles."""
         with self._mutex:
-            return [known for known in self._known.values() if known.store_id == store_id]
+            return [known for known in alive(self._known) if known.store_id == store_id]
 
     def _store_ids(self) -> list[str]:
         with self._mutex:
-            return [known.store_id for known in self._known.values()]
+            return [known.store_id for known in alive(self._known)]
 
     # -- changes
 
@@ -272,7 +273,7 @@ class RemoteConnection:
             self._identity, self.catalog = link.welcome.database, 0
         if link is self.link:
             self._renew_watch_of_all()
-        for known in list(self._known.values()):
+        for known in alive(self._known):
             if self.homes.of(known.store_id) is link:
                 known.check_database(link.welcome)
             if known.watched and known.link is link:
@@ -286,7 +287,7 @@ class RemoteConnection:
             for other in self.homes.links[1:]:
                 other.reconnector.give_up(error)
             self._renew_watch_of_all()
-        for known in list(self._known.values()):
+        for known in alive(self._known):
             known.changes.notify_all()
 
     def _changed(self, message: m.Changed) -> None:
@@ -308,7 +309,7 @@ class RemoteConnection:
 
     def close_members(self) -> None:
         """Make this client's consumers release their events, and wait briefly for them."""
-        close_members([known.changes.groups for known in list(self._known.values())], of_all=True)
+        close_members([known.changes.groups for known in alive(self._known)], of_all=True)
 
 
 def _end() -> None:

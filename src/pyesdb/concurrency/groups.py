@@ -16,9 +16,10 @@ import sys
 import time
 from collections.abc import Iterable
 from typing import Protocol
-from weakref import WeakSet, WeakValueDictionary
+from weakref import WeakValueDictionary
 
 from pyesdb.concurrency.signals import AsyncWaiter, Signal, Waiter
+from pyesdb.concurrency.weak import alive
 from pyesdb.model.mutexes import new_rlock
 
 CLOSING_S = 2.0
@@ -57,10 +58,11 @@ class _Turn:
 class Group:
     """The consumers of one subscription in this process."""
 
-    def __init__(self) -> None:
+    def __init__(self, number: int) -> None:
+        self.number = number
         self.changed = Signal()
         """Notified when events are returned or settled, or the subscription changes."""
-        self._members: WeakSet[Member] = WeakSet()
+        self._members: WeakValueDictionary[int, Member] = WeakValueDictionary()
         # reentrant: a task that is collected as garbage leaves, whatever this thread is doing
         self._mutex = new_rlock()
         self._turns: dict[object, _Turn] = {}
@@ -68,13 +70,13 @@ class Group:
     def join(self, member: Member) -> None:
         """Add a consumer."""
         with self._mutex:
-            self._members.add(member)
+            self._members[id(member)] = member
 
     @property
     def members(self) -> list[Member]:
         """The consumers of this process."""
         with self._mutex:
-            return list(self._members)
+            return alive(self._members)
 
     def enter(self, waiter: Waiter) -> bool:
         """Ask for the turn. Returns whether `waiter` has it; else it is woken when it may."""
@@ -133,18 +135,16 @@ class Groups:
             found = self._groups.get(number)
             if found is None:
                 self.used = True
-                found = self._groups[number] = Group()
+                found = self._groups[number] = Group(number)
             return found
 
     def all(self) -> list[Group]:
         """The present groups."""
-        with self._mutex:  # a group that is made meanwhile would end the iteration with an error
-            return list(self._groups.values())
+        return alive(self._groups)
 
     def numbers(self) -> list[int]:
         """The subscriptions that have a group."""
-        with self._mutex:
-            return sorted(self._groups)
+        return sorted(group.number for group in self.all())
 
     def changed(self, number: int) -> None:
         """Notify the waiters of one subscription."""

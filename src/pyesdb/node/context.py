@@ -10,6 +10,7 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
+from pyesdb.concurrency.weak import alive
 from pyesdb.config import settings as table
 from pyesdb.model.config import Origin, StoreConfig
 from pyesdb.model.errors import PyesdbError, StoreRemoved
@@ -69,9 +70,8 @@ class Context(ABC):
 
     def runtimes(self) -> list[StoreRuntime]:
         """The stores that have a handle or open files, without `$system`."""
-        with self._mutex:  # `values()` fails if another thread drops a runtime meanwhile
-            references = self._runtimes.valuerefs()
-        return [runtime for reference in references if (runtime := reference()) is not None]
+        with self._mutex:
+            return alive(self._runtimes)
 
     def close_removed(self, record: Record, error: PyesdbError | None = None) -> None:
         """Close the files of a store that is being removed, or for another reason (`error`).

@@ -1,0 +1,17 @@
+"""Reads a weak dictionary while other threads change it."""
+
+from __future__ import annotations
+
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
+
+V = TypeVar("V")
+
+
+def alive(weak: WeakValueDictionary[Any, V]) -> list[V]:
+    """Return the values of a weak dictionary.
+
+    Iterating over it may raise RuntimeError even under a lock, because the thread that drops the
+    last reference to a value removes the entry without that lock.
+    """
+    return [value for reference in weak.valuerefs() if (value := reference()) is not None]
