@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import closing
 from types import SimpleNamespace
 from typing import Any
@@ -51,15 +52,26 @@ def test_a_name_is_requested_once_even_if_the_answer_is_lost() -> None:
     assert set(deleted) == set(requested) - {taken[1].stream}
 
 
-def test_stores_do_not_wait_for_requests_that_are_stuck(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Requests to a server that has died get no answer, and they fill all places."""
-    monkeypatch.setattr(spares_module, "_STUCK_S", 0.01)
+@pytest.mark.parametrize(
+    ("is_stuck", "probe_s", "probes"),
+    [
+        (lambda number: number <= spares_module._MAKING_MAX + 7, 0.01, 0),
+        (lambda number: number <= spares_module._MAKING_MAX + 2, 3600, 1),
+        (lambda number: number % 3 == 0, 3600, 0),
+    ],
+    ids=["during an election", "and two after it", "every third"],
+)
+def test_stores_do_not_wait_for_requests_that_are_stuck(
+    monkeypatch: pytest.MonkeyPatch, is_stuck: Callable[[int], bool], probe_s: float, probes: int
+) -> None:
+    """Requests to a server that has died get no answer, and they would fill all places."""
+    monkeypatch.setattr(spares_module, "_PROBE_S", probe_s)
     requested: list[str] = []
     taken: list[Any] = []
 
     async def make(name: str) -> None:
         requested.append(name)
-        if len(requested) <= spares_module._MAKING_MAX + 2:
+        if is_stuck(len(requested)):
             await asyncio.Event().wait()
 
     async def succeed(_: str) -> bool:
@@ -69,6 +81,8 @@ def test_stores_do_not_wait_for_requests_that_are_stuck(monkeypatch: pytest.Monk
         spares = Spares(Streams(make, succeed, succeed), lambda: 0)
         for _ in range(20):
             spares.take(taken.append)
+        for _ in range(probes):
+            spares._request_if_waiting()
         await until(lambda: len(taken) == 20 and len(spares._ready) >= KEPT)
         await spares.close()
 

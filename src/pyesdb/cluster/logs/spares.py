@@ -36,9 +36,13 @@ _RECORDING_US = 30_000_000
 _ELECTION_S, _AGAIN_S = 15.0, 0.2
 """How long a spare may be without a leader, and the pause between two checks of it."""
 _MAKING_MAX = 8
-_STUCK_S = 0.5
-"""A request is stuck if one that was sent this much later has succeeded. It went to a server that
-has died, or its stream waits for an election. Busy servers are slow too, but keep the order."""
+_OVERTAKEN = 4
+"""A request is stuck if one that was sent this many requests later has succeeded. It went to a
+server that has died, or its stream waits for an election. Busy servers are slow too, but keep the
+order."""
+_PROBES, _PROBE_S = 3, 0.5
+"""While stores wait, this many requests are added whenever none was sent for this long. One would
+not be enough, because every third request may go to a server that has died."""
 _NAME = re.compile(r"s([0-9a-f]+)x[0-9a-f]{16}")
 
 
@@ -65,8 +69,9 @@ class Spares:
         self._now = now
         self._ready: deque[Spare] = deque()
         self._waiting: deque[OnSpare] = deque()
-        self._making: dict[str, float] = {}
-        """When each stream was requested (monotonic seconds). Stuck requests are left out."""
+        self._requests = 0
+        self._making: dict[str, int] = {}
+        """The number of each request in flight, by stream. Stuck requests are left out."""
         self._checking = 0
         self._leaderless: set[Spare] = set()
         self._used: deque[float] = deque(maxlen=KEPT_MAX)
@@ -117,15 +122,16 @@ class Spares:
         life = LIFE_US if self._kept() == KEPT else BUSY_LIFE_US
         seconds = (self._now() + life) // 1_000_000
         spare = Spare(f"s{seconds:x}x{secrets.token_hex(8)}", seconds * 1_000_000)
-        self._making[spare.stream] = time.monotonic()
-        self._start(self._make(spare))
+        self._requests += 1
+        self._making[spare.stream] = self._requests
+        self._start(self._make(spare, self._requests))
         if self._probe is not None:
             self._probe.cancel()
-        self._probe = asyncio.get_running_loop().call_later(_STUCK_S, self._request_if_waiting)
+        self._probe = asyncio.get_running_loop().call_later(_PROBE_S, self._request_if_waiting)
 
     def _request_if_waiting(self) -> None:
-        """Send one more request, because all requests in flight may be stuck."""
-        if self._waiting:
+        """Send more requests, because all requests in flight may be stuck."""
+        for _ in range(_PROBES if self._waiting else 0):
             self._request()
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
@@ -172,8 +178,7 @@ class Spares:
         self._leaderless.discard(spare)
         return bool(is_usable)
 
-    async def _make(self, spare: Spare) -> None:
-        overtaken = time.monotonic() - _STUCK_S
+    async def _make(self, spare: Spare, number: int) -> None:
         try:
             await self._streams.make(spare.stream)
         except PyesdbError as error:
@@ -184,7 +189,7 @@ class Spares:
             await self._delete(spare)  # only the answer may have been lost
         else:
             self._making.pop(spare.stream, None)
-            self._making = {name: at for name, at in self._making.items() if at > overtaken}
+            self._making = {name: n for name, n in self._making.items() if n > number - _OVERTAKEN}
             self._offer(spare)
 
     async def _delete(self, spare: Spare) -> None:

@@ -28,7 +28,7 @@ _ANSWER_S = 1.0
 
 
 class Leadership:
-    """The groups that this node's server leads: those of streams, and that of all servers."""
+    """Transfers leadership away from this node's server, for streams and for the server group."""
 
     def __init__(
         self, server: LogServer, connection: NatsConnection, heartbeats: Heartbeats

@@ -28,7 +28,10 @@ Stamp = tuple[int, ...]
 
 
 class FileState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a file with this stamp contains. The other fields are those of `CopyState`."""
+    """The cached state of a store's file. It is valid until the file's stamp changes.
+
+    See `CopyState` for the other fields.
+    """
 
     stamp: Stamp
     entry: int
