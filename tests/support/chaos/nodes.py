@@ -131,6 +131,11 @@ class Nodes:
         """All that a node has logged."""
         return self._node(name).log.read_text("utf-8", "replace")
 
+    def ended(self) -> dict[str, int]:
+        """The exit codes of the nodes whose processes have ended."""
+        codes = {name: self._node(name).process.poll() for name in self.names}
+        return {name: code for name, code in codes.items() if code is not None}
+
     def copies(self) -> dict[str, list[CopyState]]:
         """The copies of all stores, by node."""
         return {name: self._ask(name, ListCopies()) for name in self.names}

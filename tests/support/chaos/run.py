@@ -100,6 +100,8 @@ def _inject(
         done = fault(nodes, random)
         say(f"{at - begin:5.1f} s: {done}; all nodes run after {time.monotonic() - at:.1f} s")
         _wait_for_writes(load)
+        if ended := nodes.ended():  # a later fault would restart the node, and hide its crash
+            raise Broken(f"nodes have ended by themselves, with these exit codes: {ended}")
         since = _since(nodes, at)
         pause = longest_pause(load.acknowledged(), since)[0]
         wait, store = longest_wait(list(load.tenants.waits), since)
