@@ -90,6 +90,27 @@ def test_stores_do_not_wait_for_requests_that_are_stuck(
     assert {type(found) for found in taken} == {Spare}
 
 
+def test_a_store_does_not_wait_for_requests_that_got_stuck_while_none_waited(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(spares_module, "_PROBE_S", 0.001)
+    monkeypatch.setattr(spares_module, "_MAKING_MAX", KEPT)
+
+    async def test() -> None:
+        servers = Servers()
+        await servers.wake(1)
+        servers.makes = False
+        await servers.wake(len(servers.spares._ready))
+        await until(lambda: servers.spares._probe is None)
+        servers.makes = True
+        count = len(servers.taken)
+        servers.spares.take(servers.taken.append)
+        await until(lambda: len(servers.taken) > count)
+        await servers.spares.close()
+
+    run(test)
+
+
 class Servers:
     """Streams in memory, and the spares of one node."""
 

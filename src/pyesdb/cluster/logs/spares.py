@@ -41,8 +41,8 @@ _OVERTAKEN = 4
 server that has died, or its stream waits for an election. Busy servers are slow too, but keep the
 order."""
 _PROBES, _PROBE_S = 3, 0.5
-"""While stores wait, this many requests are added whenever none was sent for this long. One would
-not be enough, because every third request may go to a server that has died."""
+"""While stores wait, this many requests are added whenever none was sent or has succeeded for this
+long. One would not be enough, because every third request may go to a server that has died."""
 _NAME = re.compile(r"s([0-9a-f]+)x[0-9a-f]{16}")
 
 
@@ -83,6 +83,8 @@ class Spares:
         """Pass a stream to `on_taken` as soon as there is one, or the error that prevents it."""
         self._waiting.append(on_taken)
         self._supply()
+        if self._probe is None:
+            self._probe_later()
 
     def is_short(self) -> bool:
         """Whether more stores wait than the spares were meant for. Any thread may call this."""
@@ -125,12 +127,16 @@ class Spares:
         self._requests += 1
         self._making[spare.stream] = self._requests
         self._start(self._make(spare, self._requests))
+        self._probe_later()
+
+    def _probe_later(self) -> None:
         if self._probe is not None:
             self._probe.cancel()
         self._probe = asyncio.get_running_loop().call_later(_PROBE_S, self._request_if_waiting)
 
     def _request_if_waiting(self) -> None:
         """Send more requests, because all requests in flight may be stuck."""
+        self._probe = None
         for _ in range(_PROBES if self._waiting else 0):
             self._request()
 
@@ -190,6 +196,7 @@ class Spares:
         else:
             self._making.pop(spare.stream, None)
             self._making = {name: n for name, n in self._making.items() if n > number - _OVERTAKEN}
+            self._probe_later()
             self._offer(spare)
 
     async def _delete(self, spare: Spare) -> None:
