@@ -265,6 +265,32 @@ def test_other_nodes_wake_a_store_while_the_catalog_of_one_cannot_be_written(
             assert other.store("second").append("s", NewEvent("E", 3)).version == 1
 
 
+def halt_catalog(served: Served, node: int, patch: pytest.MonkeyPatch) -> None:
+    def full(_: object) -> None:
+        raise pyesdb.DiskFull("no space is left")
+
+    system = node_of(served.nodes.databases[node]).system
+    patch.setattr(system.applier, "deliver", full)
+    served.nodes.databases[node - 1].create_store("halting")
+    until(lambda: system.halted)
+
+
+@pytest.mark.slow
+def test_a_node_whose_catalog_is_halted_answers_for_a_store_that_only_it_keeps(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pyesdb.open(served.url(0), timeout=LONGEST_S) as db:
+        db.create_store("shop", replicas=1).append("s", NewEvent("E", 0))
+        incarnation = node_of(served.nodes.databases[0]).catalog.get("shop").incarnation
+    served.nodes.catch_up()
+    (host,) = [n for n, one in enumerate(served.nodes.replications) if one.keeps(incarnation)]
+    with pyesdb.open(served.url(host - 1), timeout=LONGEST_S) as db, monkeypatch.context() as patch:
+        store = db.store("shop")
+        halt_catalog(served, host, patch)
+        assert store.append("s", NewEvent("E", 1)).version == 1
+        assert [event.json() for event in store.read("s")] == [0, 1]
+
+
 def by_port_of(served: Served, first: int) -> Any:
     """`Forwarding.nodes`, with one node before all others."""
     real, port = forwarding.Forwarding.nodes, served.ways[first].port

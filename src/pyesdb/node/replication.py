@@ -113,6 +113,10 @@ class Replication(Protocol):
         """Whether this node is to have a copy of a store. With many nodes, only some have it."""
         ...
 
+    def keeps_alone(self, incarnation: int) -> bool:
+        """Whether this node, and no other node, is to have a copy of a store."""
+        ...
+
     def is_kept(self, copy: CopyState) -> bool:
         """Whether all nodes that are to have a store have all that is in this node's copy.
 

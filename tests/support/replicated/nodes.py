@@ -66,6 +66,9 @@ class Replicated:
     def place_by(self, rules: Any) -> None:
         pass
 
+    def keeps_alone(self, incarnation: int) -> bool:
+        return False
+
     def keeps(self, incarnation: int) -> bool:
         return True
 

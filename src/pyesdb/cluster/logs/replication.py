@@ -346,6 +346,10 @@ class Replication:
         """See `node.replication.Replication`."""
         return self.placement.keeps(incarnation)
 
+    def keeps_alone(self, incarnation: int) -> bool:
+        """See `node.replication.Replication`."""
+        return self.placement.hosts(incarnation) == (self.placement.own,)
+
     def is_kept(self, copy: CopyState) -> bool:
         """See `node.replication.Replication`."""
         hosts = self.placement.hosts(copy.incarnation)

@@ -127,7 +127,7 @@ class Caller:
         router, holds = self._router, self._history.holds
         commands: list[ClientCall] = []
         shared, is_forwarded = self.client.shared, self.client.identity.is_forwarded
-        if router is not None and shared.database.node.system.halted:
+        if (router is not None or is_forwarded) and shared.database.node.system.halted:
             self._commands.forward_halted()  # or the new calls would overtake them
         for call in calls:
             try:

@@ -162,17 +162,19 @@ class ClientCommands:
 
         A command that another node has forwarded goes back to that node.
         """
-        is_forwarded = self._client.identity.is_forwarded
+        shared, is_forwarded = self._client.shared, self._client.identity.is_forwarded
         waiting = [
             queued
             for call in self._client.calls
             if isinstance(queued := call.pending, _Queued)
             and (call.forward or is_forwarded)
-            and (queued.store.runtime.halted or queued.store.node.system.halted)
+            and (queued.store.runtime.halted or shared.needs_halted_catalog(call.sent))
         ]
-        for queued in sorted(waiting, key=lambda one: one.call.sent.n):
-            call, is_withdrawn = queued.call, queued.store.runtime.queue.withdraw(queued)
-            error = halted() if is_withdrawn else outcome_unknown(queued)
+        waiting.sort(key=lambda one: one.call.sent.n)
+        # Newest first, because another thread may take commands from the queue meanwhile.
+        withdrawn = {one for one in reversed(waiting) if one.store.runtime.queue.withdraw(one)}
+        for queued in waiting:
+            call, error = queued.call, halted() if queued in withdrawn else outcome_unknown(queued)
             if call.forward:
                 call.forward(call, error)
             else:

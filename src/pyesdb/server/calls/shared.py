@@ -111,8 +111,14 @@ class Shared:
         return (store is not None and store.runtime.halted) or self.needs_halted_catalog(call)
 
     def needs_halted_catalog(self, call: Call) -> bool:
-        """Whether the catalog is halted, and a call may need it to find its store's period."""
-        return call.kind in ("command", "query") and self.database.node.system.halted
+        """Whether the catalog is halted, and a call may need it to find its store's period.
+
+        False if only this node keeps the store, because no other node could answer.
+        """
+        node = self.database.node
+        if not node.system.halted or call.kind not in ("command", "query"):
+            return False
+        return not (node.replication and node.replication.keeps_alone(call.incarnation or 0))
 
     def find(
         self, store_id: str, timeout_s: float | None = None, *, copying: bool = True

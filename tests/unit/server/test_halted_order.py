@@ -1,0 +1,50 @@
+"""The order of a client's commands, when a node with a halted catalog passes them on."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from pyesdb.server.calls import commands
+from pyesdb.server.calls.caller import Caller
+from tests.support.server.direct import append_command
+
+
+def client_with(count: int, withdraw: Any, passed: list[int], *, is_forwarded: bool) -> Any:
+    """A client with queued commands. `passed` gets the numbers of those that leave this node."""
+    client = Mock(calls=[], identity=Mock(is_forwarded=is_forwarded))
+    store = Mock(runtime=Mock(halted=False, queue=Mock(withdraw=withdraw)))
+    for number in range(count):
+        call: Any = SimpleNamespace(sent=SimpleNamespace(n=number))
+        call.refuse = lambda *_, number=number: passed.append(number)
+        call.forward = None if is_forwarded else call.refuse
+        call.pending = commands._Queued(call, store, append_command("s"), print)
+        client.calls.append(call)
+    return client
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_a_batch_that_is_formed_meanwhile_overtakes_no_command(is_forwarded: bool) -> None:
+    queue, batch, passed = [0, 1, 2], list[int](), list[int]()
+
+    def withdraw(queued: Any) -> bool:
+        if is_queued := queued.call.sent.n in queue:
+            queue.remove(queued.call.sent.n)
+            batch.extend(queue)  # the store's thread takes all the others
+            queue.clear()
+        return is_queued
+
+    client = client_with(3, withdraw, passed, is_forwarded=is_forwarded)
+    commands.ClientCommands(client).forward_halted()
+    assert (batch, passed) == ([0, 1], [0, 1, 2])
+
+
+def test_a_forwarded_command_is_not_sent_back_before_earlier_ones() -> None:
+    passed: list[int] = []
+    client = client_with(2, lambda _: True, passed, is_forwarded=True)
+    caller = Mock(client=client, _router=None, _commands=commands.ClientCommands(client))
+    Caller._begin(caller, [Mock(is_large=False, refuse=lambda _: passed.append(2))])
+    assert passed == [0, 1, 2]
