@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
-from weakref import WeakSet, WeakValueDictionary
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -119,7 +119,7 @@ class Known:
         self.changes.notify_all()
 
 
-_open: WeakSet[RemoteConnection] = WeakSet()
+_open: WeakValueDictionary[int, RemoteConnection] = WeakValueDictionary()
 
 
 class RemoteConnection:
@@ -161,7 +161,7 @@ class RemoteConnection:
         self.stores_changed = Signal(self._watch_all)
         """See `api.backend.WatchedDatabase`."""
         self._watches_all = False
-        _open.add(self)
+        _open[id(self)] = self
         self._known: WeakValueDictionary[tuple[str, int], Known] = WeakValueDictionary()
         self._seen: OrderedDict[tuple[str, int], Seen] = OrderedDict()
         """The last seen log entry of each store.
@@ -314,7 +314,7 @@ class RemoteConnection:
 
 def _end() -> None:
     """At exit, make unclosed consumers send their acks and release their events."""
-    for connection in list(_open):
+    for connection in alive(_open):
         if connection.link.ended is None:
             connection.close_members()
 
