@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from pyesdb.cluster.nats.connection import NatsConnection
+from pyesdb.cluster.nats.monitoring import streams_in
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep import heartbeats
 from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX, Heartbeats
@@ -37,9 +38,7 @@ def servers() -> Iterator[Servers]:
 def leaders(server: LogServer) -> list[str]:
     """The leaders of the group of all servers, and of each stream."""
     state: Any = server.monitor.ask("/jsz?streams=true") or {}
-    accounts: Any = state.get("account_details") or []
-    streams = [stream for account in accounts for stream in account.get("stream_detail", ())]
-    groups: Any = [state.get("meta_cluster"), *[stream.get("cluster") for stream in streams]]
+    groups: Any = [state.get("meta_cluster"), *[one.get("cluster") for one in streams_in(state)]]
     return [(group or {}).get("leader", "") for group in groups]
 
 

@@ -13,6 +13,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pyesdb.cluster.nats.monitoring import streams_in
 from pyesdb.model.errors import Unavailable
 from pyesdb.sqlite.errors import typed_errors
 
@@ -68,5 +69,4 @@ def _streams(server: LogServer) -> list[dict[str, Any]]:
     state = server.monitor.ask("/jsz?streams=true&raft=true")
     if state is None:
         raise Unavailable("the log server does not answer")
-    accounts: list[dict[str, Any]] = state.get("account_details") or []
-    return [stream for account in accounts for stream in account.get("stream_detail", ())]
+    return streams_in(state)

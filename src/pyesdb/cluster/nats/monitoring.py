@@ -34,3 +34,9 @@ class Monitor(NamedTuple):
         finally:
             connection.close()
         return found if isinstance(found, dict) else None  # pyright: ignore[reportUnknownVariableType]
+
+
+def streams_in(state: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the streams of all accounts from the answer to /jsz?streams=true."""
+    accounts: list[dict[str, Any]] = state.get("account_details") or []
+    return [stream for account in accounts for stream in account.get("stream_detail", ())]

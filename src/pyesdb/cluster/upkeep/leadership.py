@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import API_S
+from pyesdb.cluster.nats.monitoring import streams_in
 from pyesdb.concurrency.background import repeating
 from pyesdb.telemetry.log import logger
 
@@ -60,7 +61,7 @@ class Leadership:
         asked = self._step_down(
             {
                 stream["name"]: {"placement": {"preferred": successor}}
-                for stream in _streams(state)
+                for stream in streams_in(state)
                 if (successor := self._successor(stream.get("cluster")))
             }
         )
@@ -70,7 +71,7 @@ class Leadership:
 
     def hand_over_logs(self) -> None:
         """Let any other servers lead the logs."""
-        led = [one for one in _streams(self._state()) if self._followers(one.get("cluster"))]
+        led = [one for one in streams_in(self._state()) if self._followers(one.get("cluster"))]
         wait([self._step_down({stream["name"]: {} for stream in led})], API_S)
 
     def _state(self) -> dict[str, Any]:
@@ -102,8 +103,3 @@ class Leadership:
             await asyncio.gather(*asking, return_exceptions=True)
 
         return self._connection.start(send_all())
-
-
-def _streams(state: dict[str, Any]) -> list[dict[str, Any]]:
-    accounts: list[dict[str, Any]] = state.get("account_details") or []
-    return [stream for account in accounts for stream in account.get("stream_detail", ())]
