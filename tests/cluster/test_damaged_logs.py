@@ -121,6 +121,23 @@ def test_a_gap_is_what_a_later_entry_shows(numbers: list[int], gap: int) -> None
     assert last_gap(5, numbers) == gap
 
 
+def test_slow_reads_are_followed_by_longer_pauses_up_to_a_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    durations, clock, pauses = iter([0.001, 0.01, 5.0, 0.0]), [0.0], list[float]()
+
+    def numbers_from(_: int, first: int) -> list[int]:
+        clock[0] += next(durations)
+        return [first]
+
+    fake: Any = SimpleNamespace(numbers_from=numbers_from, incarnation=1, first=1, last=1, nodes=())
+    scrubbing = LogScrubbing(fake, fake)
+    monkeypatch.setattr(log_scrubbing, "time", SimpleNamespace(monotonic=lambda: clock[0]))
+    monkeypatch.setattr(scrubbing._stopped, "wait", pauses.append)
+    assert scrubbing._last_gap(fake) == 0
+    assert pauses == pytest.approx([0.05, 0.05, 0.2, 1.0])
+
+
 def test_the_thread_reads_once_a_day_and_tries_again_what_failed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

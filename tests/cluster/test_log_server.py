@@ -74,6 +74,19 @@ def test_a_server_of_one_node_is_ready_at_once_and_ends(make: Make) -> None:
         socket.create_connection((LOOPBACK, int(server.url.rpartition(":")[2])), 5)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.parametrize(("own", "used"), [(None, b"GOGC=50"), ("200", b"GOGC=200")])
+def test_a_server_collects_garbage_early_unless_the_environment_says_otherwise(
+    make: Make, monkeypatch: pytest.MonkeyPatch, own: str | None, used: bytes
+) -> None:
+    monkeypatch.delenv("GOGC", raising=False)
+    if own is not None:
+        monkeypatch.setenv("GOGC", own)
+    server = make(one())
+    server.start()
+    assert used in Path(f"/proc/{process_of(server.folder)}/environ").read_bytes().split(b"\0")
+
+
 def test_a_restarted_server_has_its_name_and_address_again(make: Make) -> None:
     server = make(one())
     server.start()

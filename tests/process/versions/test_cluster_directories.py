@@ -13,6 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.node.upkeep import file_states
 from pyesdb.operations.cluster import describe
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import SECRET, program  # noqa: F401  (a fixture)
@@ -149,6 +150,7 @@ def test_one_node_after_the_other_is_upgraded_and_one_goes_back(cluster: Mixed) 
     for version, name in ("today", "a"), ("today", "b"), ("today", "c"), ("latest", "b"):
         cluster.run(version, name)
         cluster.write(f"{version}-{name}")
+        (cluster.folder / name / file_states.FILE).touch()  # a cache that the release does not know
         if name == "a":
             forward_to_a_released_node(cluster)
     cluster.check()
