@@ -13,27 +13,36 @@ from typing import Any, cast
 
 import msgspec
 
+from pyesdb.deciders.former_schema import former_schema
 from pyesdb.model import encoding
 from pyesdb.model.event_classes import name_of
 from pyesdb.model.fingerprints import bytecode
 
 _NAME_MAX = 120
+_SchemaOf = Callable[[Any], dict[str, Any]]
 
 
-def former_source(evolve: Callable[..., Any], kinds: dict[str, Any]) -> str:
-    """The source of snapshots that 0.1.0 stored with this version of Python, for these states."""
+def former_sources(evolve: Callable[..., Any], kinds: dict[str, Any]) -> list[str]:
+    """The sources of snapshots that 0.1.0 stored with this version of Python, for these states.
+
+    The first is that with msgspec before 0.23, and the second that with the installed msgspec.
+    """
+    return [_source(evolve, kinds, schema) for schema in (former_schema, msgspec.json.schema)]
+
+
+def _source(evolve: Callable[..., Any], kinds: dict[str, Any], schema_of: _SchemaOf) -> str:
     function = function_of(evolve)
     name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
     digest = blake2b(digest_size=8)
-    for part in (*_parts(function, kinds), *_given(evolve, function)):
+    for part in (*_parts(function, kinds, schema_of), *_given(evolve, function)):
         digest.update(part + b"\x00")
     return f"{name[-_NAME_MAX:]}/{digest.hexdigest()}"
 
 
-def _parts(function: Any, kinds: dict[str, Any]) -> Iterator[bytes]:
+def _parts(function: Any, kinds: dict[str, Any], schema_of: _SchemaOf) -> Iterator[bytes]:
     for name, kind in sorted(kinds.items()):
         yield name.encode()
-        yield _shape(kind).encode()
+        yield _shape(kind, schema_of).encode()
     code = getattr(function, "__code__", None)
     if isinstance(code, CodeType):
         yield from bytecode(code)
@@ -105,11 +114,11 @@ def _values(values: Iterable[Any]) -> Iterator[bytes]:
             yield repr(value).encode()
 
 
-def _shape(kind: Any) -> str:
+def _shape(kind: Any, schema_of: _SchemaOf) -> str:
     """The schema of a kind of state."""
     schema = getattr(kind, "model_json_schema", None)
     try:
-        found: Any = schema() if callable(schema) else msgspec.json.schema(kind)
+        found: Any = schema() if callable(schema) else schema_of(kind)
     except (TypeError, NameError, AttributeError):
         return repr(getattr(kind, "__annotations__", kind))
     return encoding.encode(found, "the schema").decode()

@@ -84,7 +84,7 @@ class Fold(Generic[S]):
         covering.sort(key=lambda snapshot: snapshot.version, reverse=True)
         found = next((s for s in covering if keeping.fits(s)), None)
         if found is not None:
-            if found.source == keeping.former:
+            if found.source in keeping.former:
                 logger.warning(
                     "the state of %r starts from a snapshot of pyesdb 0.1.0 at version %d, because "
                     "the events before version %d are gone: this snapshot does not record its "

@@ -13,7 +13,7 @@ from typing import Any, Generic, Protocol, TypeVar, Union, get_args, get_origin,
 
 import msgspec
 
-from pyesdb.deciders.former import former_source, function_of
+from pyesdb.deciders.former import former_sources, function_of
 from pyesdb.model import encoding
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.event_classes import name_of
@@ -77,9 +77,9 @@ class Keeping(Generic[S]):
     # -- matching snapshots
 
     @cached_property
-    def former(self) -> str:
-        """The source under which 0.1.0 stored snapshots of the same states."""
-        return former_source(self._evolve, self._kinds)
+    def former(self) -> list[str]:
+        """The sources under which 0.1.0 stored snapshots of the same states."""
+        return former_sources(self._evolve, self._kinds)
 
     def metadata(self, types: Iterable[str] | None) -> dict[str, Any]:
         """Metadata for a state of events of these types (None: unknown)."""
@@ -90,7 +90,7 @@ class Keeping(Generic[S]):
 
     def fits(self, snapshot: Snapshot) -> bool:
         """Whether the same events would give the same state today."""
-        if snapshot.source == self.source or snapshot.source == self.former:
+        if snapshot.source == self.source or snapshot.source in self.former:
             return True
         types: Any = snapshot.metadata.get("types")
         if not isinstance(types, list) or not snapshot.source.startswith(f"{self._name}/"):

@@ -1,0 +1,65 @@
+"""The JSON schema of a state as msgspec wrote it before 0.23.
+
+The names of the snapshots of PyESDB 0.1.0 contain a digest of that schema (see `former`).
+"""
+
+import textwrap
+from collections.abc import Iterator
+from typing import Any, cast
+
+import msgspec
+from msgspec import inspect
+
+
+def former_schema(kind: Any) -> dict[str, Any]:
+    """Return the schema of a type without what later releases of msgspec have added or changed."""
+    schema = msgspec.json.schema(kind)
+    definitions: dict[str, Any] = schema.get("$defs", {})
+    for found in _classes_in(inspect.type_info(kind), set()):
+        # A generic class has a title that is not its name.
+        (reference,), own = msgspec.json.schema_components([found.cls])
+        title = own[reference["$ref"].rpartition("/")[2]]["title"]
+        for definition in definitions.values():
+            if definition["title"] == title:
+                _restore(definition, found)
+    _drop_listed_keys(schema)
+    return schema
+
+
+def _classes_in(part: object, seen: set[int]) -> Iterator[Any]:
+    """The descriptions of the enums and of the classes with fields in a `msgspec.inspect.Type`."""
+    if id(part) in seen:
+        return
+    seen.add(id(part))
+    if isinstance(part, inspect.EnumType) or hasattr(part, "fields"):
+        yield part
+    if isinstance(part, (inspect.Type, inspect.Field)):
+        for value in msgspec.structs.astuple(part):
+            for inner in cast("tuple[Any, ...]", value if isinstance(value, tuple) else (value,)):
+                if isinstance(inner, (inspect.Type, inspect.Field)):
+                    yield from _classes_in(inner, seen)
+
+
+def _restore(definition: dict[str, Any], found: Any) -> None:
+    if "description" in definition:
+        text = getattr(found.cls, "__origin__", found.cls).__doc__ or ""
+        definition["description"] = textwrap.dedent(text).strip("\r\n")
+    if isinstance(found, inspect.EnumType):
+        definition["enum"] = sorted(member.value for member in found.cls)
+    elif isinstance(found, inspect.DataclassType):
+        for field in found.fields:
+            if field.default_factory is not msgspec.NODEFAULT:
+                definition.get("properties", {}).get(field.encode_name, {}).pop("default", None)
+
+
+def _drop_listed_keys(part: Any) -> None:
+    """Remove the allowed keys of each dictionary whose keys are literals or members of an enum."""
+    if isinstance(part, dict):
+        schema = cast("dict[str, Any]", part)
+        if schema.get("type") == "object" and {"enum", "$ref", "anyOf"}.intersection(
+            schema.get("propertyNames", ())
+        ):
+            del schema["propertyNames"]
+        part = list(schema.values())
+    for inner in cast("list[Any]", part if isinstance(part, list) else []):
+        _drop_listed_keys(inner)
