@@ -48,3 +48,14 @@ def test_a_forwarded_command_is_not_sent_back_before_earlier_ones() -> None:
     caller = Mock(client=client, _router=None, _commands=commands.ClientCommands(client))
     Caller._begin(caller, [Mock(is_large=False, refuse=lambda _: passed.append(2))])
     assert passed == [0, 1, 2]
+
+
+def test_commands_that_arrive_together_keep_their_order_if_the_catalog_halts_between_them() -> None:
+    steps: list[Any] = []
+    calls: Any = [Mock(is_large=False, sent=Mock(kind="command", store="shop")) for _ in range(3)]
+    caller = Mock(_is_halted=Mock(side_effect=[False, True, True]))
+    caller._history.holds.return_value = False
+    caller._commands = Mock(start=steps.extend, forward_halted=lambda: steps.append("passed on"))
+    caller._router.forwards_at_once = lambda call, is_halted: is_halted and not steps.append(call)
+    Caller._begin(caller, calls)
+    assert steps == [calls[0], "passed on", *calls[1:]]

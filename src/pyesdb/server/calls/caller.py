@@ -126,17 +126,21 @@ class Caller:
     def _begin(self, calls: list[ClientCall]) -> None:
         router, holds = self._router, self._history.holds
         commands: list[ClientCall] = []
-        shared, is_forwarded = self.client.shared, self.client.identity.is_forwarded
-        if (router is not None or is_forwarded) and shared.database.node.system.halted:
-            self._commands.forward_halted()  # or the new calls would overtake them
+        halted_stores: set[str] = set()
         for call in calls:
             try:
                 if call.is_large:
                     _check_size(call.sent)
-                if is_forwarded and shared.needs_halted_catalog(call.sent):
+                is_halted = self._is_halted(call)  # read once, because another thread sets it
+                if is_halted and call.sent.store not in halted_stores:
+                    halted_stores.add(call.sent.store)
+                    self._commands.start(commands)
+                    commands = []
+                    self._commands.forward_halted()  # or this call would overtake them
+                if router is None and is_halted:
                     call.refuse(halted())
                     continue
-                if (router is not None and router.forwards_at_once(call)) or holds(call):
+                if (router and router.forwards_at_once(call, is_halted=is_halted)) or holds(call):
                     continue
                 if call.sent.kind == "command":
                     commands.append(call)
@@ -149,6 +153,13 @@ class Caller:
                 call.fail(error)
         if commands:
             self._commands.start(commands)
+
+    def _is_halted(self, call: ClientCall) -> bool:
+        """Whether another node must answer a call, because this node cannot apply entries."""
+        shared = self.client.shared
+        if self._router is not None:
+            return shared.is_halted(call.sent)
+        return self.client.identity.is_forwarded and shared.needs_halted_catalog(call.sent)
 
     def _begin_here(self, call: ClientCall) -> None:
         if not self._history.holds(call):

@@ -157,10 +157,10 @@ class Router:
         self._forwarding, self._client = forwarding, client
         self._begin_here, self._watch = begin_here, watch
 
-    def forwards_at_once(self, call: ClientCall) -> bool:
+    def forwards_at_once(self, call: ClientCall, *, is_halted: bool) -> bool:
         """Forward a call if this node is known to lack a working replica. True if forwarded."""
         elsewhere = self._forwarding.elsewhere(call.sent.incarnation)
-        if elsewhere is None and not self._client.shared.is_halted(call.sent):
+        if elsewhere is None and not is_halted:
             return False
         self.forward(call, elsewhere)
         return True
