@@ -25,7 +25,7 @@ _SchemaOf = Callable[[Any], dict[str, Any]]
 def former_sources(evolve: Callable[..., Any], kinds: dict[str, Any]) -> list[str]:
     """The sources of snapshots that 0.1.0 stored with this version of Python, for these states.
 
-    The first is that with msgspec before 0.23, and the second that with the installed msgspec.
+    The first is that with msgspec 0.22, and the second that with the installed msgspec.
     """
     return [_source(evolve, kinds, schema) for schema in (former_schema, msgspec.json.schema)]
 

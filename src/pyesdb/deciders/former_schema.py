@@ -1,6 +1,8 @@
-"""The JSON schema of a state as msgspec wrote it before 0.23.
+"""The JSON schema of a state as msgspec 0.22 wrote it.
 
-The names of the snapshots of PyESDB 0.1.0 contain a digest of that schema (see `former`).
+The names of the snapshots of PyESDB 0.1.0 contain a digest of that schema (see `former`). Not
+restored: a TypedDict with a generic base or with `NotRequired` inside `Annotated`, an enum with its
+own metaclass, and what msgspec 0.21 wrote differently, such as an optional Struct.
 """
 
 import textwrap
@@ -13,15 +15,13 @@ from msgspec import inspect
 
 def former_schema(kind: Any) -> dict[str, Any]:
     """Return the schema of a type without what later releases of msgspec have added or changed."""
-    schema = msgspec.json.schema(kind)
-    definitions: dict[str, Any] = schema.get("$defs", {})
-    for found in _classes_in(inspect.type_info(kind), set()):
-        # A generic class has a title that is not its name.
-        (reference,), own = msgspec.json.schema_components([found.cls])
-        title = own[reference["$ref"].rpartition("/")[2]]["title"]
-        for definition in definitions.values():
-            if definition["title"] == title:
-                _restore(definition, found)
+    classes = list(_classes_in(inspect.type_info(kind), set()))
+    kinds = [kind, *[found.cls for found in classes]]
+    (schema, *references), definitions = msgspec.json.schema_components(kinds)
+    for found, reference in zip(classes, references, strict=True):
+        _restore(definitions[reference["$ref"].rpartition("/")[2]], found)
+    if definitions:
+        schema["$defs"] = definitions
     _drop_listed_keys(schema)
     return schema
 
@@ -49,7 +49,10 @@ def _restore(definition: dict[str, Any], found: Any) -> None:
     elif isinstance(found, inspect.DataclassType):
         for field in found.fields:
             if field.default_factory is not msgspec.NODEFAULT:
-                definition.get("properties", {}).get(field.encode_name, {}).pop("default", None)
+                definition["properties"][field.encode_name].pop("default", None)
+    elif definition["type"] == "array" and "prefixItems" not in definition:
+        later = list(definition)[list(definition).index("minItems") :]
+        definition |= {"prefixItems": []} | {key: definition.pop(key) for key in later}
 
 
 def _drop_listed_keys(part: Any) -> None:

@@ -1,4 +1,4 @@
-"""A state with everything that msgspec 0.23 describes differently from its earlier releases."""
+"""A state with types that msgspec 0.23 describes differently from 0.22."""
 
 import enum
 from dataclasses import dataclass, field
@@ -42,8 +42,19 @@ class Prices(TypedDict):
     by_code: dict[Annotated[str, msgspec.Meta(max_length=3)], int]
 
 
+class Empty(NamedTuple):
+    pass
+
+
+class Other:
+    class Size(enum.Enum):
+        TALL = "t"
+
+
 @dataclass
 class Order:
+    empty: Empty
+    height: Other.Size
     rights: Right
     place: Place
     prices: Prices | None

@@ -79,7 +79,7 @@ def test_snapshots_of_0_1_0_are_found_by_their_names() -> None:
 
 def test_the_schema_in_those_names_is_that_of_msgspec_0_22() -> None:
     written = msgspec.json.encode(former_schema(states.Order))
-    assert sha256(written).hexdigest()[:16] == "13ada40b335754ad", written
+    assert sha256(written).hexdigest()[:16] == "0f520fa456b18c27", written
 
 
 def test_snapshots_that_0_1_0_made_with_a_later_msgspec_are_found_too(
