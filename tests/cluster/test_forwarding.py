@@ -6,6 +6,7 @@ import asyncio
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from importlib import import_module
 from pathlib import Path
@@ -263,6 +264,30 @@ def test_other_nodes_wake_a_store_while_the_catalog_of_one_cannot_be_written(
         monkeypatch.setattr(forwarding.Forwarding, "nodes", by_port_of(served, 0))
         with pyesdb.open(served.url(1), timeout=LONGEST_S) as other:
             assert other.store("second").append("s", NewEvent("E", 3)).version == 1
+
+
+@pytest.mark.slow
+def test_a_store_that_cannot_be_written_occupies_no_thread(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On a full disk, a node has more such stores than threads that apply entries."""
+    monkeypatch.setattr(nodes.replications[0], "_pool", ThreadPoolExecutor(1))
+    here, there, _ = nodes.databases
+    for name in "full", "shop":
+        here.create_store(name).append("s", NewEvent("E"))
+    runtime = node_of(here).runtime("full")
+
+    def full(*_: object) -> None:
+        raise pyesdb.DiskFull("no space is left")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(runtime.applier, "deliver", full)
+        patch.setattr(runtime.applier, "begin", full)
+        nodes.catch_up()
+        there.store("full").append("s", NewEvent("E"))
+        until(lambda: runtime.halted)
+        assert here.store("shop").append("s", NewEvent("E"), timeout=LONGEST_S).version == 1
+    until(lambda: not runtime.halted and here.store("full").version("s") == 1)
 
 
 def halt_catalog(served: Served, node: int, patch: pytest.MonkeyPatch) -> None:

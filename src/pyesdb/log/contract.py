@@ -15,6 +15,17 @@ from pyesdb.model.errors import PyesdbError
 Deliver = Callable[[Sequence[Entry]], None]
 
 
+class NotYetError(Exception):
+    """Raised by a `Deliver` function to get the same entries again after a delay.
+
+    It must not wait by itself, because the stores of a node share a few threads.
+    """
+
+    def __init__(self, delay_s: float) -> None:
+        super().__init__(delay_s)
+        self.delay_s = delay_s
+
+
 class Batch(msgspec.Struct, frozen=True, eq=False):
     """Commands that become one entry. The same batch may become several entries."""
 
@@ -62,9 +73,9 @@ class Log(Protocol):
 
         `clock`: the machine's time (us) after entry `applied`, which no earlier entry exceeds.
 
-        Entries are never delivered by two threads at once. `deliver` may take long. It gets an
-        empty sequence, on any thread, when the standing has changed, or a batch has expired before
-        it was settled.
+        Entries are never delivered by two threads at once. `deliver` may take long, or raise
+        `NotYetError`. It gets an empty sequence, on any thread, when the standing has changed, or a
+        batch has expired before it was settled.
         `start` may be called again, also from within `deliver`: to go on after another entry.
         """
         ...

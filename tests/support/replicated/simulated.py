@@ -14,7 +14,7 @@ from collections.abc import Callable
 from random import Random
 from typing import NamedTuple
 
-from pyesdb.log.contract import Batch, Deliver, Standing, State
+from pyesdb.log.contract import Batch, Deliver, NotYetError, Standing, State
 from pyesdb.model.commands import Entry
 
 
@@ -219,6 +219,9 @@ class SharedLog:
             member.delivering = threading.get_ident()
         try:
             deliver(found)
+        except NotYetError as pause:
+            member.sent = min(member.sent, first)
+            time.sleep(pause.delay_s)
         finally:
             with self._changed:
                 member.delivering = None

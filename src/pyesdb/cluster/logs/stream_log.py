@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from pyesdb.cluster.nats import connection as c
-from pyesdb.log.contract import Batch, Deliver, Standing, State
+from pyesdb.log.contract import Batch, Deliver, NotYetError, Standing, State
 from pyesdb.model.commands import Entry, decode_entry, encode_entry
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, StoreFailed, Unavailable
 from pyesdb.telemetry.clock import now_us
@@ -341,21 +341,28 @@ class StreamLog:
     def _hand_over(self, deliver: Deliver, found: list[c.Stored]) -> None:
         """Call `deliver`. Runs on a pool thread."""
         self._deliverer = threading.get_ident()
-        again: list[c.Stored] = []
+        delay_s = None
         try:
             if self._deliver is deliver:
                 entries = [_entry(message) for message in found]
                 deliver(entries)
+        except NotYetError as pause:
+            delay_s = pause.delay_s
         except PyesdbError as error:  # from `_entry`; later entries cannot be applied either
             self._connection.soon(self._fail, error)
         except Exception:  # noqa: BLE001  (no entry may be left out)
             logger.exception("applying entries of %s", self.stream)
-            again = found
-            time.sleep(_AGAIN_S)
+            delay_s = _AGAIN_S
         finally:
             self._deliverer = 0
             self._idle.set()
-            self._connection.soon(self._called, deliver, again)
+            if delay_s is None:
+                self._connection.soon(self._called, deliver, [])
+            else:
+                self._connection.soon(self._call_again, delay_s, deliver, found)
+
+    def _call_again(self, delay_s: float, deliver: Deliver, again: list[c.Stored]) -> None:
+        asyncio.get_running_loop().call_later(delay_s, self._called, deliver, again)
 
     def _called(self, deliver: Deliver, again: list[c.Stored]) -> None:
         """Finish a delivery and start the next.

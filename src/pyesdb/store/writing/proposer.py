@@ -20,7 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from pyesdb.concurrency.threads import run_despite_signals
-from pyesdb.log.contract import Batch, Log, State
+from pyesdb.log.contract import Batch, Log, NotYetError, State
 from pyesdb.model import limits
 from pyesdb.model.commands import Barrier, Command, Entry, needs_version_3, stamped, with_digest
 from pyesdb.model.errors import (
@@ -133,6 +133,8 @@ class Proposer(WaitingCalls):
         """Why no more entries are applied here; None while they are."""
         self._trouble: PyesdbError | None = None
         """Why the next entry could not be applied yet."""
+        self._failed_entry = 0
+        """The number of that entry."""
         self._unopened: PyesdbError | None = None
         """Why the last attempt to open the file failed."""
         self._retry_s = 0.0
@@ -405,6 +407,9 @@ class Proposer(WaitingCalls):
         for entry in entries:
             if self.stopped is not None or self._closing.is_set():
                 return
+            if self._trouble is not None and not self._follows:
+                self._reopen()
+                return
             try:
                 with in_sqlite():  # no fork may happen between BEGIN and COMMIT
                     outcomes = self._applier.deliver(entry)
@@ -501,13 +506,13 @@ class Proposer(WaitingCalls):
             case MovedError():
                 found = moved_error(self._on_moved)
                 if isinstance(found, Unavailable):  # it is back, or will be
-                    self._reopen(entry, found)
+                    self._pause(entry, found)
                 else:
                     self._stop(found)
             case CommitInDoubtError():
-                self._reopen(entry, error.error)
+                self._pause(entry, error.error)
             case PyesdbError() if not isinstance(error, Fault):
-                self._reopen(entry, error)
+                self._pause(entry, error)
             case _:
                 self._halt(entry, error)
 
@@ -570,31 +575,36 @@ class Proposer(WaitingCalls):
             if outcome is not None:
                 self._answer([call.command], [outcome])
 
-    def _reopen(self, entry: Entry, error: PyesdbError) -> None:
-        """After a failed write: open the file again, and go on from its applied position.
+    def _pause(self, entry: Entry, error: PyesdbError) -> None:
+        """After a failed write: close the file, and open it again now or with the next delivery.
 
         Until the entry is applied, calls are refused with the error.
         """
-        self._trouble = error
+        self._trouble, self._failed_entry = error, entry.seq
         self._follows = False
         self._fail_queued(error)
-        while not self._closing.wait(self._retry_s):
-            self._retry_s = min(_RETRY_MAX_S, max(_RETRY_S, self._retry_s * 2))
-            self._applier.close()
-            try:
-                if self._follow() >= entry.seq:
-                    self._trouble = None
-            except MovedError:
-                found = moved_error(self._on_moved)
-                if isinstance(found, Unavailable):
-                    continue
+        self._applier.close()
+        if self._retry_s:
+            raise NotYetError(self._retry_s)
+        self._reopen()
+
+    def _reopen(self) -> None:
+        """Open the file after a failed write, and go on from its applied position."""
+        self._retry_s = min(_RETRY_MAX_S, max(_RETRY_S, self._retry_s * 2))
+        try:
+            if self._follow() >= self._failed_entry:
+                self._trouble = None
+        except MovedError:
+            found = moved_error(self._on_moved)
+            if not isinstance(found, Unavailable):
                 self._stop(found)
-            except Fault as fault:
-                self._stop(fault)
-            except PyesdbError as again:
-                logger.warning("a store's file cannot be opened yet: %s", again)
-                continue
-            return
+        except Fault as fault:
+            self._stop(fault)
+        except PyesdbError as again:
+            logger.warning("a store's file cannot be opened yet: %s", again)
+        if not self._follows and self.stopped is None:
+            self._applier.close()
+            raise NotYetError(self._retry_s)
 
     def _halt(self, entry: Entry, error: Exception) -> None:
         """Stop at an entry that cannot be applied."""
