@@ -18,7 +18,7 @@ Deliver = Callable[[Sequence[Entry]], None]
 class NotYetError(Exception):
     """Raised by a `Deliver` function to get the same entries again after a delay.
 
-    It must not wait by itself, because the stores of a node share a few threads.
+    The function must not sleep, because the stores of a node share a few threads.
     """
 
     def __init__(self, delay_s: float) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,7 +12,8 @@ import pytest
 from pyesdb import LeaderUnavailable, StoreFailed
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.nats.connection import LOG_FULL
-from pyesdb.log.contract import Batch, State
+from pyesdb.log.contract import Batch, NotYetError, State
+from pyesdb.model.commands import Entry
 from pyesdb.telemetry.clock import now_us
 from tests.support.cluster.fake_stream import Server, Store, proposing, run, stored, until
 
@@ -44,6 +46,31 @@ def test_entries_are_delivered_again_after_an_unexpected_error() -> None:
         await until(lambda: store.numbers == [1, 2, 3])
 
     run(test)
+
+
+def test_entries_do_not_pile_up_while_a_store_cannot_apply_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(stream_log, "_WAITING_MAX", 2)
+    sizes: list[int] = []
+
+    async def test() -> None:
+        server = Server(10)
+        store = Store(server)
+
+        def deliver(entries: Sequence[Entry]) -> None:
+            sizes.append(len(entries))
+            if len(sizes) < 20:
+                store.log.arrived(stored(len(sizes) + 1, 10))
+                server.stored.append(stored(len(sizes) + 1, 10))
+                raise NotYetError(0.0)
+            store.deliver(entries)
+
+        store.log.start(0, 0, deliver)
+        await until(lambda: store.numbers == [*range(1, 21)])
+
+    run(test)
+    assert max(sizes) == 2
 
 
 def test_a_log_that_is_closed_while_it_starts_stays_closed() -> None:

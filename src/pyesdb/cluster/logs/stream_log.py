@@ -319,7 +319,9 @@ class StreamLog:
         deliver = self._deliver
         if self._delivering or deliver is None or not (self._ready or self._must_notify):
             return
-        found, self._ready, self._must_notify = self._ready, [], False
+        # Limited, because entries that must be delivered again would otherwise pile up.
+        found, self._ready = self._ready[:_WAITING_MAX], self._ready[_WAITING_MAX:]
+        self._must_notify = False
         self._delivering = True
         self._idle.clear()
         try:

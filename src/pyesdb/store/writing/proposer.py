@@ -555,8 +555,8 @@ class Proposer(WaitingCalls):
             return internal(error)
         return None
 
-    def _follow(self) -> int:
-        """Open the file, and follow the log; returns the number of the last applied entry."""
+    def _follow(self) -> None:
+        """Open the file, and follow the log from its last entry."""
         with in_sqlite():
             applied, clock = self._applier.begin()
             self._applier.rollback()
@@ -564,7 +564,8 @@ class Proposer(WaitingCalls):
             self._answer_recorded()
             self._log.start(applied, clock, self._deliver)
             self._follows = True
-        return applied
+        if applied >= self._failed_entry:  # its COMMIT has failed, but took effect
+            self._trouble = None
 
     def _answer_recorded(self) -> None:
         """Answer the calls whose entry was applied before their answer was lost."""
@@ -578,7 +579,7 @@ class Proposer(WaitingCalls):
     def _pause(self, entry: Entry, error: PyesdbError) -> None:
         """After a failed write: close the file, and open it again now or with the next delivery.
 
-        Until the entry is applied, calls are refused with the error.
+        Until the entry is applied, calls are refused with the error. Raises NotYetError.
         """
         self._trouble, self._failed_entry = error, entry.seq
         self._follows = False
@@ -589,11 +590,10 @@ class Proposer(WaitingCalls):
         self._reopen()
 
     def _reopen(self) -> None:
-        """Open the file after a failed write, and go on from its applied position."""
+        """Open the file after a failed write, and follow the log again. Raises NotYetError."""
         self._retry_s = min(_RETRY_MAX_S, max(_RETRY_S, self._retry_s * 2))
         try:
-            if self._follow() >= self._failed_entry:
-                self._trouble = None
+            self._follow()
         except MovedError:
             found = moved_error(self._on_moved)
             if not isinstance(found, Unavailable):
