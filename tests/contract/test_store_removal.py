@@ -89,7 +89,9 @@ def test_an_old_handle_stays_removed_when_the_id_is_taken_again(db: Any) -> None
 
 def test_the_data_of_a_removed_store_is_kept_aside(db: Any, data_dir: Path) -> None:
     db.create_store("a").append("s", one("Precious"))
-    place = Path(db.get_store_config("a").data_dir)
+    # In a cluster, this is on the node that removes the store. The store's settings would name the
+    # folder on its home, which may follow a moment later.
+    place = data_dir / "stores" / "a"
     files = {p.name for p in place.iterdir() if not p.name.endswith(("-wal", "-shm"))}
     db.remove_store("a")
     assert not place.exists()

@@ -89,6 +89,7 @@ ELSEWHERE_TESTS = {
     **CLUSTER_TESTS,
     "test_copies_are_for_the_owner_only": FILES,
     "test_what_a_fork_forgets": FILES,
+    "test_the_data_of_a_removed_store_is_kept_aside": "the clients' node has no files of stores",
     "test_what_fails_late_leaves_a_default_store": "another node does what fails on one",
 }
 
