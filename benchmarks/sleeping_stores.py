@@ -54,7 +54,7 @@ def run(plan: Plan) -> list[Case]:
             _fill(cluster, names, record)
             time.sleep(SETTLE_S * plan.seconds)
             measure_idle(cluster, 30 * plan.seconds, record)
-            woken = min(count // 8, 10 * plan.rounds)
+            woken = min(max(1, count // 8), 10 * plan.rounds)
             _wake(cluster, names[:woken], partial(record, WAKE))
             _restart_each(cluster, record)
             _wake(cluster, names[woken : 2 * woken], partial(record, WAKE_RESTARTED))
