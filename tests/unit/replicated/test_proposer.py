@@ -188,6 +188,27 @@ def test_a_lagging_node_does_not_refuse_an_append_that_it_then_stores(cluster: C
     assert isinstance(repeated.answer, Appended)
 
 
+def repeated_and_overtaken(cluster: Cluster) -> tuple[Call, Call]:
+    """Post a command twice on one node, and let the second batch become an entry first."""
+    overtaken = cluster.members[0].post(appending(1))
+    cluster.now += SECOND
+    faster = cluster.members[0].post(appending(1))
+    cluster.log._sent.reverse()
+    cluster.log.settle()
+    return overtaken, faster
+
+
+def test_the_repeated_call_whose_batch_overtakes_is_no_duplicate(cluster: Cluster) -> None:
+    overtaken, faster = repeated_and_overtaken(cluster)
+    assert not faster.answer.duplicate
+    assert overtaken.answer == Appended(faster.answer.results, duplicate=True)
+
+
+def test_the_repeated_call_whose_batch_overtakes_gets_its_refusal(cluster: Cluster) -> None:
+    cluster.members[0].applier.control = applier_module.Control(7, {}, frozen=True)
+    assert [call.answer.code for call in repeated_and_overtaken(cluster)] == ["store_frozen"] * 2
+
+
 def test_nothing_is_answered_before_its_entry_is_applied_here(cluster: Cluster) -> None:
     first, second = cluster.members
     first.log.deliver, deliver = None, first.log.deliver

@@ -455,9 +455,13 @@ class Proposer(WaitingCalls):
         self._send_without_waiting()
 
     def _answered(self, command: Command, outcome: Outcome) -> list[PendingCall]:
-        """The first call that waits for this command, and those that share its command."""
+        """Answer one call that waits for this command, and the calls that share its command.
+
+        It prefers the call that sent the command, because batches can overtake each other.
+        """
         waiting = self._in_flight[command.id]
         same = [call.command for call, _ in waiting if call.command.digest == command.digest]
+        same.sort(key=lambda sent: sent.expires != command.expires)
         if same and same[0].expires != command.expires:  # the entry is that of another call
             if isinstance(outcome, Refused):  # this call's own entry may still be accepted
                 return []
