@@ -187,7 +187,7 @@ def known(base: Path) -> Marker | None:
         )
     try:
         found = msgspec.json.decode(content, type=Marker)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except msgspec.MsgspecError as error:
         raise Corrupt(f"{base / MARKER} is damaged ({error}): restore it from a backup") from error
     if found.format > FORMAT and found.format != CLUSTERED:
         raise NewerFormat(

@@ -108,6 +108,7 @@ class Records:
     def _invalid(self, error: Exception, raw: bytes) -> InvalidExport:
         if not raw.endswith(b"\n") and not self.lines.ended and "truncated" in str(error):
             return self.lines.truncated("its last line is incomplete")
+        _utf8(self.lines, raw)  # a wrong encoding is the more useful error
         copied = b'\\\\"' in raw or b"\\\\\\\\x" in raw
         return self.lines.invalid(f"{error}{COPIED if copied else _constants(raw)}")
 
@@ -157,8 +158,6 @@ def _of_objects(lines: Lines, objects: Iterator[tuple[int, bytes]]) -> Documents
 def _fields(lines: Lines, raw: bytes) -> dict[str, msgspec.Raw]:
     try:
         return msgspec.json.decode(raw, type=dict[str, msgspec.Raw])
-    except UnicodeDecodeError as error:
-        raise lines.not_utf8(error) from None
     except (msgspec.MsgspecError, RecursionError) as error:
         raise lines.invalid(f"not a file of events: {error}{_constants(raw)}") from None
 
@@ -319,8 +318,8 @@ def _sourced(lines: Lines, objects: Iterator[tuple[int, bytes]]) -> Iterator[byt
     """The CloudEvents in the output of EventSourcingDB, without the heartbeats between them."""
     for _, raw in objects:
         try:
-            found = msgspec.json.decode(raw, type=_Sourced)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            found = msgspec.json.decode(_utf8(lines, raw), type=_Sourced)
+        except msgspec.MsgspecError as error:
             raise lines.invalid(str(error)) from None
         if found.type == "event":
             yield bytes(found.payload)

@@ -238,6 +238,24 @@ def test_what_is_wrong_with_csv_is_named_with_its_line(store: pyesdb.Store, name
     assert kept(store) == []
 
 
+PLAIN_LINES = {
+    "PyESDB": {"stream": "s", "type": "T"},
+    "CloudEvents": {"specversion": "1.0", "id": "1", "source": "/a", "subject": "s", "type": "T"},
+    "EventSourcingDB": {"type": "heartbeat", "payload": {}},
+}
+
+
+@pytest.mark.parametrize("line", [1, 2])
+@pytest.mark.parametrize("name", PLAIN_LINES)
+def test_json_in_a_code_page_asks_for_its_encoding(
+    store: pyesdb.Store, name: str, line: int
+) -> None:
+    objects = [PLAIN_LINES[name]] * (line - 1) + [PLAIN_LINES[name] | {"type": "Zoë"}]
+    text = "".join(json.dumps(one, ensure_ascii=False) + "\n" for one in objects)
+    with pytest.raises(InvalidExport, match=r"byte 0xeb is not UTF-8: .* name its encoding"):
+        read(store, text, "cp1252")
+
+
 def test_a_code_page_is_read_when_it_is_named(store: pyesdb.Store, tmp_path: Path) -> None:
     (tmp_path / "x.csv").write_bytes(CSV.encode("cp1252"))
     import_events(store, tmp_path / "x.csv", encoding="cp1252")
