@@ -209,6 +209,26 @@ def test_the_repeated_call_whose_batch_overtakes_gets_its_refusal(cluster: Clust
     assert [call.answer.code for call in repeated_and_overtaken(cluster)] == ["store_frozen"] * 2
 
 
+@pytest.mark.parametrize("frozen", [False, True])
+def test_an_entry_answers_every_call_with_its_command_and_expiry(
+    cluster: Cluster, frozen: bool
+) -> None:
+    """Two batches get the same expiry while the clock of the log is ahead of the node's clock."""
+    member = cluster.members[0]
+    member.applier.control = applier_module.Control(7, {}, frozen=frozen)
+    calls = [member.post(appending(1)) for _ in range(2)]
+    first, second = cluster.log._sent
+    assert first.expires == second.expires
+    del member.log.unsettled[first]
+    cluster.log._sent.remove(first)  # it is lost, and an answer stops it from being sent again
+    cluster.log.settle()
+    assert batches(cluster) == [2]  # the settings, and the command
+    if frozen:
+        assert [call.answer.code for call in calls] == ["store_frozen"] * 2
+    else:
+        assert [call.answer.duplicate for call in calls] == [False, True]
+
+
 def test_nothing_is_answered_before_its_entry_is_applied_here(cluster: Cluster) -> None:
     first, second = cluster.members
     first.log.deliver, deliver = None, first.log.deliver

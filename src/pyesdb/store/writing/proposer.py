@@ -79,6 +79,12 @@ _RETRY_MAX_S = 1.0
 """How long to wait before a file that failed is opened again: doubles up to the second value."""
 
 
+def _as_duplicate(outcome: Outcome) -> Outcome:
+    if isinstance(outcome, Appended):
+        return Appended(outcome.results, outcome.many, duplicate=True)
+    return outcome
+
+
 class Flight:
     """A batch that was sent, and the calls that wait for its entry."""
 
@@ -455,21 +461,18 @@ class Proposer(WaitingCalls):
         self._send_without_waiting()
 
     def _answered(self, command: Command, outcome: Outcome) -> list[PendingCall]:
-        """Answer one call that waits for this command, and the calls that share its command.
+        """Answer the calls that wait for this command, and return them.
 
-        It prefers the call that sent the command, because batches can overtake each other.
+        Batches can overtake each other, so the expiry shows which calls sent the command. Only they
+        get a refusal, because the entries of the others may still be accepted. One of them gets the
+        original result of an append, and all other calls get it as a duplicate.
         """
         waiting = self._in_flight[command.id]
-        same = [call.command for call, _ in waiting if call.command.digest == command.digest]
-        same.sort(key=lambda sent: sent.expires != command.expires)
-        if same and same[0].expires != command.expires:  # the entry is that of another call
-            if isinstance(outcome, Refused):  # this call's own entry may still be accepted
-                return []
-            if isinstance(outcome, Appended):
-                outcome = Appended(outcome.results, outcome.many, duplicate=True)
-        found = [pair for pair in waiting if same and pair[0].command is same[0]]
+        same = [pair for pair in waiting if pair[0].command.digest == command.digest]
+        own = [pair for pair in same if pair[0].command.expires == command.expires]
+        found = own if isinstance(outcome, Refused) else same
         for call, flight in found:
-            call.outcome = outcome
+            call.outcome = outcome if own and call is own[0][0] else _as_duplicate(outcome)
             call.state = DONE
             flight.left -= 1
         left = [pair for pair in waiting if pair not in found]
