@@ -21,6 +21,11 @@ from pyesdb.node.replication import Spare
 from tests.support.cluster.fake_stream import run, until
 
 
+@pytest.fixture(autouse=True)
+def _refill_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(spares_module, "_REFILL_S", 0.001)
+
+
 def test_a_name_is_requested_once_even_if_the_answer_is_lost() -> None:
     """The first request may still arrive when the stream has been used and deleted."""
     requested: list[str] = []
@@ -140,7 +145,28 @@ class Servers:
         for total in range(len(self.taken) + 1, len(self.taken) + count + 1):
             self.spares.take(self.taken.append)
             await until(lambda total=total: len(self.taken) == total)
+            await until(lambda: not self.spares._refilling)
             await until(lambda: not (self.makes and self.spares._tasks))
+
+
+def test_spares_are_replaced_at_once_only_if_half_of_them_are_gone(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def test() -> None:
+        servers = Servers()
+        await servers.wake(1)
+        monkeypatch.setattr(spares_module, "_REFILL_S", 3600.0)
+        requests = servers.spares._requests
+        servers.spares.take(servers.taken.append)
+        await until(lambda: len(servers.taken) == 2)
+        assert servers.spares._requests == requests
+        servers.spares.take(servers.taken.append)
+        assert servers.spares._requests == requests + 2
+        await until(lambda: len(servers.spares._ready) == KEPT)
+        await servers.spares.close()
+        assert servers.spares._refilling is None
+
+    run(test)
 
 
 def test_a_spare_is_kept_through_an_election(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -211,9 +211,26 @@ def test_no_period_ends_while_spares_are_short_unless_far_too_many_are_awake(
     for excess, last in (most + 1, 1), (most, 2):
         monkeypatch.setattr(sleeping, "EXCESS_MAX", excess)
         node.sleeping._changed.set()
+        node.sleeping._earliest = 0.0
         node.sleeping._run_if_due()
         cluster.settle()
         assert node.entry == last
+
+
+def test_a_change_waits_for_the_next_round_if_there_are_many_logs(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = cluster.nodes[0]
+    node.post(append(1))
+    cluster.settle()
+    monkeypatch.setattr(node, "lacks_spares", lambda: False, raising=False)
+    monkeypatch.setattr(type(node.periods), "is_on", True)
+    monkeypatch.setattr(sleeping, "CALM_S", 3600.0)
+    monkeypatch.setattr(sleeping, "_VISITED_PER_S", 1e-6)
+    for waits in False, True:
+        node.sleeping._changed.set()
+        node.sleeping._run_if_due()
+        assert node.sleeping._changed.is_set() == waits
 
 
 def test_a_stream_waits_for_a_node_that_is_away_but_not_for_ever(

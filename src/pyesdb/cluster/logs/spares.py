@@ -35,6 +35,9 @@ _RECORDING_US = 30_000_000
 """The least time that a spare must have left for the catalog to record it."""
 _ELECTION_S, _AGAIN_S = 15.0, 0.2
 """How long a spare may be without a leader, and the pause between two checks of it."""
+_REFILL_S = 0.1
+"""The delay before a spare is replaced, while most are left. Creating a stream makes all servers
+sync many files, which would delay the store that has just taken the spare."""
 _MAKING_MAX = 8
 _OVERTAKEN = 4
 """A request is stuck if one that was sent this many requests later has succeeded. It went to a
@@ -77,6 +80,7 @@ class Spares:
         self._used: deque[float] = deque(maxlen=KEPT_MAX)
         """When the last spares were handed out (monotonic seconds)."""
         self._probe: asyncio.TimerHandle | None = None
+        self._refilling: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     def take(self, on_taken: OnSpare) -> None:
@@ -107,6 +111,7 @@ class Spares:
     async def close(self) -> None:
         """Delete the streams that were not taken."""
         self._waiting.clear()
+        self._cancel_refill()
         for task in self._tasks:
             task.cancel()
         unused, self._ready = [*self._ready, *self._leaderless], deque()
@@ -116,6 +121,18 @@ class Spares:
         while self._ready and self._checking < len(self._waiting):
             self._checking += 1
             self._start(self._check(self._ready.popleft()))
+        if 2 * len(self._ready) <= self._kept():
+            self._refill()
+        elif self._refilling is None:
+            self._refilling = asyncio.get_running_loop().call_later(_REFILL_S, self._refill)
+
+    def _cancel_refill(self) -> None:
+        if self._refilling is not None:
+            self._refilling.cancel()
+            self._refilling = None
+
+    def _refill(self) -> None:
+        self._cancel_refill()
         missing = self._kept() + len(self._waiting) - len(self._ready) - self._checking
         while len(self._making) < min(missing, _MAKING_MAX):
             self._request()

@@ -42,6 +42,8 @@ if TYPE_CHECKING:
 EVERY_S = 0.1
 CALM_S = 1.0
 """The time between two rounds while there is nothing to do."""
+_VISITED_PER_S = 500
+"""A round visits each log that has a stream, so rounds are further apart if there are many."""
 TURN_S = 2.0
 """How long each node of a store waits for the node before it."""
 IDLE_S = 2.0
@@ -146,7 +148,8 @@ class Sleeping:
         """When to ask again for the replicas of a store whose streams are still needed."""
         self._writing: set[int] = set()
         """The stores with a change of their record in flight."""
-        self._next_round = 0.0
+        self._earliest = self._next_round = 0.0
+        """The earliest and the latest time for the next round (monotonic seconds)."""
         self._next_sweep = time.monotonic() + SWEEP_S
         self._changed = threading.Event()
         self._records.listeners.append(lambda _: self._changed.set())
@@ -158,7 +161,7 @@ class Sleeping:
     def _run_if_due(self) -> None:
         now = time.monotonic()
         is_due = self._due or self._changed.is_set() or now >= self._next_round
-        if self._periods.is_on and is_due and not self._gives_way():
+        if self._periods.is_on and is_due and now >= self._earliest and not self._gives_way():
             self._changed.clear()
             self._next_round = now + CALM_S
             self.run()
@@ -176,6 +179,7 @@ class Sleeping:
         self._since, self._due = self._since | self._due, {}
         self._records.refresh()
         logs = self._periods.with_streams()
+        self._earliest = time.monotonic() + min(len(logs) / _VISITED_PER_S, CALM_S / 2)
         for incarnation in self._node.catalog.erased_among(logs):
             self._erase(incarnation, logs.pop(incarnation))
         self._end_periods({one: log.current for one, log in logs.items() if log.current})
