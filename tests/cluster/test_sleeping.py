@@ -6,6 +6,7 @@ import os
 import shutil
 import threading
 from datetime import timedelta
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -26,6 +27,7 @@ from pyesdb.node.upkeep.file_states import FileStates
 from pyesdb.node.upkeep.stamps import content_stamp
 from pyesdb.operations.cluster import describe
 from pyesdb.operations.scavenge_schedule import ScavengeSchedule
+from pyesdb.sqlite.connection import Connection
 from pyesdb.store.offline.commit import commit_into, last_entry
 from tests.support.cluster.copies import are_equal, fill, truncate
 from tests.support.cluster.lost_logs import Shop, recover
@@ -161,6 +163,26 @@ def test_only_a_large_cluster_closes_idle_files_early(
     allow_awake(upgraded, 1)
     until(lambda: closing.close_idle() or not runtime.open)
     assert first.store("a").append("s", NewEvent("E")).version == 1
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_an_idle_replica_empties_its_log_before_it_closes_unless_its_file_was_replaced(
+    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_replaced: bool
+) -> None:
+    """All threads of the node stand still while a connection closes."""
+    fill(upgraded, 2)
+    node = node_of(upgraded.databases[0])
+    runtime, prepared = node.runtime("shop"), list[Any]()
+    real = Connection.prepare_close
+    monkeypatch.setattr(Connection, "prepare_close", lambda one: (prepared.append(one), real(one)))
+    writer = runtime.applier._connection
+    if is_replaced:
+        shutil.copy(runtime.path, runtime.path.with_name("copy")).replace(runtime.path)
+    until(lambda: node.opened.close(runtime))
+    own: Any = SimpleNamespace(file_states=FileStates(tmp_path))
+    copies.remember_state(own, runtime)
+    assert (writer in prepared) != is_replaced
+    assert bool(own.file_states.incarnations()) != is_replaced
 
 
 def test_a_store_with_one_copy_stays_awake(upgraded: Nodes) -> None:

@@ -220,6 +220,16 @@ class Connection(apsw.Connection):
         """Do not move the log into the file when this connection closes."""
         self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
 
+    def prepare_close(self) -> None:
+        """Move the log into the file and truncate it, as the last connection does when it closes.
+
+        apsw closes with the interpreter lock held, so all threads would wait for the two syncs.
+        """
+        with in_sqlite():
+            if not self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, -1):
+                self.set_busy_timeout(0)
+                self.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+
     def release(self) -> None:
         """Call before `shut`: the last connection may need exclusive access to the file."""
         descriptor_locks.leave(self, self.file)

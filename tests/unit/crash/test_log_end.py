@@ -212,3 +212,20 @@ def test_the_size_of_a_young_log_is_not_read_before_every_commit(
         for number in range(60):
             store.append("s", NewEvent("E", number))
         assert 0 < sum(str(name).endswith("-wal") for name in names) < 30
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_preparing_a_close_empties_the_log_unless_it_must_be_kept(
+    tmp_path: Path, is_kept: bool
+) -> None:
+    with pyesdb.open(tmp_path) as db:
+        db.create_store("x")
+    path = tmp_path / "stores" / "x" / "store.db"
+    with closing(files.open_writer(path, durability="os")) as connection:
+        connection.execute("CREATE TABLE written (value)")
+        if is_kept:
+            connection.keep_log()
+        before = path.read_bytes()
+        connection.prepare_close()
+        assert (path.read_bytes() == before) == is_kept
+        assert (Path(f"{path}-wal").stat().st_size > 0) == is_kept

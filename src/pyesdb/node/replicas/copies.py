@@ -342,8 +342,9 @@ def remember_state(node: Context, runtime: StoreRuntime) -> None:
     applier, stamp = runtime.applier, content_stamp(runtime.path)
     entry, is_clean = applier.newest, applier.cleaned == cleaned_here(runtime.path)
     chain = applier.chain_after(entry)
-    # another file may be in the place of a runtime that has ended
-    if chain and runtime.ended is None and not (runtime.open or runtime.halted):
+    # the file of another store, or a new copy, may have taken the place of this one
+    is_same_file = applier.is_in_place() and runtime.ended is None
+    if chain and is_same_file and not (runtime.open or runtime.halted):
         node.file_states.put(runtime.incarnation, FileState(stamp, entry, chain, is_clean))
 
 

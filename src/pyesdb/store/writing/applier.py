@@ -262,6 +262,13 @@ class Applier:
             raise translate(error, self._path) from error
         return found.st_dev, found.st_ino
 
+    def is_in_place(self) -> bool:
+        """Whether the file at the store's path is the one that was opened last."""
+        try:
+            return self._found_inode() == self._inode
+        except (MovedError, PyesdbError):
+            return False
+
     def _found_log(self) -> int:
         """The inode of the write-ahead log beside the file; 0 if there is none."""
         try:
@@ -578,6 +585,12 @@ class Applier:
         with typed_errors(self._path), in_sqlite():
             known = deduplication.load(self._tx, [command.id for command in commands])
         return {command.id: deduplication.recall(known, command) for command in commands}
+
+    def prepare_close(self) -> None:
+        """Do the slow part of `close` while other threads run. No other process may write."""
+        if self._connection is not None and self.is_in_place():  # else the log must stay
+            with suppress(*FAILURES):  # `close` tries again
+                self._connection.prepare_close()
 
     def close(self) -> None:
         """Close the file. The next transaction opens it again."""
