@@ -77,12 +77,17 @@ def adopt(tx: Tx, command: Adopt) -> Done:
 
     Its source may have been sealed. Revisions begin anew. A repetition changes nothing.
     """
-    if tx.store == (command.identity.get("database"), command.identity["incarnation"]):
+    if store_in(tx.meta) == (command.identity.get("database"), command.identity["incarnation"]):
         return Done()
     tx.set_meta(PREVIOUS, _previous(tx.meta, command.identity))
     _set(tx, {**command.identity, "sealed": 0, SEALING: 0})
     _take(tx, command)
     return Done()
+
+
+def store_in(meta: Mapping[str, Any]) -> tuple[object, object]:
+    """The database and the incarnation that the table `meta` of a file records."""
+    return meta.get("database"), meta.get("incarnation")
 
 
 def previous_incarnations(meta: Mapping[str, Any]) -> tuple[int, ...]:

@@ -138,11 +138,6 @@ class Tx:
         self._clear_buffers()
 
     @property
-    def store(self) -> tuple[object, object]:
-        """The database and the incarnation of the store."""
-        return self.meta.get("database"), self.meta.get("incarnation")
-
-    @property
     def defers(self) -> bool:
         """Whether the store may have deferred events, and so has their index."""
         return self.meta["machine"] >= DEFERS_SINCE

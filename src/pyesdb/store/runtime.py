@@ -538,7 +538,7 @@ class StoreRuntime:
     def _close_files(self) -> None:
         if self.readers.close_if_idle():
             self.configured = False
-            if self._shares_log:  # so no other process has the file
+            if self._shares_log:  # so no other process writes
                 self.applier.prepare_close()
             self.applier.close()
             if self._lock is not None:

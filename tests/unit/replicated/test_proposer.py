@@ -260,6 +260,22 @@ def test_settings_of_the_catalog_come_first_in_a_batch(cluster: Cluster) -> None
     assert call.answer.code == "limit_exceeded"
 
 
+def test_settings_are_due_also_while_the_file_is_closed(cluster: Cluster) -> None:
+    """A batch that waits for the next period gets them, even if its file has closed meanwhile."""
+    member = cluster.members[0]
+    applier = member.applier
+    applier.control = applier_module.Control(7, {"max_event_bytes": 10}, frozen=False)
+    while_open = applier.due()
+    assert [type(command) for command in while_open] == [c.Configure]
+    assert member.proposer.run_if_idle(applier.close)
+    assert not applier.loaded
+    assert applier.due() == while_open
+    member.post(appending(1))
+    cluster.log.settle()
+    assert member.proposer.run_if_idle(applier.close)
+    assert applier.due() == []
+
+
 # -- deadlines
 
 

@@ -19,7 +19,7 @@ from pyesdb.concurrency.signals import Head, Signal
 from pyesdb.log.clock import LogClock
 from pyesdb.log.periods import End
 from pyesdb.machine import Tx, apply
-from pyesdb.machine.control import SEALING
+from pyesdb.machine.control import SEALING, store_in
 from pyesdb.machine.forgetting import CLEAN
 from pyesdb.machine.periods import last_close
 from pyesdb.machine.state import DEFERS_SINCE, State
@@ -354,16 +354,19 @@ class Applier:
         return self.next_machine >= DEFERS_SINCE
 
     def due(self) -> list[Command]:
-        """Commands that must precede all others: an upgrade, and what changed in the catalog."""
-        wanted, tx = self.control, self._tx
-        if tx is None:
+        """Commands that must precede all others: an upgrade, and what changed in the catalog.
+
+        Also known while the file is closed, because it may close while a batch waits to be sent.
+        """
+        wanted, meta = self.control, self._meta
+        if not meta:
             return []
         found: list[Command] = []
         machine = self.next_machine
-        if tx.meta["machine"] < machine:
-            found.append(required(RaiseMachine, tx.store, machine, machine))
-        if wanted is not None and wanted.revision > tx.meta.get("revision", 0):
-            found.append(required(Configure, tx.store, wanted.revision, *wanted))
+        if meta["machine"] < machine:
+            found.append(required(RaiseMachine, store_in(meta), machine, machine))
+        if wanted is not None and wanted.revision > meta.get("revision", 0):
+            found.append(required(Configure, store_in(meta), wanted.revision, *wanted))
         return found
 
     @property

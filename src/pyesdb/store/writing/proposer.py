@@ -685,7 +685,7 @@ class Proposer(WaitingCalls):
     def run_if_idle(self, action: Callable[[], None]) -> bool:
         """Run `action` if no call is queued or in flight; returns whether it ran.
 
-        Calls and entries that arrive meanwhile wait until it ends.
+        A call that arrives meanwhile may be sent, but no entry is applied until it ends.
         """
         if self._queued or self._flights or self._closed is not None:
             return False
