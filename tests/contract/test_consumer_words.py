@@ -243,9 +243,44 @@ def test_a_get_with_little_time_does_not_wait_long_for_its_turn(
         assert positions(taken(consumer, 1)) == [1]
 
 
-def _runtime(consumer: Any) -> Any:
+@pytest.mark.parametrize(("is_acked", "wanted"), [(True, (2, 1)), (False, (1, 2))])
+def test_a_get_without_waiting_counts_what_the_background_is_still_storing(
+    sub: Any, monkeypatch: pytest.MonkeyPatch, is_acked: bool, wanted: tuple[int, int]
+) -> None:
+    sub.update_subscription("sub", window=1)
+    held: list[Any] = []
+    with sub.consume("sub") as consumer, monkeypatch.context() as patch:
+        (first,) = taken(consumer, 1)
+        backend = _store(consumer)
+        post, use = backend.post, steps.ConsumerSteps._use
+
+        def send_after_the_poll(*args: Any) -> None:
+            use(*args)
+            while held:
+                post(*held.pop())
+
+        patch.setattr(backend, "post", lambda *args: held.append(args))
+        if is_acked:
+            consumer.ack(first)
+        else:
+            consumer.nack(first, delay=0)
+        until(lambda: held)
+        patch.setattr(steps, "_GRACE_S", 0.05)
+        assert consumer.get(0) is None  # it does not wait for ever
+        patch.setattr(steps, "_GRACE_S", SOON_S)
+        patch.setattr(steps.ConsumerSteps, "_use", send_after_the_poll)
+        found = consumer.get(0)
+    assert found is not None
+    assert (found.position, found.attempt) == wanted
+
+
+def _store(consumer: Any) -> Any:
     found = consumer._steps
-    return getattr(found, "_target", found).store.runtime
+    return getattr(found, "_target", found).store
+
+
+def _runtime(consumer: Any) -> Any:
+    return _store(consumer).runtime
 
 
 # -- the end

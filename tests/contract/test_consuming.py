@@ -79,7 +79,11 @@ def test_many_pages_come_without_gap_or_repeat(own_store: Any) -> None:
         own_store.append(f"s{number}", new_events(700))
     own_store.save_subscription("sub", select.everything, window=100)
     with own_store.consume("sub") as consumer:
-        assert [position for position, _ in seen(consumer)] == list(range(1, 3501))
+        for position in range(1, 3501):
+            (event,) = taken(consumer, 1)
+            assert event.position == position
+            consumer.ack(event)
+        assert seen(consumer) == []
 
 
 def test_leaving_the_block_returns_what_is_unsettled_and_counts_nothing(sub: Any) -> None:

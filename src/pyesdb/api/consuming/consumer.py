@@ -118,6 +118,8 @@ class ConsumerSteps(Claims):
         self._warn_at = 0.0
         self._idle = False
         """Whether the last poll found nothing for any consumer."""
+        self._outdated = False
+        """Whether the last poll may have missed this consumer's own acks or nacks."""
         self._examined, self._examined_at = row.cursor, 0.0
         """The last examined position, and when it last changed (monotonic)."""
         self._eager = False
@@ -142,6 +144,7 @@ class ConsumerSteps(Claims):
         """Return the next event, or None after the timeout or after `stop`."""
         end = inf if timeout_s is None else time.monotonic() + timeout_s
         polls = 0
+        grace_s: float | None = None
         self._waiting.append(waiter)
         self._asking.append(owner)
         try:
@@ -150,10 +153,11 @@ class ConsumerSteps(Claims):
                 if event is not None:
                     return event
                 self._check_full()
-                limit = inf
+                limit, outdated = inf, False
                 if self.group.enter(waiter):
                     self._listen(waiter)
-                    limit = yield from self._find(end)
+                    limit = yield from self._find(end, grace_s)
+                    outdated = self._outdated
                     if not self._idle:  # only this consumer is blocked, so let others poll
                         self.group.leave(waiter)
                     if limit == 0:  # the ready events may be for other owners
@@ -162,6 +166,8 @@ class ConsumerSteps(Claims):
                         if polls < _POLLS or time.monotonic() < end + _GRACE_S:
                             continue
                 left = end - time.monotonic()
+                if outdated and -_GRACE_S < left <= 0:  # the acks and nacks may release an event
+                    grace_s, left = _GRACE_S + left, _PAUSE_S
                 if left <= 0:
                     return None
                 limit = min(limit, left)
@@ -227,8 +233,9 @@ class ConsumerSteps(Claims):
     def _find(self, end: float, grace_s: float | None = None) -> Generator[Step, Any, float]:
         """Poll and claim. Return 0 if events may be ready, otherwise the maximum time to wait."""
         left = max(_GRACE_S if grace_s is None else grace_s, end - time.monotonic())
+        self._outdated, is_storing = False, any(self.in_flight.unstored())
         try:
-            return (yield from self._poll(min(self.timeout_s, left)))
+            limit = yield from self._poll(min(self.timeout_s, left))
         except DeadlineExceeded as error:
             if self._outage.began(error):
                 return self._pause()
@@ -249,6 +256,8 @@ class ConsumerSteps(Claims):
             if not self._outage.began(error):
                 raise
             return self._pause()
+        self._outdated = is_storing
+        return limit
 
     def _pause(self) -> float:
         found = self._pause_s
