@@ -122,8 +122,7 @@ def verdict(ran: Ran) -> str:
         return "SURVIVED"
     broken = re.search(r"(ImportError|ModuleNotFoundError|SyntaxError|IndentationError).*", output)
     if code != FAILED or not re.search(r"^(=+ )?\d+ failed", output, re.MULTILINE):
-        last = output.splitlines()[-1:] or ["it printed nothing"]
-        return f"ERROR: pytest ended with {code}: {last[0]}"
+        return f"ERROR: pytest ended with {code}, and printed:\n{output}\nfor the mutant"
     if broken and "E   " + broken[0] in output:
         return f"ERROR: {broken[0]}"
     return "caught"
