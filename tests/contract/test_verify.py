@@ -42,9 +42,15 @@ def test_store_stats_are_those_of_the_store(db: Any) -> None:
         db.store_stats("never")
 
 
+def test_verify_adds_no_entry(store: Any) -> None:
+    first = store.verify()
+    assert store.verify() == first
+
+
 def test_verify_of_a_store_in_use(store: Any) -> None:
-    assert store.verify() == pyesdb.VerifyResult(
-        ok=True, events=0, streams=0, entries=store.verify().entries, problems=()
+    empty = store.verify()
+    assert empty == pyesdb.VerifyResult(
+        ok=True, events=0, streams=0, entries=empty.entries, problems=()
     )
     store.append("a", new_events(7, tags=["t"]))
     store.append("b", new_events(3))

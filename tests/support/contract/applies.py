@@ -97,6 +97,7 @@ UPKEEP = "it needs untouched files, which the nodes read and write to let stores
 SLEEPING_TESTS = {
     "test_a_short_stream_and_the_newest_events_take_one_statement": UPKEEP,
     "test_what_is_written_beside_a_reader_of_this_process": UPKEEP,
+    "test_verify_adds_no_entry": UPKEEP,
 }
 
 APART = {
