@@ -266,7 +266,7 @@ def test_a_get_without_waiting_counts_what_the_background_is_still_storing(
             consumer.nack(first, delay=0)
         until(lambda: held)
         patch.setattr(steps, "_GRACE_S", 0.05)
-        assert consumer.get(0) is None  # it does not wait for ever
+        assert consumer.get(0) is None  # the wait for the batch is bounded
         patch.setattr(steps, "_GRACE_S", SOON_S)
         patch.setattr(steps.ConsumerSteps, "_use", send_after_the_poll)
         found = consumer.get(0)
