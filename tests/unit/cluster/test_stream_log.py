@@ -140,7 +140,7 @@ def test_a_new_leader_gets_the_batch_that_the_former_one_never_answers() -> None
     async def test() -> None:
         log, _ = await proposing(Silent(10))
         await until(lambda: len(sent) == 1)
-        log.elected()
+        log.resend()
         await until(lambda: len(sent) == 2)
         assert sent[0] == sent[1]
 
@@ -159,7 +159,7 @@ def test_a_new_leader_gets_the_first_question_that_the_former_one_never_answers(
         store = Store(Silent(10))
         store.log.start(0, 0, store.deliver)
         await until(lambda: len(asked) == 1)
-        store.log.elected()
+        store.log.resend()
         await until(lambda: store.numbers == [1])
 
     run(test)
@@ -177,7 +177,7 @@ def test_a_missing_entry_is_read_again_after_an_election() -> None:
         store = Store(Silent(10))
         store.log.start(0, 0, store.deliver)
         await until(lambda: reads == [1])
-        store.log.elected()
+        store.log.resend()
         await until(lambda: store.numbers == [1])
 
     run(test)

@@ -181,7 +181,7 @@ class Replication:
 
     def start(self) -> None:
         """Subscribe to the entries that the servers republish."""
-        self._connection.on_connected = self._check_soon
+        self._connection.on_connected = self._reconnected
         for subject, take in (f"{self._prefix}.new.*", self._arrived), (_ELECTED, self._elected):
             self._connection.call(self._connection.subscribe(subject, take), API_S)
         self._connection.start(self._check_always())
@@ -658,9 +658,12 @@ class Replication:
         log = self._logs.get(message.subject.rpartition(".")[2])
         if log is not None:
             self._check_at = 0.0
-            log.elected()
+            log.resend()
 
-    def _check_soon(self) -> None:
+    def _reconnected(self) -> None:
+        """Repeat the requests that were lost with the connection, and find the missed entries."""
+        for log in self._logs.values():
+            log.resend()
         self._connection.start(self._check())
 
     async def _check_always(self) -> None:

@@ -408,8 +408,8 @@ class StreamLog:
         self._full_refusals = _FULL_REFUSALS
         self._set_refused()
 
-    def elected(self) -> None:
-        """Resend the requests in flight to the new leader. The old leader drops them silently."""
+    def resend(self) -> None:
+        """Resend the requests in flight. A former leader or a lost connection drops them."""
         reading = self._reading
         if reading and not reading.cancelling() and reading.cancel():
             again = self._read() if self._compared else self._begin(self._applied, self._clock)
