@@ -71,7 +71,10 @@ def test_only_a_node_that_hears_from_all_is_better_connected(
     servers: Servers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(heartbeats, "BEAT_S", 0.3)
-    beats = {name: Heartbeats(link, server.cluster) for name, (server, link) in servers.items()}
+    beats = {
+        name: Heartbeats(link, server.cluster, server.is_disabled)
+        for name, (server, link) in servers.items()
+    }
     lost: set[tuple[str, bytes]] = {("a", b"c"), ("c", b"a")}
     for name, own in beats.items():
 

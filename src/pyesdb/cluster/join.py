@@ -128,7 +128,7 @@ def join(
         checks.wait()
         connection = _connect(server, stack)
         answer_others(connection, cluster, base)
-        heartbeats = Heartbeats(connection, cluster)
+        heartbeats = Heartbeats(connection, cluster, server.is_disabled)
         heartbeats.start()
         if known is None or taken is not None or is_unfinished(base):
             logger.info("waiting for the other nodes of cluster %s", cluster.name)

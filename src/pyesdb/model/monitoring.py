@@ -29,7 +29,7 @@ class Attention(msgspec.Struct, frozen=True):
     """Something that needs attention. The fields that apply depend on `kind`.
 
     - "failed": a store cannot be used; `detail` says why.
-    - "nodes": this node cannot reach `value` other nodes.
+    - "nodes": this node cannot reach `value` other nodes; a wrong clock or a full disk adds one.
     - "disk": only `value` of the disk's `limit` bytes are free.
     - "parked": a subscription has `value` parked events; `detail` is the last reason.
     - "limit": a store uses `value` of `limit`; `detail` names the setting.

@@ -122,7 +122,8 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
     caller: str = ""
     """The name of the client whose rights count, if a node has connected on its behalf."""
     unheard: int = 0
-    """How many nodes of its cluster this node cannot reach. Clients prefer a lower number."""
+    """How many nodes of its cluster this node cannot reach, plus one for a wrong clock or a full
+    disk. Clients prefer a lower number."""
 
 
 class Find(msgspec.Struct, frozen=True, array_like=True):

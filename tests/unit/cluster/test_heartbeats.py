@@ -1,4 +1,4 @@
-"""When a node says that it hears from all nodes. Heartbeats are counted, and none is late."""
+"""When a node sends which heartbeat. Heartbeats are counted, and none is late."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX, Heartbeats
 from tests.support.cluster.fixtures import SECRET, three
 
 
-def beats_that_hear_all(running: list[str]) -> list[int]:
+def beats_that_hear_all(running: list[str], *, is_disabled: bool = False) -> list[int]:
     """The beats at which node a says so. `running` has the names of the live nodes at each beat."""
     found: list[int] = []
     rounds = iter(running)
@@ -24,24 +24,55 @@ def beats_that_hear_all(running: list[str]) -> list[int]:
         if subject == heartbeats._HEARS_ALL:
             found.append(own._beats)
         elif names := next(rounds, None):
-            for name in names:
-                message: Any = SimpleNamespace(data=name.encode())
-                await own._heard(message)
+            own._missed |= {name.encode(): 0 for name in names}
         else:
             raise EOFError
 
     connection: Any = SimpleNamespace(publish=publish)
-    own = Heartbeats(connection, cluster_of("shop", "a", three(), SECRET))
+    own = Heartbeats(connection, cluster_of("shop", "a", three(), SECRET), lambda: is_disabled)
     with suppress(EOFError):
         asyncio.run(own._beat())
     return found
 
 
-def test_a_node_stops_saying_so_before_a_stopped_node_counts_as_unreachable(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+@pytest.fixture(autouse=True)
+def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(heartbeats, "BEAT_S", 0)
     monkeypatch.setattr(heartbeats, "time", SimpleNamespace(monotonic=lambda: 0.0))
+
+
+def test_a_node_stops_saying_so_before_a_stopped_node_counts_as_unreachable() -> None:
     found = beats_that_hear_all(["abc"] * 10 + ["ab"] * 10)
     assert found[0] > MISSED_MAX
     assert 10 <= found[-1] < 10 + MISSED_MAX
+
+
+def test_a_node_whose_server_is_disabled_does_not_offer_to_lead() -> None:
+    assert beats_that_hear_all(["abc"] * 10)
+    assert not beats_that_hear_all(["abc"] * 10, is_disabled=True)
+
+
+def test_the_others_hear_a_returning_node_as_soon_as_it_hears_them() -> None:
+    nodes: dict[str, Heartbeats] = {}
+    sent: list[bytes] = []
+
+    async def publish(_subject: str, data: bytes, _timeout_s: float) -> None:
+        sent.append(data)
+        message: Any = SimpleNamespace(data=data)
+        for node in nodes.values():
+            await node._heard(message)
+
+    connection: Any = SimpleNamespace(publish=publish)
+    for name in "abc":
+        nodes[name] = Heartbeats(
+            connection, cluster_of("shop", name, three(), SECRET), lambda: False
+        )
+    for name in "bc":
+        nodes[name]._missed |= {b"b": 0, b"c": 0}
+    asyncio.run(publish(heartbeats._SUBJECT, b"b", 0))
+    assert nodes["b"].reaches_all()
+    assert nodes["c"].reaches_all()
+
+    sent.clear()
+    asyncio.run(publish(heartbeats._SUBJECT, b"b", 0))
+    assert sent == [b"b"]

@@ -57,6 +57,8 @@ One check is not enough, because the server is briefly disabled at startup.
 """
 ROOM_BYTES = 64 << 20
 """The free disk space required to restart a server that a full disk has disabled."""
+CATCH_UP_S = 15.0
+"""The time allowed for restarting a disabled server, and for catching up with the logs."""
 ATTEMPTS = 5
 _ENVIRONMENT = {"GOGC": "50"}
 """Defaults for the server's environment. By its own default, Go lets garbage double the heap, which
@@ -93,6 +95,8 @@ class LogServer:
         """True if the logs have reached the server's size limit, so that it accepts no entries."""
         self._disabled = 0
         """The number of consecutive checks in which the server reported that it is disabled."""
+        self._caught_up_at = -inf
+        """When a server that was disabled counts as working again (monotonic seconds)."""
         self._had_others = False
         """True if the running server process was connected to another server at the last check."""
 
@@ -318,6 +322,14 @@ class LogServer:
                 limit >> 20,
             )
 
+    def is_disabled(self) -> bool:
+        """Whether the server is disabled, or was disabled by a full disk within CATCH_UP_S.
+
+        One check is enough, so that clients leave early. A server that is still opening its streams
+        counts too, because it takes no entries either.
+        """
+        return self._disabled > 0 or time.monotonic() < self._caught_up_at
+
     def _end_if_disabled(self, state: dict[str, Any]) -> None:
         """Stop a server that a full disk has disabled, once space is available.
 
@@ -326,6 +338,7 @@ class LogServer:
         self._disabled = self._disabled + 1 if state.get("disabled") else 0
         if self._disabled < _CERTAIN:
             return
+        self._caught_up_at = time.monotonic() + CATCH_UP_S
         if shutil.disk_usage(self.folder).free >= ROOM_BYTES:
             why = self.data.reason(self.data.began)
             logger.warning("nats-server takes no entries, and is started again: %s", why)

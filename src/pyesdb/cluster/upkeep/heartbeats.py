@@ -2,7 +2,7 @@
 
 If a node's log server hangs or is partitioned, the node still answers its clients but cannot store
 their events. The node therefore reports the count to its clients, which move to a node with a lower
-count. A node with a wrong clock adds one to the count, so that its clients also move.
+count. A node with a wrong clock or a full disk adds one to the count, so that its clients move too.
 """
 
 from __future__ import annotations
@@ -40,10 +40,16 @@ when it resumes.
 
 
 class Heartbeats:
-    """Sends this node's heartbeats, and counts the missed heartbeats of every node."""
+    """Sends this node's heartbeats, and counts the missed heartbeats of every node.
 
-    def __init__(self, connection: NatsConnection, cluster: Cluster) -> None:
+    `is_disabled()` tells whether this node's log server is disabled, or catching up after that.
+    """
+
+    def __init__(
+        self, connection: NatsConnection, cluster: Cluster, is_disabled: Callable[[], bool]
+    ) -> None:
         self._connection = connection
+        self._is_disabled = is_disabled
         self._own = cluster.node.encode()
         self._missed = {member.name.encode(): MISSED_MAX + 1 for member in cluster.members}
         self._beats = 0
@@ -61,7 +67,7 @@ class Heartbeats:
         self._connection.start(self._beat())
 
     def report_to(self, notify: Callable[[int], None]) -> None:
-        """Call `notify` with the number of unreachable nodes, now and at each heartbeat."""
+        """Call `notify` with the count for clients, now and at each heartbeat."""
         self._notify = notify
         self._connection.soon(self._report)
 
@@ -85,11 +91,24 @@ class Heartbeats:
 
     def _report(self) -> None:
         unreachable = sum(missed > MISSED_MAX for missed in self._missed.values())
-        self._notify(unreachable + self.is_clock_wrong)
+        self._notify(unreachable + self._is_unfit())
+
+    def _is_unfit(self) -> bool:
+        """Whether clients should prefer other nodes. Such a node does not offer to lead logs."""
+        return self.is_clock_wrong or self._is_disabled()
 
     async def _heard(self, message: Msg) -> None:
+        """Answer a node that was unreachable at once.
+
+        A node that returns would otherwise count fewer unreachable nodes than the others until its
+        next heartbeat. Their clients would move to it, although it has yet to catch up.
+        """
         if message.data in self._missed:
+            is_back = self._missed[message.data] > MISSED_MAX and message.data != self._own
             self._missed[message.data] = 0
+            if is_back:
+                with suppress(Unavailable):
+                    await self._connection.publish(_SUBJECT, self._own, BEAT_S / 10)
             self._report()
 
     async def _heard_hears_all(self, message: Msg) -> None:
@@ -105,7 +124,7 @@ class Heartbeats:
             self._report()
             self._beats += 1
             hears_all = max(self._missed.values()) <= _JITTER
-            steady = steady + 1 if hears_all and not (is_late or self.is_clock_wrong) else 0
+            steady = steady + 1 if hears_all and not (is_late or self._is_unfit()) else 0
             with suppress(Unavailable):
                 await self._connection.publish(_SUBJECT, self._own, BEAT_S / 10)
                 if steady > MISSED_MAX:

@@ -306,7 +306,7 @@ def _of_server(
         "pyesdb_connections_opened", "Connections of clients.", meter.connections
     )
     if meter.unreachable is not None:
-        about = "Nodes of the cluster that this one does not hear; one more if its clock is wrong."
+        about = "Nodes that this one does not hear; one more for a wrong clock or a full disk."
         yield GaugeMetricFamily("pyesdb_nodes_unheard", about, meter.unreachable)
     if (certificate := meter.certificate()) is not None:
         yield GaugeMetricFamily(
