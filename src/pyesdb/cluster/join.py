@@ -26,6 +26,7 @@ from pyesdb.cluster.admin.lost_logs import REPORT_EVERY_S, Recovery
 from pyesdb.cluster.admin.status import Overview
 from pyesdb.cluster.admin.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
 from pyesdb.cluster.admin.upgrade import begin_at_first_version
+from pyesdb.cluster.admin.vanished_streams import VanishedStreams
 from pyesdb.cluster.logs.catalog_log import (
     DATABASE,
     answer_others,
@@ -176,6 +177,7 @@ def join(
             Memory(node).running(),
             erasure.running(),
             Sleeping(node, replication, peers, cluster.others).running(),
+            VanishedStreams(node, replication, peers, cluster.others).running(),
             LogScrubbing(replication, truncation).running(),
             Scrubbing(node, placement).running(),
             Trash(node, placement, peers).running(),

@@ -23,6 +23,7 @@ from pyesdb.node.lifecycle import settings as tuning
 from pyesdb.node.node import Node
 from pyesdb.node.recovery.system_store import verify_system
 from pyesdb.node.registry import release
+from pyesdb.node.replicas.abandoning import abandon_stream
 from pyesdb.node.replicas.copies import list_copies
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
@@ -220,6 +221,8 @@ class EmbeddedDatabase:
                 return []
             case a.ListCopies():
                 return list_copies(node, request)
+            case a.AbandonStream() if node.periods is not None:
+                return abandon_stream(node, request)
             case a.DescribeServer():
                 from pyesdb.wire.messages import package_version  # programs without a server do not
 
@@ -235,6 +238,7 @@ class EmbeddedDatabase:
                 | a.RecoverLogs()
                 | a.SetCopyAside()
                 | a.EraseTraces()
+                | a.AbandonStream()
             ):
                 raise RequestError(
                     "this database does not belong to a cluster: use the address of a node, "

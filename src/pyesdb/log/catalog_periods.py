@@ -123,6 +123,10 @@ class _OwnSource:
         self._log = log
         self.end, self._follow, self._later = end, follow, later
 
+    def is_abandoned(self, period: Period) -> bool:
+        del period
+        return False
+
     def follow(self, period: Period) -> Log:
         return self._follow(period)
 

@@ -7,6 +7,7 @@ Invariants:
 - No message after the first `Close` of a stream is delivered.
 - A batch is sent only to a stream that the catalog has recorded.
 - A file never follows a period that began before the file's last `Close`.
+- No delivery from a stream begins after the stream was abandoned.
 """
 
 from __future__ import annotations
@@ -137,6 +138,10 @@ class PeriodSource(Protocol):
         """The commands that must precede all others, according to the catalog."""
         ...
 
+    def is_abandoned(self, period: Period) -> bool:
+        """Whether this node has promised to apply no further entry of a period's stream."""
+        ...
+
     def follow(self, period: Period) -> Log:
         """Return the log of a period's stream, which is not started. Raises PyesdbError."""
         ...
@@ -172,6 +177,8 @@ class PeriodLog:
         """The number and the time of the last entry that was delivered, or is being delivered."""
         self.end = End()
         """The last `Close` among those entries."""
+        self._offered = 0
+        """The highest value of `_applied`, which goes back when a delivery fails."""
         self._starts = 0
         """How often `start` was called."""
         self._following: tuple[Period | None, int] = None, 0
@@ -196,6 +203,7 @@ class PeriodLog:
             if self._is_closed:
                 return
             self._applied, self._clock, self.end = applied, clock, self._source.end()
+            self._offered = max(self._offered, applied)
             self._deliver = deliver
             self._starts += 1
         self.advance()
@@ -261,6 +269,15 @@ class PeriodLog:
                 self._closing = Batch([close], now + EXPIRES_US)
                 stream.propose(self._closing)
 
+    def last_offered(self) -> int | None:
+        """Wait for the delivery in progress, and return the last entry that the file may have.
+
+        Returns None before `start`.
+        """
+        with self._mutex:
+            self._mutex.wait_for(lambda: not self._deliverer)
+            return self._offered if self._starts else None
+
     def advance(self) -> None:
         """Follow the period with the next entry. If there is none, attend to waiting batches."""
         with self._mutex:
@@ -298,8 +315,10 @@ class PeriodLog:
                 self._send(stream, batch)
 
     def _open_stream(self) -> Log | None:
-        """The current stream, unless its `Close` has arrived."""
+        """The current stream, unless its `Close` has arrived or it is abandoned."""
         period = self._following[0]
+        if period is not None and self._source.is_abandoned(period):
+            return None
         is_open = period is not None and period.after >= self.end.entry and not self._is_closed
         return self._stream if is_open else None
 
@@ -346,6 +365,7 @@ class PeriodLog:
             if entry.seq > self._applied and self._open_stream() is not None:
                 found.append(entry)
                 self._applied, self._clock = entry.seq, max(self._clock, entry.time)
+                self._offered = max(self._offered, entry.seq)
                 if entry.commands and isinstance(last := entry.commands[-1], Close):
                     self.end = End(entry.seq, last.successor)
         return found

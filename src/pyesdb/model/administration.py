@@ -343,6 +343,16 @@ class SetCopyAside(Request[None], frozen=True):
     incarnation: int
 
 
+class AbandonStream(Request[CopyState | None], frozen=True):
+    """Apply no further entry of a period's stream. The answer is the node's copy of the store."""
+
+    CHANGES: ClassVar[bool] = False
+
+    store_id: str
+    incarnation: int
+    stream: str
+
+
 class FinishErasure(Request[bool], frozen=True):
     """Wait briefly until no node has data of the purged stores of an id. True if none has."""
 

@@ -58,6 +58,8 @@ class LogRecords:
         """By incarnation."""
         self._with_streams: set[int] = set()
         self._owners: dict[str, tuple[int, Period]] = {}
+        self.abandoned: set[str] = set()
+        """The streams of which this process applies no further entry (`replicas.abandoning`)."""
         self.listeners: list[Callable[[set[int]], None]] = []
         """Called with the incarnations whose records have changed. They must not wait for nodes."""
 

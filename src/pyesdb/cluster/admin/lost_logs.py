@@ -194,7 +194,9 @@ class Recovery:
                 is_recorded = answers.get(timeout=_COPIES_S) is True
             except Empty:
                 is_recorded = False
-            if not is_recorded:
+            now = periods.records.of(log.incarnation)  # `vanished_streams` may have been first
+            is_ended = now.version > asleep[log.incarnation].version and now.first == log.entry
+            if not (is_recorded or is_ended):
                 raise Unavailable(
                     f"The catalog has not recorded the new log of store {log.store_id!r}. The logs "
                     "before it are recovered. Try again."

@@ -6,7 +6,7 @@ of its other nodes a little later.
 Invariants:
 - The stream of a period is deleted only after the catalog has recorded the period's end, and the
   store's nodes have synced that entry (`is_safe`).
-- A period leaves its record only after its stream was deleted.
+- A period leaves its record only after its stream was deleted, unless the log is lost.
 """
 
 from __future__ import annotations

@@ -63,6 +63,10 @@ class StoreSource:
         """See `log.periods.PeriodSource`."""
         return self.runtime.applier.due()
 
+    def is_abandoned(self, period: Period) -> bool:
+        """See `log.periods.PeriodSource`."""
+        return period.stream in self._records.abandoned
+
     def follow(self, period: Period) -> Log:
         """See `log.periods.PeriodSource`.
 

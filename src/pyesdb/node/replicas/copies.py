@@ -290,7 +290,7 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
 def list_copies(node: Context, wanted: ListCopies) -> list[CopyState]:
     """List this node's replicas, of some stores or of all. Missing replicas are not created."""
     ids = wanted.store_ids if wanted.store_id is None else (wanted.store_id,)
-    found = [_state(node, node.system, wanted)] if ids is None or SYSTEM in ids else []
+    found = [running_state(node, node.system, wanted)] if ids is None or SYSTEM in ids else []
     records = node.catalog.records().values() if ids is None else map(node.catalog.get, ids)
     here = [_copy(node, record, wanted) for record in records if record and record.ready]
     found += [_checked(node, copy) for copy in here if copy is not None]
@@ -310,7 +310,7 @@ def _copy(node: Context, record: c.Record, wanted: ListCopies) -> CopyState | No
     if not is_here(node, record):
         return None
     try:
-        return _state(node, node.runtime(record.store_id, 0), wanted)
+        return running_state(node, node.runtime(record.store_id, 0), wanted)
     except PyesdbError as error:
         return _unreadable(record.store_id, record.incarnation, error)
 
@@ -412,7 +412,8 @@ def set_aside(node: Context, store_id: str, incarnation: int) -> None:
     node.close_removed(record, error)  # a call may have opened it meanwhile
 
 
-def _state(node: Context, runtime: StoreRuntime, wanted: ListCopies) -> CopyState:
+def running_state(node: Context, runtime: StoreRuntime, wanted: ListCopies) -> CopyState:
+    """The state of a replica with a runtime. It has no chain if the file cannot be read."""
     try:
         state = runtime.peek(progress.last)
         marks = runtime.peek(progress.marks) if wanted.marks else {}

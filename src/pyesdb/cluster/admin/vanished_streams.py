@@ -1,0 +1,151 @@
+"""Ends an open period whose stream no longer exists, so that its store can wake again.
+
+JetStream deletes a new stream if one of its servers fails to create a replica, for example because
+a disk is full. It may do so up to 5 s after the creation, when the stream is already in use.
+
+Invariants:
+- The end is recorded only after every node has abandoned the stream.
+- It is the last entry that any node has applied, and that node has synced it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.admin.lost_logs import chosen
+from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
+from pyesdb.cluster.peers import answers_of
+from pyesdb.concurrency.background import repeating
+from pyesdb.log.contract import State
+from pyesdb.log.periods import FIRST, LogRecord, Period
+from pyesdb.model.administration import AbandonStream
+from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
+from pyesdb.node.replicas.abandoning import abandon_stream
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.cluster.members import Member
+    from pyesdb.cluster.peers import Peers
+    from pyesdb.model.results import CopyState
+    from pyesdb.node.context import Context
+
+EVERY_S = 1.0
+_ASK_S = 5.0
+_RECORDING_US = 10_000_000
+"""How long the answers of the nodes count. A node forgets an abandoned stream when it restarts."""
+_STUCK = State.GONE, State.NO_LEADER, State.FULL
+
+
+def ended_record(record: LogRecord, copies: Mapping[str, CopyState]) -> LogRecord | None:
+    """Return the record of a store that sleeps at the last entry of its replicas, by node.
+
+    Returns None if a replica may have an entry that the chosen one lacks.
+    """
+    best = chosen("", 0, copies)
+    entries = [record.periods[-1].after, *[copy.entry for copy in copies.values()]]
+    if not best.node or best.differing or best.entry < max(entries):
+        return None
+    return LogRecord(record.version, (), best.entry, bytes.fromhex(copies[best.node].chain))
+
+
+class VanishedStreams:
+    """A thread that finds such periods and ends them. `others` are the other nodes."""
+
+    def __init__(
+        self, node: Context, replication: Replication, peers: Peers, others: Sequence[Member]
+    ) -> None:
+        assert node.periods is not None
+        self._node = node
+        self._periods = node.periods
+        self._records = node.periods.records
+        self._replication = replication
+        self._peers = peers
+        self._others = others
+        self._missed: set[Period] = set()
+        """The periods whose streams were missing in the previous round."""
+        self._reported: set[Period] = set()
+
+    def running(self) -> AbstractContextManager[None]:
+        """Do the work periodically, for the duration of a block."""
+        return repeating(self.run, "pyesdb-vanished", EVERY_S)
+
+    def run(self) -> None:
+        """End the periods whose streams are missing for the second time. Raises Unavailable.
+
+        Once is not enough, because a busy server may not know a new stream yet.
+        """
+        before, self._missed = self._missed, set()
+        logs = self._periods.with_streams() if self._periods.is_on else {}
+        missing = self._missing({one: log.current for one, log in logs.items() if log.current})
+        if missing:  # another node may have ended the period, and deleted its stream
+            self._node.system.catch_up(_ASK_S)
+        for incarnation, period in missing.items():
+            record = self._records.of(incarnation)
+            if record.current == period and not self._node.catalog.erased(incarnation):
+                self._missed.add(period)
+                if period in before:
+                    self._end_or_report(incarnation, record)
+
+    def _missing(self, periods: Mapping[int, Period]) -> dict[int, Period]:
+        """Select the periods whose streams are missing or abandoned.
+
+        A first period is left to the operator, because its stream may also not be created yet.
+        """
+        abandoned = {one: p for one, p in periods.items() if p.stream in self._records.abandoned}
+        stuck = {one: p for one, p in periods.items() if p != FIRST and self._is_stuck(one)}
+        listed = self._replication.stream_names() if stuck else []
+        return abandoned | {
+            one: period
+            for one, period in stuck.items()
+            if period.stream not in listed and self._is_unknown(one, period)
+        }
+
+    def _is_stuck(self, incarnation: int) -> bool:
+        runtime = self._node.running(self._node.catalog.id_of(incarnation))
+        return runtime is not None and runtime.log_state in _STUCK
+
+    def _is_unknown(self, incarnation: int, period: Period) -> bool:
+        try:
+            self._replication.facts(incarnation, period)
+        except Unavailable as error:
+            return isinstance(error, StreamError) and error.number == NO_STREAM
+        return False
+
+    def _end_or_report(self, incarnation: int, record: LogRecord) -> None:
+        store_id, period = self._node.catalog.id_of(incarnation), record.periods[-1]
+        try:
+            self._end(store_id, incarnation, record)
+        except DatabaseClosed:
+            raise
+        except PyesdbError as error:
+            if period not in self._reported:
+                self._reported.add(period)
+                logger.error(
+                    "store %s has lost its stream, and takes no writes: %s", store_id, error
+                )
+
+    def _end(self, store_id: str, incarnation: int, record: LogRecord) -> None:
+        """Request the record that the open period has ended. Raises Unavailable."""
+        until = self._records.now() + _RECORDING_US
+        request = AbandonStream(store_id, incarnation, record.periods[-1].stream)
+        answers = answers_of(self._peers, self._others, request, _ASK_S)
+        answers[self._replication.placement.own] = abandon_stream(self._node, request)
+        if silent := [one.name for one in self._others if one.name not in answers]:
+            raise Unavailable(f"it resumes when {' and '.join(silent)} can report on its copy")
+        ended = ended_record(record, {name: copy for name, copy in answers.items() if copy})
+        if ended is None:
+            raise Unavailable("its copies differ. If that lasts, run `pyesdb cluster status`")
+
+        def written(found: bool | PyesdbError) -> None:  # noqa: FBT001
+            if found is True:
+                logger.warning(
+                    "the log servers have deleted the stream of store %s, so it gets a new one, "
+                    "after entry %d",
+                    store_id,
+                    ended.last,
+                )
+
+        self._records.write(incarnation, ended, written, until)

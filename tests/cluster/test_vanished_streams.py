@@ -1,0 +1,198 @@
+"""The log servers delete the stream of an open period, as they do after a failed creation."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, OutcomeUnknown, Unavailable
+from pyesdb.cluster.admin.vanished_streams import VanishedStreams, ended_record
+from pyesdb.cluster.join import join
+from pyesdb.cluster.members import Member, cluster_of
+from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.embedded.database import node_of
+from pyesdb.log.periods import LogRecord, Period
+from pyesdb.model.administration import AbandonStream
+from pyesdb.model.errors import RequestError
+from pyesdb.model.results import CopyState
+from pyesdb.node.periods.periods import log_of
+from pyesdb.node.replicas import abandoning
+from tests.support.cluster.copies import are_equal
+from tests.support.cluster.fixtures import SECRET
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.serving import Cluster
+from tests.support.waiting import until
+
+
+def copy(entry: int, *, is_readable: bool = True, history: int = 0) -> CopyState:
+    if not is_readable:
+        return CopyState("shop", 1, entry, "", "the disk is full")
+    marks = {number: bytes([number, history]) for number in range(entry + 1)}
+    return CopyState("shop", 1, entry, marks[entry].hex(), marks=marks)
+
+
+@pytest.mark.parametrize(
+    ("copies", "last"),
+    [
+        ([copy(5), copy(5), copy(3)], 5),
+        ([copy(5), copy(7), copy(6)], 7),
+        ([copy(6), copy(5), copy(6, is_readable=False)], 6),
+        ([copy(5), copy(5), copy(6, is_readable=False)], None),
+        ([copy(6), copy(6), copy(6, history=1)], None),
+        ([copy(4), copy(4), copy(4)], None),  # they still read the previous period
+        ([], None),
+    ],
+)
+def test_the_period_ends_at_the_last_entry_that_a_replica_may_have(
+    copies: list[CopyState], last: int | None
+) -> None:
+    record = LogRecord(9, (Period("vanished", 5),), None)
+    found = ended_record(record, dict(zip("abc", copies, strict=False)))
+    assert found == (last and LogRecord(9, (), last, bytes([last, 0])))
+
+
+def append(store: pyesdb.Store, data: int) -> None:
+    """Append an event once, and repeat the call while the store has no log."""
+    event = NewEvent("E", data)
+
+    def is_stored() -> bool:
+        with suppress(Unavailable, OutcomeUnknown):
+            store.append("s", event, expected=data - 1, timeout=1)
+            return True
+        return False
+
+    until(is_stored)
+
+
+def data(database: pyesdb.Database) -> list[Any]:
+    return [one.json() for one in database.store("shop").read("s", missing_ok=True)]
+
+
+class Shop:
+    """An awake store with one event on all nodes."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        nodes.raise_machine()
+        self.nodes: list[Any] = [node_of(one) for one in nodes.databases]
+        for node in self.nodes:
+            node.periods.awake_max = 200
+        self.store = nodes.databases[0].create_store("shop")
+        self.store.append("s", NewEvent("E", 0))
+        until(lambda: all(data(one) == [0] for one in nodes.databases))
+        self.incarnation = self.store.info().incarnation
+        self.stream: str = self.record().current.stream
+        peers: Any = nodes
+        others = [Member(name, LOOPBACK, 0, 0) for name in "bc"]
+        self.upkeep = VanishedStreams(self.nodes[0], nodes.replications[0], peers, others)
+
+    def record(self) -> Any:
+        self.nodes[0].system.catch_up(60)
+        return self.nodes[0].periods.records.of(self.incarnation)
+
+    def abandon(self, number: int) -> Any:
+        request = AbandonStream("shop", self.incarnation, self.stream)
+        return abandoning.abandon_stream(self.nodes[number], request)
+
+
+@pytest.mark.slow
+def test_a_node_applies_no_entry_of_a_stream_that_it_has_abandoned(nodes: Nodes) -> None:
+    """The stream still exists here, as it may for a moment on the servers that lag."""
+    shop = Shop(nodes)
+    last = shop.abandon(1).entry
+    log, dropped = log_of(shop.nodes[1].runtime("shop")), threading.Event()
+    take = log._take
+
+    def noting(entries: Any) -> Any:
+        found = take(entries)
+        if entries:
+            dropped.set()
+        return found
+
+    log._take = noting
+    shop.store.append("s", NewEvent("E", 1))
+    assert dropped.wait(60)
+    assert shop.abandon(1).entry == last
+    assert data(nodes.databases[1]) == [0]
+
+
+@pytest.mark.slow
+def test_the_period_ends_only_when_all_nodes_have_answered(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only c has applied the last entry, and has acknowledged it."""
+    shop = Shop(nodes)
+    shop.abandon(0)
+    shop.abandon(1)
+    nodes.databases[2].store("shop").append("s", NewEvent("E", 1))
+    nodes.replications[0].delete_stream(shop.stream)
+    before, ask, refused = shop.record(), nodes.ask, list[str]()
+
+    def without_c(member: Member, request: Any, timeout_s: float) -> Any:
+        if member.name == "c" and isinstance(request, AbandonStream):
+            refused.append(request.stream)
+            raise Unavailable("c is down")
+        return ask(member, request, timeout_s)
+
+    with shop.upkeep.running():
+        with monkeypatch.context() as patch:
+            patch.setattr(nodes, "ask", without_c)
+            until(lambda: len(refused) > 1 or shop.record() != before)
+            assert shop.record() == before
+        append(shop.store, 2)
+    until(lambda: are_equal(nodes, "shop"))
+    assert [data(one) for one in nodes.databases] == [[0, 1, 2]] * 3
+
+
+@pytest.mark.slow
+def test_a_file_that_cannot_be_read_counts_with_the_entries_that_it_was_given(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = Shop(nodes)
+    last = shop.nodes[1].runtime("shop").applier.newest
+    monkeypatch.setattr(abandoning, "running_state", lambda *_: copy(0, is_readable=False))
+    found = shop.abandon(1)
+    assert (found.entry, found.chain) == (last, "")
+
+    monkeypatch.setattr(log_of(shop.nodes[1].runtime("shop")), "last_offered", lambda: None)
+    assert shop.abandon(1) == found  # from the cache, or the file
+    monkeypatch.setattr(abandoning, "resting_state", lambda *_: None)
+    with pytest.raises(Unavailable, match="cannot be read"):
+        shop.abandon(1)
+
+
+@pytest.mark.slow
+def test_a_node_answers_only_for_a_named_stream_of_a_store_that_it_knows(nodes: Nodes) -> None:
+    shop = Shop(nodes)
+    shop.incarnation += 1
+    with pytest.raises(Unavailable, match="does not have"):
+        shop.abandon(1)
+    shop.stream = ""
+    with pytest.raises(RequestError):
+        shop.abandon(1)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+def test_real_nodes_give_the_store_a_new_stream(cluster: Cluster, tmp_path: Path) -> None:
+    """Node a runs in this process, to delete the stream."""
+    others = [cluster.begin(name) for name in "bc"]
+    own = cluster_of("shop", "a", cluster.members.values(), SECRET)
+    with join(own, tmp_path / "a") as joined:
+        node: Any = node_of(joined.database)
+        for other in others:
+            other.wait_until_ready()
+        until(lambda: node.periods.is_on)
+        store = joined.database.create_store("shop")
+        store.append("s", NewEvent("E", 0), timeout=60)
+        incarnation = store.info().incarnation
+        lost = node.periods.records.of(incarnation).current.stream
+        node.replication.delete_stream(lost)
+        append(store, 1)
+        assert node.periods.records.of(incarnation).current.stream != lost
+        with pyesdb.open(cluster.url("b")) as db:
+            until(lambda: data(db) == [0, 1])
