@@ -5,7 +5,10 @@ from __future__ import annotations
 import threading
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
+from uuid import uuid4
 
 import pytest
 
@@ -58,7 +61,7 @@ def test_the_period_ends_at_the_last_entry_that_a_replica_may_have(
 
 def append(store: pyesdb.Store, data: int) -> None:
     """Append an event once, and repeat the call while the store has no log."""
-    event = NewEvent("E", data)
+    event = NewEvent("E", data, id=uuid4())
 
     def is_stored() -> bool:
         with suppress(Unavailable, OutcomeUnknown):
@@ -153,7 +156,7 @@ def test_a_file_that_cannot_be_read_counts_with_the_entries_that_it_was_given(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop = Shop(nodes)
-    last = shop.nodes[1].runtime("shop").applier.newest
+    last = shop.abandon(1).entry
     monkeypatch.setattr(abandoning, "running_state", lambda *_: copy(0, is_readable=False))
     found = shop.abandon(1)
     assert (found.entry, found.chain) == (last, "")
@@ -173,6 +176,25 @@ def test_a_node_answers_only_for_a_named_stream_of_a_store_that_it_knows(nodes: 
         shop.abandon(1)
     shop.stream = ""
     with pytest.raises(RequestError):
+        shop.abandon(1)
+
+
+@pytest.mark.slow
+def test_a_file_that_is_leaving_the_trash_does_not_count_as_no_replica(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    shop = Shop(nodes)
+    node = SimpleNamespace(
+        periods=shop.nodes[1].periods, catalog=shop.nodes[1].catalog, running=lambda _: None
+    )
+    shop.nodes[1] = node
+    monkeypatch.setattr(abandoning, "is_here", lambda *_: False)
+    monkeypatch.setattr(abandoning, "list_copies", Mock(return_value=[]))
+    monkeypatch.setattr(abandoning, "resting_state", lambda *_: None)
+    monkeypatch.setattr(abandoning, "trash_folder", lambda *_: tmp_path / "trashed")
+    assert shop.abandon(1) is None
+    (tmp_path / "trashed").mkdir()
+    with pytest.raises(Unavailable, match="cannot be read"):
         shop.abandon(1)
 
 

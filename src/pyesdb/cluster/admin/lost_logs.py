@@ -195,7 +195,7 @@ class Recovery:
             except Empty:
                 is_recorded = False
             now = periods.records.of(log.incarnation)  # `vanished_streams` may have been first
-            is_ended = now.version > asleep[log.incarnation].version and now.first == log.entry
+            is_ended = now.version > asleep[log.incarnation].version and now.first >= log.entry
             if not (is_recorded or is_ended):
                 raise Unavailable(
                     f"The catalog has not recorded the new log of store {log.store_id!r}. The logs "

@@ -9,6 +9,7 @@ from pyesdb.model.errors import RequestError, Unavailable
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import CopyState
 from pyesdb.node.periods.periods import log_of
+from pyesdb.node.recovery.reconcile import trash_folder
 from pyesdb.node.replicas.copies import is_here, list_copies, resting_state, running_state
 
 if TYPE_CHECKING:
@@ -27,7 +28,8 @@ def abandon_stream(node: Context, request: AbandonStream) -> CopyState | None:
     if not request.stream:  # it would stand for the first periods of all stores
         raise RequestError("only a stream with a name can be abandoned")
     node.periods.records.abandoned.add(request.stream)
-    store_id, catalog = request.store_id, node.catalog
+    catalog = node.catalog
+    store_id = catalog.id_of(request.incarnation) or request.store_id  # it may have been recovered
     for record in catalog.get(store_id), *catalog.trash(store_id):
         if record is not None and record.incarnation == request.incarnation:
             return _last_state(node, record)
@@ -45,8 +47,8 @@ def _last_state(node: Context, record: Record) -> CopyState | None:
     else:
         in_trash = list_copies(node, wanted)
         found = next((one for one in in_trash if one.incarnation == record.incarnation), None)
-        if found is None:
-            return None
+        if found is None and not (trash_folder(node, record).exists() or is_here(node, record)):
+            return None  # otherwise the file is on its way out of the trash
     if found is not None and found.chain:
         return found
     if last is None and (cached := resting_state(node, record)):
