@@ -115,9 +115,9 @@ def test_the_next_comparison_waits_only_if_all_logs_have_answered(
 
 
 def test_a_node_hears_of_a_new_leader(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
-    logs, elected = nodes.replications[0], threading.Event()
+    logs, resent = nodes.replications[0], threading.Event()
     stream, connection = f"{nodes.prefix}-0", logs._connection
     nodes.databases[0].create_store("shop")  # so it follows the log of the catalog
-    monkeypatch.setattr(logs._logs[stream], "elected", elected.set)
+    monkeypatch.setattr(logs._logs[stream], "resend", resent.set)
     connection.call(connection.ask(f"STREAM.LEADER.STEPDOWN.{stream}", timeout_s=60), 60)
-    assert elected.wait(60)
+    assert resent.wait(60)
