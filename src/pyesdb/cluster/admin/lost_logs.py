@@ -74,6 +74,9 @@ _COPIES_S = 60.0
 _AGAIN_S = 0.5
 REPORT_EVERY_S = 60.0
 
+_Records = tuple[LogRecord, LogRecord]
+"""The record of a lost log, and the one that replaces it."""
+
 
 class Recovery:
     """Determines which logs are lost, and creates new logs for their stores."""
@@ -132,8 +135,8 @@ class Recovery:
         """Return what `recover` would do. Raises Unavailable if a node does not answer."""
         return self._plan()[0]
 
-    def _plan(self) -> tuple[LogRecovery, dict[int, LogRecord]]:
-        """Return the plan, and the new records of the lost logs, by incarnation."""
+    def _plan(self) -> tuple[LogRecovery, dict[int, _Records]]:
+        """Return the plan, and the records of the lost logs, by incarnation."""
         if missing := self._server.group.missing():
             names = " and ".join([member.name for member in missing])
             raise Unavailable(
@@ -152,7 +155,7 @@ class Recovery:
         """
         with self._recovering:
             generation = self._server.data.generation
-            plan, asleep = self._plan()
+            plan, lost = self._plan()
             if plan.logs and plan.all_anew:
                 self._server.begin_again(generation + 1)  # a no-op if another operator was first
                 self._server.wait_until_formed(FORMING_S)
@@ -162,16 +165,16 @@ class Recovery:
                         "the new log servers have no majority at the moment: try again"
                     )
                 # entries may have arrived since
-                plan, asleep = self._planned(records, existing, all_anew=True)
+                plan, lost = self._planned(records, existing, all_anew=True)
             logs = [log for log in plan.logs if log.node]
             if self._has_periods:
-                return self._recover_periods(logs, asleep, plan)
+                return self._recover_periods(logs, lost, plan)
             for log in sorted(logs, key=_catalog_last):
                 self._begin(log)
             return plan
 
     def _recover_periods(
-        self, logs: list[NewLog], asleep: Mapping[int, LogRecord], plan: LogRecovery
+        self, logs: list[NewLog], lost: Mapping[int, _Records], plan: LogRecovery
     ) -> LogRecovery:
         """Give the catalog a new log, then record the other stores as asleep."""
         stores = [log for log in logs if log.store_id != SYSTEM]
@@ -189,14 +192,15 @@ class Recovery:
         assert periods is not None
         answers: SimpleQueue[bool | PyesdbError] = SimpleQueue()
         for log in stores:
-            periods.records.write(log.incarnation, asleep[log.incarnation], answers.put)
+            before, asleep = lost[log.incarnation]
+            periods.records.write(log.incarnation, asleep, answers.put)
             try:
                 is_recorded = answers.get(timeout=_COPIES_S) is True
             except Empty:
                 is_recorded = False
             now = periods.records.of(log.incarnation)  # `vanished_streams` may have been first
-            is_ended = now.version > asleep[log.incarnation].version and now.first >= log.entry
-            if not (is_recorded or is_ended):
+            is_ended = now.version > before.version and now.first >= log.entry
+            if not (is_recorded or (is_ended and before.current not in now.periods)):
                 raise Unavailable(
                     f"The catalog has not recorded the new log of store {log.store_id!r}. The logs "
                     "before it are recovered. Try again."
@@ -276,7 +280,7 @@ class Recovery:
 
     def _planned(
         self, records: Mapping[int, LogRecord], existing: set[int], *, all_anew: bool
-    ) -> tuple[LogRecovery, dict[int, LogRecord]]:
+    ) -> tuple[LogRecovery, dict[int, _Records]]:
         copies: dict[tuple[str, int], dict[str, CopyState]] = {}
         found = self._copies()
         for node, all_ in found.items():
@@ -290,15 +294,15 @@ class Recovery:
         if 0 in existing and self._has_periods:  # a period may have begun or ended meanwhile
             node_of(self._database).system.catch_up(_ANSWER_S)
         logs: list[NewLog] = []
-        asleep: dict[int, LogRecord] = {}
+        lost: dict[int, _Records] = {}
         for key in sorted(copies):
             log, record = chosen(*key, copies[key]), records.get(key[1])
             if self._is_lost(log, record, all_anew=all_anew):
                 logs.append(log)
                 if record is not None and log.node:
                     chain = bytes.fromhex(copies[key][log.node].chain)
-                    asleep[log.incarnation] = LogRecord(record.version, (), log.entry, chain)
-        return LogRecovery(tuple(logs), tuple(sorted(empty)), all_anew), asleep
+                    lost[log.incarnation] = record, LogRecord(record.version, (), log.entry, chain)
+        return LogRecovery(tuple(logs), tuple(sorted(empty)), all_anew), lost
 
     def _copies(self) -> dict[str, list[CopyState]]:
         """Return each node's store replicas, after the node has synced them to disk."""
