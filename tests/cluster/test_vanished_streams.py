@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -24,6 +25,7 @@ from pyesdb.model.administration import AbandonStream
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import CopyState
 from pyesdb.node.periods.periods import log_of
+from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import abandoning
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.fixtures import SECRET
@@ -196,6 +198,40 @@ def test_a_file_that_is_leaving_the_trash_does_not_count_as_no_replica(
     (tmp_path / "trashed").mkdir()
     with pytest.raises(Unavailable, match="cannot be read"):
         shop.abandon(1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("new_ids", [["market"], ["market", "mall"]], ids=["once", "twice"])
+def test_a_file_under_a_former_id_does_not_count_as_no_replica(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, new_ids: list[str]
+) -> None:
+    """Node c has the recovery in its catalog, but has not moved its file yet."""
+    shop = Shop(nodes)
+    late, step, may_move = shop.nodes[2], reconcile._step, threading.Event()
+    applied = late.runtime("shop").applier.newest
+
+    def held_back(node: Any, store_id: str) -> Any:
+        assert node is not late or may_move.wait(60)
+        return step(node, store_id)
+
+    def has_answered() -> bool:
+        with suppress(Unavailable):
+            return shop.abandon(2).entry >= applied
+        return False
+
+    monkeypatch.setattr(reconcile, "_step", held_back)
+    try:
+        for former, new in pairwise(["shop", *new_ids]):
+            nodes.databases[0].remove_store(former)
+            nodes.databases[0].recover_store(former, as_=new)
+        nodes.catch_up()
+        assert late.catalog.get(new_ids[-1]).ready
+        assert late.layout.file("shop").exists()
+        with pytest.raises(Unavailable, match="cannot be read"):
+            shop.abandon(2)
+    finally:
+        may_move.set()
+    until(has_answered)
 
 
 @pytest.mark.slow

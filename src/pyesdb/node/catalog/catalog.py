@@ -489,6 +489,10 @@ class Catalog:
         """The newest id of an incarnation, as far as the catalog was read; "" if it is unknown."""
         return self._fold.ids.get(incarnation, "")
 
+    def former_ids(self, incarnation: int) -> list[str]:
+        """The ids that an incarnation has lost, through an erasure or a recovery under another."""
+        return self._read(lambda fold: [id_ for id_, one in fold.departed if one == incarnation])
+
     def is_ready(self, incarnation: int) -> bool:
         """Whether an incarnation is a running store, as far as the catalog was read."""
         record = self._fold.records.get(self.id_of(incarnation))

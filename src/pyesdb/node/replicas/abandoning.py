@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from pyesdb.model.administration import AbandonStream, ListCopies
 from pyesdb.model.errors import RequestError, Unavailable
 from pyesdb.model.names import check_store_id
@@ -47,8 +49,8 @@ def _last_state(node: Context, record: Record) -> CopyState | None:
     else:
         in_trash = list_copies(node, wanted)
         found = next((one for one in in_trash if one.incarnation == record.incarnation), None)
-        if found is None and not (trash_folder(node, record).exists() or is_here(node, record)):
-            return None  # otherwise the file is on its way out of the trash
+        if found is None and not _is_anywhere(node, record):
+            return None
     if found is not None and found.chain:
         return found
     if last is None and (cached := resting_state(node, record)):
@@ -56,3 +58,19 @@ def _last_state(node: Context, record: Record) -> CopyState | None:
     if last is None:
         raise Unavailable(f"the copy of store {record.store_id!r} cannot be read")
     return CopyState(record.store_id, record.incarnation, last, "", "it cannot be read")
+
+
+def _is_anywhere(node: Context, record: Record) -> bool:
+    """Whether this node has a replica, also one that a recovery has not moved into place yet.
+
+    The places are checked in the order in which another thread may move the replica meanwhile.
+    """
+
+    def is_under(store_id: str) -> bool:
+        return is_here(node, replace(record, store_id=store_id))
+
+    return (
+        any(map(is_under, node.catalog.former_ids(record.incarnation)))
+        or trash_folder(node, record).exists()
+        or is_under(node.catalog.id_of(record.incarnation))  # it may be newer than the record's
+    )
