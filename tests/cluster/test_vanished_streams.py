@@ -15,6 +15,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, Unavailable
+from pyesdb.cluster.admin.lost_logs import is_replaced
 from pyesdb.cluster.admin.vanished_streams import VanishedStreams, ended_record
 from pyesdb.cluster.join import join
 from pyesdb.cluster.members import Member, cluster_of
@@ -59,6 +60,17 @@ def test_the_period_ends_at_the_last_entry_that_a_replica_may_have(
     record = LogRecord(9, (Period("vanished", 5),), None)
     found = ended_record(record, dict(zip("abc", copies, strict=False)))
     assert found == (last and LogRecord(9, (), last, bytes([last, 0])))
+
+
+@pytest.mark.parametrize("last", [None, 8], ids=["awake", "asleep"])
+def test_a_recovery_accepts_a_newer_record_only_without_the_lost_period(last: int | None) -> None:
+    older, lost = Period("older", 0), Period("lost", 5)
+    before = LogRecord(9, (older, lost), last)
+    assert is_replaced(before, LogRecord(10, (), 5), 5)
+    assert is_replaced(before, LogRecord(11, (Period("new", 5),), None), 5)
+    assert not is_replaced(before, LogRecord(10, (), 4), 5)
+    assert not is_replaced(before, LogRecord(10, (lost,), last), 5)
+    assert not is_replaced(before, before, 5)
 
 
 def append(store: pyesdb.Store, data: int) -> None:

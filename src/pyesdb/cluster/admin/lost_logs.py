@@ -199,8 +199,7 @@ class Recovery:
             except Empty:
                 is_recorded = False
             now = periods.records.of(log.incarnation)  # `vanished_streams` may have been first
-            is_ended = now.version > before.version and now.first >= log.entry
-            if not (is_recorded or (is_ended and before.current not in now.periods)):
+            if not (is_recorded or is_replaced(before, now, log.entry)):
                 raise Unavailable(
                     f"The catalog has not recorded the new log of store {log.store_id!r}. The logs "
                     "before it are recovered. Try again."
@@ -320,6 +319,15 @@ class Recovery:
                 raise Unavailable(f"the copies of node {name} are not known: {answer}")
             found[name] = answer
         return found
+
+
+def is_replaced(lost: LogRecord, now: LogRecord, entry: int) -> bool:
+    """Whether the record of a lost log has been replaced by one that resumes after `entry`.
+
+    A newer version alone proves nothing, because dropping an older period also makes one.
+    """
+    has_lost_period = any(period in now.periods for period in lost.periods[-1:])
+    return now.version > lost.version and now.first >= entry and not has_lost_period
 
 
 def _catalog_last(log: NewLog) -> tuple[bool, str]:
