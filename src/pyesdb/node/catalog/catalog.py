@@ -489,9 +489,14 @@ class Catalog:
         """The newest id of an incarnation, as far as the catalog was read; "" if it is unknown."""
         return self._fold.ids.get(incarnation, "")
 
-    def former_ids(self, incarnation: int) -> list[str]:
-        """The ids that an incarnation has lost, through an erasure or a recovery under another."""
-        return self._read(lambda fold: [id_ for id_, one in fold.departed if one == incarnation])
+    def former_ids(self, record: Record) -> list[str]:
+        """The ids that a store has lost, through a recovery under another id or an erasure."""
+        with self._mutex:
+            self._update()
+            found = {id_ for id_, one in self._fold.departed if one == record.incarnation}
+        if record.trashed_as:  # a rebuilt catalog has only this
+            found.add(record.trashed_as)
+        return sorted(found)
 
     def is_ready(self, incarnation: int) -> bool:
         """Whether an incarnation is a running store, as far as the catalog was read."""

@@ -56,7 +56,7 @@ def _last_state(node: Context, record: Record) -> CopyState | None:
     if last is None and (cached := resting_state(node, record)):
         last = cached.entry
     if last is None:
-        raise Unavailable(f"the copy of store {record.store_id!r} cannot be read")
+        raise Unavailable(f"the copy of store {record.store_id!r} cannot be read, or is moving")
     return CopyState(record.store_id, record.incarnation, last, "", "it cannot be read")
 
 
@@ -70,7 +70,7 @@ def _is_anywhere(node: Context, record: Record) -> bool:
         return is_here(node, replace(record, store_id=store_id))
 
     return (
-        any(map(is_under, node.catalog.former_ids(record.incarnation)))
+        any(map(is_under, node.catalog.former_ids(record)))
         or trash_folder(node, record).exists()
         or is_under(node.catalog.id_of(record.incarnation))  # it may be newer than the record's
     )

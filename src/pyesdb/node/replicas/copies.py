@@ -75,8 +75,9 @@ def make_copy(node: Context, record: c.Record, deadline: float) -> None:
     """
     if node.replication is None:
         return
-    if record.trashed_as:  # this node may still have it under its former id
-        for store_id in record.trashed_as, record.store_id:
+    former_ids = node.catalog.former_ids(record) if record.recovered else []
+    if former_ids:  # this node may still have it under one of them
+        for store_id in *former_ids, record.store_id:
             reconcile.reconcile(node, store_id, deadline)
         if is_here(node, record):
             return
