@@ -259,6 +259,9 @@ def test_real_nodes_give_the_store_a_new_stream(cluster: Cluster, tmp_path: Path
         until(lambda: node.periods.is_on)
         store = joined.database.create_store("shop")
         store.append("s", NewEvent("E", 0), timeout=60)
+        for name in "bc":  # node a has no server, so they could not copy the event from it
+            with pyesdb.open(cluster.url(name)) as db:
+                until(lambda db=db: "shop" in db.list_stores() and data(db) == [0])
         incarnation = store.info().incarnation
         lost = node.periods.records.of(incarnation).current.stream
         node.replication.delete_stream(lost)
