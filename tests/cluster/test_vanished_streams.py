@@ -28,6 +28,7 @@ from pyesdb.model.results import CopyState
 from pyesdb.node.periods.periods import log_of
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import abandoning
+from pyesdb.node.replicas.copies import check_copy
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.nodes import Nodes
@@ -213,6 +214,18 @@ def test_a_file_that_is_leaving_the_trash_does_not_count_as_no_replica(
 
 
 @pytest.mark.slow
+def test_a_file_that_has_moved_to_a_newer_id_does_not_count_as_no_replica(nodes: Nodes) -> None:
+    """The store is recovered after the request has read its record."""
+    shop = Shop(nodes)
+    node = shop.nodes[0]
+    nodes.databases[0].remove_store("shop")
+    [removed] = node.catalog.trash("shop")
+    nodes.databases[0].recover_store("shop", as_="market")
+    assert node.layout.file("market").exists()
+    assert abandoning._is_anywhere(node, removed)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("new_ids", [["market"], ["market", "mall"]], ids=["once", "twice"])
 def test_a_file_under_a_former_id_does_not_count_as_no_replica(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, new_ids: list[str]
@@ -239,6 +252,7 @@ def test_a_file_under_a_former_id_does_not_count_as_no_replica(
         nodes.catch_up()
         assert late.catalog.get(new_ids[-1]).ready
         assert late.layout.file("shop").exists()
+        check_copy(late, new_ids[-1])  # it would send calls away if it had no replica
         with pytest.raises(Unavailable, match="cannot be read"):
             shop.abandon(2)
     finally:

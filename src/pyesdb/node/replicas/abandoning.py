@@ -12,7 +12,13 @@ from pyesdb.model.names import check_store_id
 from pyesdb.model.results import CopyState
 from pyesdb.node.periods.periods import log_of
 from pyesdb.node.recovery.reconcile import trash_folder
-from pyesdb.node.replicas.copies import is_here, list_copies, resting_state, running_state
+from pyesdb.node.replicas.copies import (
+    is_here,
+    is_under_former_id,
+    list_copies,
+    resting_state,
+    running_state,
+)
 
 if TYPE_CHECKING:
     from pyesdb.node.catalog.catalog import Record
@@ -65,12 +71,7 @@ def _is_anywhere(node: Context, record: Record) -> bool:
 
     The places are checked in the order in which another thread may move the replica meanwhile.
     """
-
-    def is_under(store_id: str) -> bool:
-        return is_here(node, replace(record, store_id=store_id))
-
-    return (
-        any(map(is_under, node.catalog.former_ids(record)))
-        or trash_folder(node, record).exists()
-        or is_under(node.catalog.id_of(record.incarnation))  # it may be newer than the record's
-    )
+    if is_under_former_id(node, record) or trash_folder(node, record).exists():
+        return True
+    newest_id = node.catalog.id_of(record.incarnation)  # another recovery may have changed it
+    return is_here(node, replace(record, store_id=newest_id))

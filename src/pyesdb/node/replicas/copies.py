@@ -120,9 +120,15 @@ def _is_only_misplaced(node: Context, record: c.Record) -> bool:
 
     The paths are checked in the order in which another thread may move the replica meanwhile.
     """
-    if record.trashed_as and is_here(node, replace(record, store_id=record.trashed_as)):
+    if record.recovered and is_under_former_id(node, record):
         return True
     return not reconcile.matches(node, record) or is_here(node, record)
+
+
+def is_under_former_id(node: Context, record: c.Record) -> bool:
+    """Whether this node still has a replica under an id that the store had before a recovery."""
+    former_ids = node.catalog.former_ids(record)
+    return any(is_here(node, replace(record, store_id=one)) for one in former_ids)
 
 
 def is_here(node: Context, record: c.Record) -> bool:
