@@ -23,7 +23,11 @@ import pytest
 
 from tests.support import targets
 from tests.support.clock import Clock
-from tests.support.machine.plugin import Recorder, replayed  # noqa: F401  (a fixture for every session)
+from tests.support.machine.plugin import (  # noqa: F401  (a hook, and a fixture for every session)
+    Recorder,
+    pytest_runtest_teardown,
+    replayed,
+)
 from tests.support.options import absent
 from tests.support.replicated.nodes import replicate
 from tests.support.targets import CLUSTER, FACES, KINDS, REPLICATED, TARGETS

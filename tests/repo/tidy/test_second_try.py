@@ -117,6 +117,17 @@ def test_late_and_then_wrong(checked_at_the_end):
 """.replace("MANY", str(MOST_TESTS + 1))
 
 
+def run_pytest(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "tests.support.second_try", *options],
+        cwd=folder,
+        env={**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "tries", "flaky"),
@@ -135,15 +146,36 @@ def test_late_and_then_wrong(checked_at_the_end):
 def test_a_run(tmp_path: Path, options: list[str], tries: list[str], flaky: str | None) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "test_it.py").write_text(PROJECT)
-    done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "tests.support.second_try", *options],
-        cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = run_pytest(tmp_path, *options)
     assert (tmp_path / "tries").read_text().split() == tries, done.stdout
     named = [line.split()[1] for line in done.stdout.splitlines() if line.startswith("FLAKY")]
     assert named == ([f"test_it.py::{flaky}"] if flaky else [])
     assert done.returncode == (0 if flaky else 1)
+
+
+LATE_REPLAY = """
+import signal, subprocess
+from tests.support.machine import plugin
+
+def late(*_):
+    subprocess.run(["true"], check=True)
+    print("time limit:", signal.getitimer(signal.ITIMER_REAL)[0])
+    raise subprocess.TimeoutExpired("replay", 1)
+
+plugin.replay, plugin.Recorder.write = late, lambda _: 1
+
+def test_last():
+    pass
+"""
+
+
+@pytest.mark.slow
+def test_the_replay_has_its_own_time_limit_and_no_second_try(tmp_path: Path) -> None:
+    """It runs in the teardown of the last test, but checks what all tests have written."""
+    (tmp_path / "pytest.ini").write_text("[pytest]\ntimeout = 120\n")
+    (tmp_path / "test_it.py").write_text(LATE_REPLAY)
+    done = run_pytest(tmp_path, "-p", "tests.conftest")
+    assert "time limit: 0.0\n" in done.stdout
+    assert "the replay did not end" in done.stdout
+    assert "second try: " not in done.stdout
+    assert done.returncode == 1

@@ -35,6 +35,7 @@ BYTES_MAX = 256 << 20
 LONGEST_REPLAY_S = 600
 OF = chosen.replay
 """Of so many files one is replayed: all of them took a fifth of `make test`."""
+_LAST_TEST = pytest.StashKey[pytest.Item]()
 
 
 class Node(NamedTuple):
@@ -196,8 +197,13 @@ def recording(recorder: Recorder, patch: pytest.MonkeyPatch) -> None:
     patch.setattr(applier.Applier, "close", close)
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown(item: pytest.Item) -> None:
+    item.config.stash[_LAST_TEST] = item
+
+
 @pytest.fixture(scope="session", autouse=True)
-def replayed() -> Iterator[Recorder]:
+def replayed(pytestconfig: pytest.Config) -> Iterator[Recorder]:
     """Everything that this worker's tests apply is applied again, elsewhere and otherwise.
 
     Not for mutants (--replay=0): each has a test of its own that must notice it.
@@ -208,8 +214,13 @@ def replayed() -> Iterator[Recorder]:
         with pytest.MonkeyPatch.context() as patch:
             recording(recorder, patch)
             yield recorder
+        if last := pytestconfig.stash.get(_LAST_TEST, None):  # the replay has its own time limit
+            pytestconfig.hook.pytest_timeout_cancel_timer(item=last)
         if OF and recorder.write():
-            done = replay(recorder.folder, chosen_python())
+            try:
+                done = replay(recorder.folder, chosen_python())
+            except subprocess.TimeoutExpired:  # a second try would replay only the last test
+                pytest.fail(f"the replay did not end within {LONGEST_REPLAY_S} s")
             report = f"{done.stdout}{done.stderr}, {recorder.dropped} entries not recorded"
             print(report)
             assert done.returncode == 0, f"a replay differs:\n{report}"
