@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, wait
 from contextlib import suppress
-from threading import Event
+from threading import Event, Thread
 from typing import Any
 from uuid import UUID
 
@@ -15,6 +15,22 @@ from tests.support.kurrent.server import event, official
 from tests.support.waiting import until
 
 WRITERS = 4
+_CLOSING_S = 30.0
+"""How long `close` waits for the threads."""
+
+
+def _start(work: Callable[..., None], *args: Any) -> Future[None]:
+    """Run in a daemon thread: the client reconnects without a deadline, and may never return."""
+    future = Future[None]()
+
+    def run() -> None:
+        try:
+            future.set_result(work(*args))
+        except Exception as error:  # noqa: BLE001  (the future raises it)
+            future.set_exception(error)
+
+    Thread(target=run, daemon=True).start()
+    return future
 
 
 class Load:
@@ -26,9 +42,8 @@ class Load:
         self._received: list[tuple[UUID, int]] = []
         self._ends_writing, self._ends = Event(), Event()
         self._subscription: Any = None
-        self._pool = ThreadPoolExecutor(WRITERS + 1)
-        self._writers = [self._pool.submit(self._write, number) for number in range(WRITERS)]
-        self._subscriber = self._pool.submit(self._subscribe)
+        self._writers = [_start(self._write, number) for number in range(WRITERS)]
+        self._subscriber = _start(self._subscribe)
 
     def _retry(self, call: Callable[[], Any]) -> Any:
         errors = self._kurrent.exceptions
@@ -86,10 +101,11 @@ class Load:
         assert self._received == stored
 
     def close(self) -> None:
+        """End the threads. This needs its own deadline, because a test times out only once."""
         self._ends_writing.set()
         self._ends.set()
-        while not self._subscriber.done():
+        end = time.monotonic() + _CLOSING_S
+        while wait([*self._writers, self._subscriber], 0.05).not_done:
+            assert time.monotonic() < end, "a call of the client has not returned"
             with suppress(AttributeError):  # there is no subscription yet
                 self._subscription.stop()
-            time.sleep(0.05)
-        self._pool.shutdown()
