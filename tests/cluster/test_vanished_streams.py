@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
@@ -28,7 +29,7 @@ from pyesdb.model.results import CopyState
 from pyesdb.node.periods.periods import log_of
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import abandoning
-from pyesdb.node.replicas.copies import check_copy
+from pyesdb.node.replicas.copies import check_copy, make_copy
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.nodes import Nodes
@@ -71,6 +72,7 @@ def test_a_recovery_accepts_a_newer_record_only_without_the_lost_period(last: in
     assert is_replaced(before, LogRecord(11, (Period("new", 5),), None), 5)
     assert not is_replaced(before, LogRecord(10, (), 4), 5)
     assert not is_replaced(before, LogRecord(10, (lost,), last), 5)
+    assert not is_replaced(before, LogRecord(10, (Period("lost", 5, b"corrected"),), last), 5)
     assert not is_replaced(before, before, 5)
 
 
@@ -258,6 +260,33 @@ def test_a_file_under_a_former_id_does_not_count_as_no_replica(
     finally:
         may_move.set()
     until(has_answered)
+
+
+@pytest.mark.slow
+def test_a_late_node_moves_its_file_from_the_oldest_former_id_instead_of_copying(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On node c, only the test's thread moves files, so the catalog's follower cannot help."""
+    late, may_move = Shop(nodes).nodes[2], threading.Event()
+    own, reconciled = threading.current_thread(), reconcile.reconcile
+
+    def held_back(node: Any, *args: Any, **options: Any) -> Any:
+        assert node is not late or threading.current_thread() is own or may_move.wait(60)
+        return reconciled(node, *args, **options)
+
+    monkeypatch.setattr(reconcile, "reconcile", held_back)
+    monkeypatch.setattr("pyesdb.node.replicas.copies._fetch", fetch := Mock())
+    try:
+        for former, new in pairwise(["shop", "market", "mall"]):
+            nodes.databases[0].remove_store(former)
+            nodes.databases[0].recover_store(former, as_=new)
+        nodes.catch_up()
+        assert late.layout.file("shop").exists()
+        make_copy(late, late.catalog.get("mall"), time.monotonic() + 60)
+        assert late.layout.file("mall").exists()
+        fetch.assert_not_called()
+    finally:
+        may_move.set()
 
 
 @pytest.mark.slow

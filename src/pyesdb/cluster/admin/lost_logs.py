@@ -324,9 +324,11 @@ class Recovery:
 def is_replaced(lost: LogRecord, now: LogRecord, entry: int) -> bool:
     """Whether the record of a lost log has been replaced by one that resumes after `entry`.
 
-    A newer version alone proves nothing, because dropping an older period also makes one.
+    A newer version alone proves nothing, because dropping an older period or correcting a chain
+    also makes one.
     """
-    has_lost_period = any(period in now.periods for period in lost.periods[-1:])
+    streams = {period.stream for period in now.periods}
+    has_lost_period = any(period.stream in streams for period in lost.periods[-1:])
     return now.version > lost.version and now.first >= entry and not has_lost_period
 
 
