@@ -86,6 +86,8 @@ class RawClient:
         self.responses: dict[int, Response] = {}
         self.goaway: int | None = None
         """The error code of the server's last GOAWAY."""
+        self.last_streams: list[int] = []
+        """The stream id in each GOAWAY. The server has refused the calls with higher ids."""
         self.pings = 0
         self.is_closed = False
         self._unread = bytearray()
@@ -190,6 +192,7 @@ class RawClient:
             self._windows[stream] += int.from_bytes(payload)
         elif kind == GOAWAY:
             self.goaway = int.from_bytes(payload[4:8])
+            self.last_streams.append(int.from_bytes(payload[:4]))
         elif kind == PING and not flags:
             self.pings += 1
         if kind == RESET or (kind in (DATA, HEADERS) and flags & END_STREAM):

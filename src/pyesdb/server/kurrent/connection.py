@@ -45,6 +45,7 @@ _STEP_BYTES = 1 << 10
 """How much of an unauthenticated connection is parsed before its frames are counted again."""
 _FRAME_HEAD_BYTES, _DATA, _HEADERS, _PUSH_PROMISE, _CONTINUATION = 9, 0, 1, 5, 9
 _GOAWAY = struct.Struct(">3sBB4xII")
+_STREAM_ID_MAX = (1 << 31) - 1
 _CONFIGURATION = H2Configuration(
     client_side=False,
     # Headers are only looked up by name, never passed on, and `call` escapes those that are sent.
@@ -101,9 +102,10 @@ class Http2Connection(asyncio.Protocol):
         http1: asyncio.Protocol,
         handler: Callable[[Call], Awaitable[None]],
         connections: set[Http2Connection],
+        is_stopping: Callable[[], bool],
     ) -> None:
         self._outer, self._http1, self._handler = outer, http1, handler
-        self._connections = connections
+        self._connections, self._is_stopping = connections, is_stopping
         self._loop = asyncio.get_running_loop()
         self._opening: bytes | None = b""
         """The bytes so far, until they show the version of HTTP."""
@@ -239,7 +241,7 @@ class Http2Connection(asyncio.Protocol):
     def _start(self, stream_id: int, headers: dict[bytes, bytes]) -> None:
         call = Call(self, stream_id, headers)
         is_grpc = headers.get(b"content-type", b"").startswith(b"application/grpc")
-        if self._last_stream_id is not None:
+        if self._last_stream_id is not None and stream_id > self._last_stream_id:
             self._h2.reset_stream(stream_id, ErrorCodes.REFUSED_STREAM)
         elif not is_grpc or headers.get(b":method") != b"POST":
             self._h2.send_headers(stream_id, [(b":status", b"415")], end_stream=True)
@@ -361,16 +363,20 @@ class Http2Connection(asyncio.Protocol):
     def go_away(self) -> None:
         """Ask the client to make further calls on a new connection. Its open calls continue."""
         if self._opening is None and self._last_stream_id is None:
-            self._last_stream_id = self._h2.highest_inbound_stream_id
             self._send_goaway(ErrorCodes.NO_ERROR)
 
     def _send_goaway(self, code: ErrorCodes) -> None:
-        """h2 would refuse to send anything after its own GOAWAY, so this writes the frame."""
+        """h2 would refuse to send anything after its own GOAWAY, so this writes the frame.
+
+        A stopping server does not refuse the calls that are on their way. gRPC's C core would
+        repeat them by itself, and can wait forever if it then finds no server.
+        """
         self._flush()
-        last = self._last_stream_id
-        last = self._h2.highest_inbound_stream_id if last is None else last
+        if self._last_stream_id is None:
+            highest = self._h2.highest_inbound_stream_id
+            self._last_stream_id = _STREAM_ID_MAX if self._is_stopping() else highest
         if not self._transport.is_closing():
-            self._transport.write(_GOAWAY.pack((8).to_bytes(3), 7, 0, last, code))
+            self._transport.write(_GOAWAY.pack((8).to_bytes(3), 7, 0, self._last_stream_id, code))
 
     def close(self, code: ErrorCodes = ErrorCodes.NO_ERROR) -> None:
         """Cancel all calls, and close the connection."""

@@ -55,7 +55,9 @@ class KurrentService:
 
     def protocol(self, outer: HttpConnection, http1: asyncio.Protocol) -> asyncio.Protocol:
         """Return the protocol for a new connection."""
-        return Http2Connection(outer, http1, self._handle, self._connections)
+        return Http2Connection(
+            outer, http1, self._handle, self._connections, lambda: self._is_stopping
+        )
 
     async def _handle(self, call: Call) -> None:
         path = call.headers.get(b":path", b"").decode("latin-1")
