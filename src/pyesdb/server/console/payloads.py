@@ -23,7 +23,8 @@ _INDENT_MAX = 16
 """Deeper levels are not indented further. Otherwise the output would grow quadratically."""
 _FIELDS_MAX, _VALUE_CHARACTERS_MAX = 8, 48
 _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+(?:"|\\?\Z)|[{}\[\],:]|[^\s{}\[\],:"]++', re.DOTALL)
-_BINARY = re.compile("[\x00-\x08\x0e-\x1a]")
+_BINARY = bytes([*range(0x09), *range(0x0E, 0x1B)])
+"""Control characters that text does not have. A search for each is faster than one pattern."""
 
 
 class Formatted(NamedTuple):
@@ -40,7 +41,7 @@ def as_text(data: bytes, *, is_whole: bool = True) -> str | None:
         text = codecs.getincrementaldecoder("utf-8")().decode(data, final=is_whole)
     except UnicodeDecodeError:
         return None
-    return None if _BINARY.search(text) else text
+    return None if any(byte in data for byte in _BINARY) else text
 
 
 def formatted(data: bytes, content_type: str, *, raw: bool = False) -> Formatted:
