@@ -13,6 +13,7 @@ from tests.support.transfer import flights
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 def test_january_killed_five_times_and_imported_twice(tmp_path: Path) -> None:
     data, file = tmp_path / "data", tmp_path / "january.jsonl"
     told = flights.write(source.JANUARY, file)
