@@ -17,7 +17,9 @@ import re
 import shutil
 import sys
 import tempfile
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.connection import wait
 from pathlib import Path
 from typing import NamedTuple
 
@@ -35,6 +37,9 @@ TIMEOUT_S = 30
 SERVER = multiprocessing.get_context("forkserver")
 SERVER.set_forkserver_preload(["pytest", "hypothesis.stateful", "apsw", "msgspec", "asyncio"])
 """It forks off the process of each run; nothing of pyesdb or of the tests is imported in it."""
+
+_EXIT_CODES = threading.Lock()
+"""`start` reads the exit codes of all processes. A second thread that reads one too gets 255."""
 
 PASSED, FAILED = 0, 1
 """pytest's exit codes for `all passed` and `some failed`; every other one is an error."""
@@ -86,13 +91,14 @@ def tested(tests: list[str], src: Path, *options: str) -> Ran:
     with tempfile.NamedTemporaryFile("r", encoding="utf-8", errors="replace") as output:
         arguments = ["-qx", "--tb=short", "-m", "", "--replay=0", *plugin, *options, *tests]
         process = SERVER.Process(target=_run, args=(arguments, str(src), output.name))
-        process.start()
-        process.join(3 * TIMEOUT_S * len(tests))
-        if process.is_alive():
-            process.kill()
+        with _EXIT_CODES:
+            process.start()
+        has_ended = wait([process.sentinel], 3 * TIMEOUT_S * len(tests))
+        with _EXIT_CODES:
+            if not has_ended:
+                process.kill()
             process.join()
-            return Ran(None, output.read())
-        return Ran(process.exitcode, output.read())
+        return Ran(process.exitcode if has_ended else None, output.read())
 
 
 def _run(arguments: list[str], src: str, output: str) -> None:
