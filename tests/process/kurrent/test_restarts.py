@@ -1,12 +1,28 @@
 """The server is killed or stopped while official clients write and subscribe."""
 
+import asyncio
 import signal
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import pytest
 
 from tests.support.kurrent.load import Load
-from tests.support.kurrent.raw import GOSSIP, STREAMS, RawClient, framed, messages
-from tests.support.kurrent.server import kurrent_server
+from tests.support.kurrent.raw import (
+    END_HEADERS,
+    GOSSIP,
+    HEADERS,
+    PREFACE,
+    SETTINGS,
+    STREAMS,
+    RawClient,
+    frame,
+    framed,
+    messages,
+)
+from tests.support.kurrent.server import kurrent_server, official
+from tests.support.programs import library
 
 
 def test_no_acknowledged_event_is_lost_or_stored_twice(tmp_path: Path) -> None:
@@ -29,22 +45,28 @@ def test_a_stopping_server_tells_its_clients_to_reconnect(tmp_path: Path) -> Non
             raw.read()
         server.stop()
         assert [raw.response(stream).status[0] for stream in streams] == [14, 14]
+        assert set(raw.last_streams) == {(1 << 31) - 1}  # no call is refused
         assert (raw.goaway, server.process.returncode) == (0, 0)
     assert "ERROR" not in server.log.read_text()
 
 
-def test_a_stopping_server_answers_the_calls_on_their_way_instead_of_refusing_them(
-    tmp_path: Path,
-) -> None:
+@pytest.mark.parametrize("is_stopping", [True, False], ids=["stopping", "running"])
+def test_only_a_running_server_refuses_a_call_that_crosses_its_goaway(is_stopping: bool) -> None:
     """Python's client can hang when it repeats a refused call while the server is gone."""
-    with kurrent_server(tmp_path) as server, RawClient(server) as raw:
-        unfinished = raw.start(STREAMS + "Append", end=False)  # the server waits a second for it
-        assert raw.call(GOSSIP, framed(b"")).status[0] == 0
-        server.process.terminate()
-        while not raw.last_streams:
-            raw.read()
-        late = raw.start(GOSSIP, framed(b""))
-        raw.wait_until_closed()
-        server.process.wait()
-    assert min(raw.last_streams) >= late > unfinished
-    assert not raw.responses[late].is_over or raw.responses[late].status[0] == 14
+    official()
+    from pyesdb.server.kurrent.connection import Http2Connection
+
+    headers = {":method": "POST", ":scheme": "http", ":path": GOSSIP, ":authority": "localhost"}
+    block = library("hpack").Encoder().encode(headers | {"content-type": "application/grpc"})
+
+    async def is_accepted() -> bool:
+        connection = Http2Connection(Mock(), Mock(), AsyncMock(), set(), lambda: is_stopping)
+        transport = Mock(is_closing=lambda: False, get_write_buffer_size=lambda: 0)
+        transport.get_extra_info.return_value = None
+        connection.connection_made(transport)
+        connection.data_received(PREFACE + frame(SETTINGS, 0, 0))
+        connection.go_away()
+        connection.data_received(frame(HEADERS, END_HEADERS, 1, block))
+        return 1 in connection.calls
+
+    assert asyncio.run(is_accepted()) == is_stopping

@@ -75,7 +75,7 @@ class KurrentService:
             raise Failure(Code.UNIMPLEMENTED, f"PyESDB does not have the method {path!a:.200}.")
 
     async def stop(self) -> None:
-        """Refuse new calls, ask all clients to connect elsewhere, and release their events."""
+        """Fail new calls, ask all clients to connect elsewhere, and release their events."""
         self._is_stopping = True
         for connection in list(self._connections):
             connection.go_away()
