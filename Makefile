@@ -189,7 +189,7 @@ generated: $(VENV)/.check $(VENV)/.demo ## check that the generated files are up
 	$(BIN)/python tools/generated.py --check
 	$(BIN)/python tools/make_flights.py --check
 
-mutants: $(VENV)/.check $(VENV)/.node nats ## check that each mutant in tests/mutants makes its test fail; PART=1 to 5 runs a fifth
+mutants: $(VENV)/.check $(VENV)/.node nats ## check that each mutant in tests/mutants makes its test fail; PART=1 to 10 runs a tenth
 	$(BIN)/python tests/mutants/run.py $(if $(PART),--part $(PART))
 
 docs: $(VENV)/.check $(VENV)/.node nats ## build the docs with warnings as errors and run every example

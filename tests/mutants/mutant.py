@@ -12,7 +12,8 @@
 whichever file it stands, so that code may move between files; or the name of an SQL statement. The
 fragment stands exactly once in everything of that name. Its lines, and those of the replacement,
 are indented as if the definition began at column 0. `needs = "encryption"` keeps a mutant for
-`run.py --encryption`.
+`run.py --encryption`. `hangs = true` declares that the mutant blocks its test for ever; only then
+does the test's timeout count as catching it.
 """
 
 import ast
@@ -53,6 +54,7 @@ class Mutant:
     catches: list[str]
     changes: list[Change]
     needs: str | None
+    hangs: bool = False
 
     def sources(self) -> dict[str, str]:
         """The changed files: path below src, and text."""
@@ -87,6 +89,9 @@ def load(file: Path) -> Mutant:
     except tomllib.TOMLDecodeError as error:
         raise MutantError(f"{file.name}: {error}") from error
     needs = content.pop("needs", None)
+    hangs = content.pop("hangs", False)
+    if not isinstance(hangs, bool):
+        raise MutantError(f"{file.name}: `hangs` must be true or false")
     if {key: type(value) for key, value in content.items()} != KEYS or not content["catches"]:
         raise MutantError(f"{file.name}: it needs `why`, `catches` and [[change]], nothing else")
     if needs not in {None, "encryption"}:
@@ -95,7 +100,7 @@ def load(file: Path) -> Mutant:
         if set(change) != CHANGE_KEYS:
             raise MutantError(f"{file.name}: a [[change]] has {', '.join(sorted(CHANGE_KEYS))}")
     changes = [Change(**change) for change in content["change"]]
-    return Mutant(file.stem, content["why"], content["catches"], changes, needs)
+    return Mutant(file.stem, content["why"], content["catches"], changes, needs, hangs)
 
 
 class Edit(NamedTuple):
@@ -153,21 +158,26 @@ class Definition(NamedTuple):
 @cache
 def definitions() -> dict[str, list[Definition]]:
     """Everything that a change can name; overloads and namesakes are several of one name."""
-    found: dict[str, list[Definition]] = defaultdict(list)
+    by_name: dict[str, list[Definition]] = defaultdict(list)
     for file, text in texts().items():
-        if file.endswith(".sql"):
-            starts = [*re.finditer(r"^-- name: (\w+)$", text, re.MULTILINE)]
-            ends = [*(match.start() for match in starts[1:]), len(text)]
-            for match, end in zip(starts, ends, strict=True):
-                found[match[1]].append(Definition(file, match.start(), end, ""))
-            continue
-        lines = [0, *(match.end() for match in re.finditer("\n", text)), len(text)]
-        for name, node in _named(ast.parse(text), ""):
-            first = min([node.lineno, *(each.lineno for each in _decorators(node))])
-            start, end = lines[first - 1], lines[node.end_lineno or first]
-            indent = text[start:end][: node.col_offset]
-            found[name].append(Definition(file, start, end, indent))
-    return dict(found)
+        for name, definition in find_definitions(file, text):
+            by_name[name].append(definition)
+    return dict(by_name)
+
+
+def find_definitions(file: str, text: str) -> Iterator[tuple[str, Definition]]:
+    """The names and places of the definitions in a Python or SQL file."""
+    if file.endswith(".sql"):
+        starts = [*re.finditer(r"^-- name: (\w+)$", text, re.MULTILINE)]
+        ends = [*(match.start() for match in starts), len(text)][1:]
+        for match, end in zip(starts, ends, strict=True):
+            yield match[1], Definition(file, match.start(), end, "")
+        return
+    lines = [0, *(match.end() for match in re.finditer("\n", text)), len(text)]
+    for name, node in _named(ast.parse(text), ""):
+        first = min([node.lineno, *(each.lineno for each in _decorators(node))])
+        start, end = lines[first - 1], lines[node.end_lineno or first]
+        yield name, Definition(file, start, end, text[start:end][: node.col_offset])
 
 
 def _decorators(node: ast.stmt) -> list[ast.expr]:

@@ -1,174 +1,108 @@
 """Breaks the package on purpose, a few words at a time: a named test must notice.
 
-First every named test must pass on the tree as it is. Then each mutant (tests/mutants/NAME.toml,
-of the form that mutant.py describes) is written into a copy of src, and its tests must fail by an
-assertion, an exception of the test or their timeout; an import error, a collection error or a
-mutant whose place is not found is an error of the mutant, not a success.
-
-    python tests/mutants/run.py [--encryption] [--part N] [NAME ...]
-
-With `--encryption`, those that need it, and no others: their tests need the apsw of
-`make encryption`. With `--part`, one of five parts: any five numbers in a row give all.
+First every named test must pass on the unchanged tree. Then each mutant (tests/mutants/NAME.toml,
+see mutant.py) is written into a copy of src, and one of its tests must fail with an assertion or an
+exception. A timeout counts only if the mutant declares `hangs = true`. An error in an import, in
+the collection or in a fixture never counts.
 """
 
-import multiprocessing
-import os
-import re
-import shutil
+import argparse
 import sys
-import tempfile
-import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
-from multiprocessing.connection import wait
 from pathlib import Path
-from typing import NamedTuple
 
-from mutant import HERE, SRC, Mutant, MutantError, load
+sys.path.insert(0, str(Path(__file__).parents[2]))
 
-ROOT = HERE.parents[1]
-WORKERS, PARALLEL = 4, 6
-"""Of the clean run; and mutants at a time: some hang until they are stopped, and need no core."""
+from tests.mutants.changed import select_changed, select_latest
+from tests.mutants.mutant import HERE, SRC, Mutant, MutantError, definitions, load
+from tests.mutants.trial import PRELOADED, ROOT, SERVER, Result, Verdict, judge, run_tests
 
-PARTS = 5
-
-TIMEOUT_S = 30
-"""How long the test of one mutant may run; a mutant that hangs is noticed as well."""
-
-SERVER = multiprocessing.get_context("forkserver")
-SERVER.set_forkserver_preload(["pytest", "hypothesis.stateful", "apsw", "msgspec", "asyncio"])
-"""It forks off the process of each run; nothing of pyesdb or of the tests is imported in it."""
-
-_EXIT_CODES = threading.Lock()
-"""`start` reads the exit codes of all processes. A second thread that reads one too gets 255."""
-
-PASSED, FAILED = 0, 1
-"""pytest's exit codes for `all passed` and `some failed`; every other one is an error."""
+PARTS = 10
 
 
-def chosen(names: list[str]) -> list[Mutant]:
-    """The mutants of this folder, or those named; see above for the options."""
-    part = None
-    if "--part" in names:
-        place = names.index("--part")
-        part = int(names[place + 1]) % PARTS
-        names = names[:place] + names[place + 2 :]
-    needs = "encryption" if "--encryption" in names else None
-    names = [name for name in names if name != "--encryption"]
-    try:
-        found = [load(file) for file in sorted(HERE.glob("*.toml"))]
-    except MutantError as error:
-        raise SystemExit(f"mutants: {error}") from error
-    found = [mutant for mutant in found if mutant.needs == needs]
-    unknown = set(names) - {mutant.name for mutant in found}
-    if unknown:
-        raise SystemExit(f"no such mutant: {', '.join(sorted(unknown))}")
-    if part is not None:
-        found = found[part::PARTS]
-    return [mutant for mutant in found if not names or mutant.name in names]
+def parse_options() -> argparse.Namespace:
+    """Reads the command line."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("names", nargs="*", metavar="NAME", help="only these mutants")
+    add("--encryption", action="store_true", help="the mutants that need `make encryption`")
+    add("--since", metavar="COMMIT", help="only mutants whose function, test or file has changed")
+    add("--latest", type=int, metavar="N", help="only the N mutants that changed last")
+    add("--part", type=int, choices=range(1, PARTS + 1), help="only this part of the selection")
+    add("--jobs", type=int, default=4, help="how many tests run at a time (4)")
+    add("--list", action="store_true", help="print the selection, and run nothing")
+    options = parser.parse_args()
+    if options.jobs < 1 or (options.latest is not None and options.latest < 1):
+        parser.error("--jobs and --latest must be at least 1")
+    return options
 
 
-class Ran(NamedTuple):
-    """What became of a run of tests; `code` None: it did not end in time."""
-
-    code: int | None
-    output: str
-
-
-def tested(tests: list[str], src: Path, *options: str) -> Ran:
-    """Runs tests against a copy of the sources, in a process of their own.
-
-    It is forked off one that has imported what is the same for all: that took half of the time.
-    """
-    plugin = (
-        "-p",
-        "tests.mutants.guard",
-        f"--pyesdb-src={src}",
-        "-p",
-        "pytest_timeout",
-        "-p",
-        "xdist",
-    )
-    with tempfile.NamedTemporaryFile("r", encoding="utf-8", errors="replace") as output:
-        arguments = ["-qx", "--tb=short", "-m", "", "--replay=0", *plugin, *options, *tests]
-        process = SERVER.Process(target=_run, args=(arguments, str(src), output.name))
-        with _EXIT_CODES:
-            process.start()
-        has_ended = wait([process.sentinel], 3 * TIMEOUT_S * len(tests))
-        with _EXIT_CODES:
-            if not has_ended:
-                process.kill()
-            process.join()
-        return Ran(process.exitcode if has_ended else None, output.read())
+def select(options: argparse.Namespace) -> list[Mutant]:
+    """The mutants that the options ask for."""
+    needs = "encryption" if options.encryption else None
+    mutants = [mutant for mutant in map(load, sorted(HERE.glob("*.toml"))) if mutant.needs == needs]
+    if unknown := set(options.names) - {mutant.name for mutant in mutants}:
+        raise MutantError(f"No such mutant: {', '.join(sorted(unknown))}")
+    if options.names:
+        mutants = [mutant for mutant in mutants if mutant.name in options.names]
+    if options.since:
+        mutants = select_changed(mutants, ROOT, options.since)
+    if options.latest:
+        mutants = select_latest(mutants, ROOT, options.latest)
+    return mutants[options.part - 1 :: PARTS] if options.part else mutants
 
 
-def _run(arguments: list[str], src: str, output: str) -> None:
-    """In the new process. The sources go before an editable install, in its own children, too."""
-    file = os.open(output, os.O_WRONLY)
-    for stream in (1, 2):
-        os.dup2(file, stream)
-    os.chdir(ROOT)
-    os.environ |= {
-        "PYTHONPATH": f"{src}{os.pathsep}{ROOT}",
-        "PYTHONDONTWRITEBYTECODE": "1",
-        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",  # their import takes as long as a short test
-    }
-    sys.dont_write_bytecode = True
-    sys.path[:0] = [src, str(ROOT)]
-    import pytest
-
-    sys.exit(pytest.main(arguments))
+def _judge_and_time(mutant: Mutant) -> tuple[Result, float]:
+    start = time.monotonic()
+    return judge(mutant), time.monotonic() - start
 
 
-def verdict(ran: Ran) -> str:
-    """`caught`, `survived` or an error, from pytest's exit code and text."""
-    code, output = ran
-    if code is None:
-        return "caught"
-    if code == PASSED:
-        return "SURVIVED"
-    broken = re.search(r"(ImportError|ModuleNotFoundError|SyntaxError|IndentationError).*", output)
-    if code != FAILED or not re.search(r"^(=+ )?\d+ failed", output, re.MULTILINE):
-        return f"ERROR: pytest ended with {code}, and printed:\n{output}\nfor the mutant"
-    if broken and "E   " + broken[0] in output:
-        return f"ERROR: {broken[0]}"
-    return "caught"
-
-
-def judge(mutant: Mutant) -> str:
-    """Writes one mutant into a copy of src and runs its tests."""
-    try:
-        sources = mutant.sources()
-    except MutantError as error:
-        return f"ERROR: {error}"
-    with tempfile.TemporaryDirectory(prefix="pyesdb-mutant-") as folder:
-        copy = Path(folder, "src")
-        shutil.copytree(SRC, copy)  # what is compiled, too: all but the changed files fits
-        for file, text in sources.items():
-            (copy / file).write_text(text, "utf-8")
-        return verdict(tested(mutant.catches, copy, f"--timeout={TIMEOUT_S}"))
-
-
-def main(names: list[str]) -> int:
-    """Judges all mutants, or those named; 0 when every one is caught."""
-    mutants = chosen(names)
+def run(mutants: list[Mutant], jobs: int) -> bool:
+    """Judges the mutants. True if all are caught."""
+    SERVER.set_forkserver_preload(PRELOADED)
     tests = sorted({test for mutant in mutants for test in mutant.catches})
-    if not tests:
-        print("mutants: none in tests/mutants")
-        return 1
-    needed = [f"--require={mutant.needs}" for mutant in mutants[:1] if mutant.needs]
-    clean = tested(tests, SRC, "-n", str(WORKERS), *needed)
-    if clean.code != PASSED:
+    required = {f"--require={mutant.needs}" for mutant in mutants if mutant.needs}
+    workers = ["-n", str(jobs), "--dist=loadgroup"] if len(tests) > jobs > 1 else []
+    clean = run_tests(tests, SRC, *workers, *required, grace_s=120)
+    if clean.verdict is not Verdict.SURVIVED:
         print(clean.output)
         print("mutants: the named tests must pass on the unchanged tree first")
-        return 1
-    survived = 0
-    with ThreadPoolExecutor(PARALLEL) as pool:
-        for mutant, said in zip(mutants, pool.map(judge, mutants), strict=True):
-            survived += said != "caught"
-            print(f"{said:<10} {mutant.name}  ({', '.join(mutant.catches)})", flush=True)
-    print(f"mutants: {len(mutants) - survived} of {len(mutants)} caught")
-    return 1 if survived else 0
+        return False
+    definitions()  # fills the cache, or each thread would parse the package
+    mutants = sorted(mutants, key=lambda mutant: not mutant.hangs)  # the longest first
+    caught = 0
+    with ThreadPoolExecutor(jobs) as pool:
+        results = pool.map(_judge_and_time, mutants)
+        for mutant, ((verdict, output), seconds) in zip(mutants, results, strict=True):
+            if verdict is Verdict.CAUGHT:
+                caught += 1
+            else:
+                print(output)
+            if verdict is Verdict.TIMEOUT:
+                print(
+                    "If this mutant blocks its test for ever, declare `hangs = true` in its file."
+                )
+            print(
+                f"{verdict:<8} {seconds:4.0f} s  {mutant.name}  ({', '.join(mutant.catches)})",
+                flush=True,
+            )
+    print(f"mutants: {caught} of {len(mutants)} caught")
+    return caught == len(mutants)
+
+
+def main() -> int:
+    """Returns 0 if every selected mutant is caught."""
+    options = parse_options()
+    try:
+        mutants = select(options)
+    except MutantError as error:
+        raise SystemExit(f"mutants: {error}") from error
+    if options.list or not mutants:
+        print("\n".join(mutant.name for mutant in mutants) or "mutants: none selected")
+        return 0
+    return 0 if run(mutants, options.jobs) else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main())

@@ -1,0 +1,77 @@
+"""Selects the mutants whose function, test or own file has changed, from the Git history.
+
+Definitions are compared by name and text, so moving one to another file is not a change.
+"""
+
+import subprocess
+import tomllib
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+
+from tests.mutants.mutant import Mutant, MutantError, find_definitions
+
+MAX_COMMITS = 200
+"""How far `select_latest` searches."""
+
+PATHS = "src/*.py", "src/*.sql", "tests/*/test_*.py", "tests/mutants/*.toml"
+
+
+def select_changed(
+    mutants: list[Mutant], root: Path, old: str, new: str | None = None
+) -> list[Mutant]:
+    """The mutants that differ between two commits. `new=None` is the working tree."""
+    commits = [old, new] if new else [old]
+    files = _git(root, "diff", "--name-only", "--no-renames", *commits, "--", *PATHS).splitlines()
+    if new is None:
+        files += _git(root, "ls-files", "--others", "--exclude-standard", "--", *PATHS).splitlines()
+    names = {name for name, _ in _read_parts(root, new, files) - _read_parts(root, old, files)}
+    return [mutant for mutant in mutants if names & _list_parts(mutant)]
+
+
+def select_latest(mutants: list[Mutant], root: Path, count: int) -> list[Mutant]:
+    """The `count` mutants that changed last. Unlike a fixed base commit, this has a fixed cost."""
+    commits = _git(root, "rev-list", "--first-parent", f"-{MAX_COMMITS}", "HEAD").split()
+    latest: dict[str, Mutant] = {}
+    for new, old in [(None, commits[0]), *pairwise(commits)]:
+        latest |= {mutant.name: mutant for mutant in select_changed(mutants, root, old, new)}
+        if len(latest) >= count:
+            break
+    return list(latest.values())[:count]
+
+
+def _list_parts(mutant: Mutant) -> set[str]:
+    tests = {test.partition("::")[2].partition("[")[0] for test in mutant.catches}
+    return {f"{mutant.name}.toml", *tests, *(change.function for change in mutant.changes)}
+
+
+def _read_parts(root: Path, commit: str | None, files: list[str]) -> set[tuple[str, str]]:
+    """The name and text of each definition, test and mutant in these files."""
+    parts: set[tuple[str, str]] = set()
+    for file in files:
+        # A file that is missing or invalid in this commit has no parts.
+        with suppress(MutantError, FileNotFoundError, SyntaxError, tomllib.TOMLDecodeError):
+            text = (
+                _git(root, "show", f"{commit}:{file}")
+                if commit
+                else (root / file).read_text("utf-8")
+            )
+            if file.endswith(".toml"):
+                content = tomllib.loads(text)
+                parts.add((Path(file).name, repr([content.get("catches"), content.get("change")])))
+                continue
+            parts |= {
+                (name, text[place.start : place.end].strip())
+                for name, place in find_definitions(file, text)
+                if file.startswith("src/") or name.startswith("test_")
+            }
+    return parts
+
+
+def _git(root: Path, *arguments: str) -> str:
+    git = subprocess.run(
+        ["git", *arguments], cwd=root, capture_output=True, encoding="utf-8", check=False
+    )
+    if git.returncode:
+        raise MutantError(f"Cannot read the Git history: {git.stderr.strip()}")
+    return git.stdout
