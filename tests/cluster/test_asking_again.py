@@ -21,11 +21,11 @@ def test_a_copy_is_made_when_the_nodes_of_its_source_can_make_it_again(
     keeping, (own, _) = shop(served)
     late = [served.servers[node].app.service.shared.database for node in keeping]
 
-    def once_too_late(database: Any, request: Any, *, is_last: bool) -> None:
+    def once_too_late(database: Any, request: Any, *, is_last: bool) -> bool:
         if database in late:
             late.remove(database)
             raise StoreStarting("the last events may be missing: try again")
-        catch_up_for(database, request, is_last=is_last)
+        return catch_up_for(database, request, is_last=is_last)
 
     monkeypatch.setattr("pyesdb.server.calls.requests.catch_up_for", once_too_late)
     with pyesdb.open(served.url(own), timeout=60) as db:

@@ -106,6 +106,11 @@ class RunningStore(Protocol):
         """The default timeout of a call, in seconds."""
         ...
 
+    @property
+    def may_lag(self) -> bool:
+        """True if reads may miss events that another node has acknowledged."""
+        ...
+
     def token(self, applied: int = 0) -> Token:
         """Return a consistency token for the last log entry that this process has seen.
 

@@ -230,6 +230,12 @@ class SyncRemoteDatabase(RemoteDatabase):
         """Send a short request with its own timeout, and return its answer."""
         return self._answer(request, call(self.connection, self._request(request, timeout_s)))
 
+    def catch_up(self, timeout_s: float) -> None:
+        """Wait until requests see every earlier change of the catalog, on any node."""
+        request = ListTemplates()  # every token may ask for it, and every release answers it
+        sent = msgspec.structs.replace(self._request(request, timeout_s), applied=m.LATEST)
+        self._answer(request, call(self.connection, sent))
+
     def copy_store(self, store_id: str, path: Path, removed: int = 0) -> None:
         """Write a backup of a store into a new file, which may be inside a data directory.
 

@@ -61,6 +61,12 @@ class RemoteStore:
         """The error that ended the store; None while it runs."""
         return self.known.ended or self.connection.link.ended
 
+    @property
+    def may_lag(self) -> bool:
+        """True if the server is a node of a cluster."""
+        welcome = self.connection.link.welcome
+        return welcome is None or welcome.shared
+
     def token(self, applied: int = 0) -> Token:
         """Return a consistency token for the last log entry that this client has seen.
 

@@ -1,7 +1,8 @@
 """One decision from its load to its append, as steps that a sync or async store executes.
 
 Invariant: a decision about one state is never appended to another. So a retry starts with a new
-load, and each append is guarded by the version or position of that load.
+load, and each append is guarded by the version or position of that load. A refusal has no append to
+guard it, so in a cluster it is final only after a barrier.
 """
 
 import logging
@@ -52,6 +53,7 @@ class Fold(Generic[S]):
         """The types of all folded events; None: the snapshot does not have them."""
         self.fresh = 0
         """How many of the events this call has stored."""
+        self._count = self._position = 0
         self._next: int | None = None
         self._torn = False
 
@@ -111,7 +113,14 @@ class Fold(Generic[S]):
         """Fold another event."""
         if self.types is not None:
             self.types.add(event.type)
+        self._count += 1
+        self._position = event.position
         self.state = self._decider.evolve(self.state, seen(event))
+
+    @property
+    def extent(self) -> tuple[int, int, int]:
+        """Identifies what was folded. A version would not, because a deletion keeps it."""
+        return self.base, self._count, self._position
 
     def add_next(self, event: RecordedEvent) -> None:
         """Fold the next event of a stream."""
@@ -162,6 +171,10 @@ class Decide(msgspec.Struct):
     state: Any
 
 
+class CatchUp(msgspec.Struct):
+    """Step: wait until loads see every acknowledged event; result: False if they always do."""
+
+
 class Propose(msgspec.Struct):
     """Step: append at that version or after that head; result: the result of the append."""
 
@@ -197,7 +210,7 @@ class Pause(msgspec.Struct):
     retries: int
 
 
-Step = Known | Load | Decide | Propose | Reread | Holds | Keep | Queue | Pause
+Step = Known | Load | Decide | CatchUp | Propose | Reread | Holds | Keep | Queue | Pause
 Steps = Generator[Step, Any, Handled[S]]
 
 
@@ -226,8 +239,10 @@ def handling(order: Order[S]) -> Steps[S]:
     conflict: PyesdbError | None = None
     while True:
         yield Queue(conflict is not None)
-        fold, at = yield from _load(order, keeping)
-        events: list[Any] = yield Decide(fold.state)
+        decision = yield from _decide(order, keeping, retries)
+        if isinstance(decision, Handled):
+            return decision
+        fold, at, events = decision
         try:
             result: Result = yield Propose(events, at)
             break
@@ -244,6 +259,25 @@ def handling(order: Order[S]) -> Steps[S]:
     yield from _reread(order, fold, result)
     yield from _keep(order, keeping, fold, at, result)
     return Handled(fold.state, result, retries)
+
+
+def _decide(
+    order: Order[S], keeping: Keeping[S] | None, retries: int
+) -> Generator[Step, Any, tuple[Fold[S], StreamVersion, list[Any]] | Handled[S]]:
+    """Load and decide. If `decide` refuses a state that proves outdated, decide once more."""
+    fold, at = yield from _load(order, keeping)
+    try:
+        return fold, at, (yield Decide(fold.state))
+    except Exception:
+        if not (yield CatchUp()):
+            raise
+        refused = fold.extent
+        fold, at = yield from _load(order, keeping)
+        if order.repeated and (done := (yield from _done(order, keeping, retries))):
+            return done  # the lagging node did not know the earlier call
+        if fold.extent == refused:
+            raise
+    return fold, at, (yield Decide(fold.state))
 
 
 def loading(order: Order[S]) -> Generator[Step, Any, CurrentState[S]]:

@@ -83,6 +83,11 @@ class AsyncEmbeddedStore:
         return self.runtime.ended
 
     @property
+    def may_lag(self) -> bool:
+        """True on a node of a cluster."""
+        return self.node.replication is not None
+
+    @property
     def timeout_s(self) -> float:
         """The store's setting `timeout`."""
         return self.runtime.config.timeout

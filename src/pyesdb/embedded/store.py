@@ -71,6 +71,11 @@ class EmbeddedStore:
         """The store's setting `timeout`."""
         return self.runtime.config.timeout
 
+    @property
+    def may_lag(self) -> bool:
+        """True on a node of a cluster."""
+        return self.node.replication is not None
+
     def token(self, applied: int = 0) -> Token:
         """Names the last entry that a call of this process has seen, and at least `applied`."""
         return Token(self.incarnation, max(applied, self.runtime.applier.newest))

@@ -119,7 +119,7 @@ class ScavengeResult(msgspec.Struct, frozen=True):
     kept_by_cluster: bool = False
 
 
-class BackupInfo(msgspec.Struct, frozen=True):
+class BackupInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     """A new backup. `position` is that of its last event; `bytes` and `sha256` are the file's."""
 
     path: str
@@ -128,6 +128,9 @@ class BackupInfo(msgspec.Struct, frozen=True):
     position: int
     bytes: int
     sha256: str
+    stale: bool = False
+    """True if the backup may lack acknowledged events, because it comes from a cluster node that
+    could not confirm that its replica was current."""
 
 
 class StoreStats(msgspec.Struct, frozen=True):
@@ -384,8 +387,8 @@ class StoreInfo(msgspec.Struct, frozen=True):
     template: str | None
     created: datetime
     stale_since: datetime | None = None
-    """In a cluster: since when the node that answers has found no majority for the store's log, so
-    that its reads may miss newer events. None while it finds one."""
+    """In a cluster: since when the replica of the node that answers may miss events, because the
+    node finds no majority or the replica does not follow its log. Otherwise None."""
 
 
 class TrashedStore(msgspec.Struct, frozen=True):

@@ -46,7 +46,7 @@ from pyesdb.node.recovery.system_store import lost, make_system
 from pyesdb.node.replicas import copies
 from pyesdb.node.replicas.catalog import renew_catalog
 from pyesdb.node.replicas.reconciler import Reconciler
-from pyesdb.node.replication import Erasure, Replication
+from pyesdb.node.replication import ConfirmElsewhere, Erasure, Replication
 from pyesdb.node.upkeep.file_states import SAVE_EVERY_S
 from pyesdb.node.upkeep.poller import Poller
 from pyesdb.node.watching.store_watch import StoreWatch
@@ -70,7 +70,7 @@ _COPY_S = 600.0
 class Node(Context):
     """All stores of one directory in this process."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0915  (one statement for each attribute)
         self,
         base: Path,
         *,
@@ -102,6 +102,9 @@ class Node(Context):
         self.poller = Poller(needed=not exclusive)
         self.watch = StoreWatch(self)
         self.reconciler: Reconciler | None = None
+        self.is_stopped_node = of_stopped_node
+        """Whether this is the directory of a cluster node that does not run."""
+        self.confirm_elsewhere: ConfirmElsewhere | None = None
         self.erasure: Erasure | None = None
         """Set when the node has joined its cluster."""
         self.has_removed_tokens = False

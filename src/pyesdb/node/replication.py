@@ -44,6 +44,11 @@ class Spare(NamedTuple):
 
 
 OnSpare = Callable[[Spare | PyesdbError], None]
+ConfirmElsewhere = Callable[[str, int, float], int | None]
+"""Takes a barrier of a store on another node, given the store's id, its incarnation and a timeout.
+
+Returns an entry up to which the log has every acknowledged event, or None if the barrier fails.
+"""
 
 
 class Erasure(Protocol):

@@ -2,6 +2,7 @@
 
 DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb           a backup
 DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb.erased    its mark (`erased_backups`)
+DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb.stale     another mark (`stale_backups`)
 DIRECTORY/catalog.<database id>.json                        see `catalog_record`
 """
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import pyesdb
 from pyesdb.concurrency.background import in_background
 from pyesdb.embedded.database import node_of
+from pyesdb.operations import stale_backups
 from pyesdb.operations.backup_files import backups_in, time_of
 from pyesdb.operations.backups import back_up_one, record_catalog, rotate_erased
 from pyesdb.sqlite.archive import read_manifest
@@ -24,7 +25,7 @@ CHECK_S = 60.0
 WATCH_S = 1.0
 """How often to check whether the catalog has changed."""
 RETRY_S = 600.0
-"""When a store is due again whose backup failed."""
+"""When a store is due again whose backup failed or was stale."""
 _STOP_S = 10.0
 
 
@@ -46,7 +47,7 @@ class BackupSchedule:
         self._due: dict[int, float] = {}
         """When each store is due (seconds since 1970), by incarnation."""
         self.newest: dict[str, float] = {}
-        """When the newest backup of each store was begun; 0: it has none."""
+        """When the newest current backup of each store was begun; 0: it has none."""
         self._stop = threading.Event()
         self._recording = threading.Lock()
         """Keeps one thread from writing an older summary over a newer one."""
@@ -68,7 +69,7 @@ class BackupSchedule:
             done.append(store_id)
             if row.error:
                 logger.error("The backup of store %s failed: %s", store_id, row.error)
-            if row.info is None:
+            if row.info is None or row.info.stale:
                 self._due[info.incarnation] = now_us() / 1e6 + min(RETRY_S, self._every_s)
             else:
                 self.newest[store_id] = time_of(Path(row.info.path))
@@ -115,6 +116,8 @@ class BackupSchedule:
         self.newest[info.store_id] = 0.0
         for path in reversed(backups_in(self._directory, info.store_id)):
             if time_of(path) > now:  # the clock was wrong
+                continue
+            if stale_backups.is_marked(path):
                 continue
             try:
                 manifest = read_manifest(path)

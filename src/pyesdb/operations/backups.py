@@ -18,20 +18,24 @@ from os import PathLike, fspath
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.config.mistyped_addresses import looks_like_an_address
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.administration import CompareBackup
 from pyesdb.model.names import SYSTEM, check_store_id
-from pyesdb.operations import catalog_record, erased_backups
+from pyesdb.operations import catalog_record, erased_backups, stale_backups
 from pyesdb.operations.backup_files import backups_in, ids_in, manifest_of, new_name
-from pyesdb.operations.cluster import is_cluster
-from pyesdb.sqlite import files
+from pyesdb.operations.cluster import catch_up_catalog, is_cluster, is_stopped_node
+from pyesdb.sqlite import files, new_file
 from pyesdb.sqlite.archive import read_manifest, verified_sha256
 from pyesdb.telemetry.log import logger
 
 PATIENCE_S = 15.0
+_CATCH_UP_S = 10.0
+_STALE = "The node cannot confirm that it has the store's last events."
+_CHECK = "Check `pyesdb cluster status`."
 
 
 @dataclass(frozen=True)
@@ -39,6 +43,7 @@ class BackedUp:
     """The result for one store: `info` of its backup, or why there is none (`error`).
 
     `unchanged`: the store was not copied, and its backup is a hard link to the previous backup.
+    A stale backup from a running cluster has both `info` and `error`.
     """
 
     store_id: str
@@ -85,6 +90,7 @@ def back_up(
         raise pyesdb.RequestError(
             "The directory for backups is an address. Nothing was written. Use a local path."
         )
+    doubt = _catalog_doubt(db) if stores is None else ""
     ids = list(db.list_stores()) if stores is None else list(stores)
     for store_id in ids if stores is not None else ():
         db.get_store_status(store_id)
@@ -92,8 +98,11 @@ def back_up(
     if stores is not None:
         return _back_up_stores(db, place, keep, ids, on_progress, everything=False)
     with suppress(pyesdb.PyesdbError, OSError):  # in case this round is killed; repeated below
-        record_catalog(db, place)
+        if not (doubt and catalog_record.read(place, catalog_record.identity_of(db))):
+            record_catalog(db, place)
     rows = _back_up_stores(db, place, keep, ids, on_progress, everything=True)
+    if doubt:
+        return [*rows, BackedUp(SYSTEM, None, error=doubt)]
     try:
         if not record_catalog(db, place):
             logger.warning(
@@ -104,6 +113,18 @@ def back_up(
     except (pyesdb.PyesdbError, OSError) as error:
         rows.append(BackedUp(SYSTEM, None, error=str(error)))
     return rows
+
+
+def _catalog_doubt(db: pyesdb.Database) -> str:
+    """Let the node's catalog catch up. Returns why it may still be outdated, or ""."""
+    try:
+        catch_up_catalog(db, _CATCH_UP_S)
+    except pyesdb.PyesdbError as error:
+        return (
+            "The node cannot confirm that it knows all stores, templates and tokens. No earlier "
+            f"record of them was replaced. {_CHECK} ({error})"
+        )
+    return ""
 
 
 def record_catalog(db: pyesdb.Database, directory: Path, *, always: bool = True) -> bool:
@@ -202,20 +223,53 @@ def back_up_one(
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         linked = _link_if_unchanged(db, store_id, folder / name, on_progress)
-        info = linked or db.backup_store(store_id, folder / name, on_progress=on_progress)
+        info = linked or _write(db, store_id, folder / name, on_progress)
     except (pyesdb.PyesdbError, OSError) as error:
         full = isinstance(error, pyesdb.DiskFull)
         may_pass = isinstance(error, pyesdb.PyesdbError) and error.retryable and not full
         return BackedUp(store_id, None, error=str(error)), may_pass
+    if info is None:
+        reason = f"{_STALE} Its replica is not ahead of the newest backup, so none was added."
+        return BackedUp(store_id, None, error=f"{reason} {_CHECK}"), False
     deleted: list[str] = []
     error_text = ""
     try:
-        for old in _older(directory, folder / name, store_id)[: -keep + 1 or None]:
+        older = _older(directory, folder / name, store_id)
+        if stale_backups.is_marked(folder / name):
+            surplus = [path for path in older[-1:] if stale_backups.is_marked(path)]
+            error_text = f"{_STALE} The backup {info.path} may lack them. {_CHECK}"
+        else:  # a stale backup rotates like any other: it may have events that a recovery lost
+            surplus = older[: -keep + 1 or None]
+        for old in surplus:
             old.unlink(missing_ok=True)
             deleted.append(str(old))
+        stale_backups.delete_unused_marks(folder)
     except OSError as error:
         error_text = f"an old backup could not be deleted: {error}"
     return BackedUp(store_id, info, tuple(deleted), error_text, linked is not None), False
+
+
+def _write(
+    db: pyesdb.Database, store_id: str, target: Path, on_progress: Callable[[int, int], None] | None
+) -> pyesdb.BackupInfo | None:
+    """Write a full backup. Returns None for a stale backup that is not worth keeping."""
+    is_stopped = is_stopped_node(db)
+    if not (is_stopped or is_cluster(db)):
+        return db.backup_store(store_id, target, on_progress=on_progress)
+    staged = target.with_suffix(".part")  # a restore must not take it for the newest backup yet
+    try:
+        info = db.backup_store(store_id, staged, on_progress=on_progress)
+        if is_stopped:  # the operator has chosen this replica, and no barrier can ever confirm it
+            if stale_backups.lead_of(staged) < 0:
+                return None
+        elif info.stale:
+            if stale_backups.lead_of(staged) <= 0:
+                return None
+            stale_backups.mark(target)
+        new_file.put(staged, target)
+    finally:
+        staged.unlink(missing_ok=True)
+    return replace(info, path=os.path.abspath(target))
 
 
 def _link_if_unchanged(
@@ -228,7 +282,7 @@ def _link_if_unchanged(
     """
     backend = db._backend  # pyright: ignore[reportPrivateUsage]
     if is_cluster(db) and not isinstance(backend, EmbeddedDatabase):
-        return None  # a client is promised all acknowledged events, and that check writes an entry
+        return None  # a node of an earlier release would compare without a barrier
     try:
         if not (earlier := backups_in(target.parent.parent, store_id)):
             return None
@@ -244,4 +298,4 @@ def _link_if_unchanged(
         return None
     files.sync(target.parent)
     place = os.path.abspath(target), store_id, manifest.incarnation, manifest.position
-    return pyesdb.BackupInfo(*place, size, sha256)
+    return pyesdb.BackupInfo(*place, size, sha256, is_stopped_node(db))

@@ -22,7 +22,7 @@ from pyesdb.model.names import check_store_id
 from pyesdb.model.results import ClusterState, ClusterUpgrade, CopyState, LogRecovery
 
 if TYPE_CHECKING:
-    from pyesdb.client.database import RemoteDatabase
+    from pyesdb.client.database import RemoteDatabase, SyncRemoteDatabase
 
 
 def is_cluster(db: pyesdb.Database) -> bool:
@@ -32,6 +32,21 @@ def is_cluster(db: pyesdb.Database) -> bool:
         return backend.node.replication is not None
     welcome = cast("RemoteDatabase", backend).connection.link.welcome
     return welcome is None or welcome.shared
+
+
+def is_stopped_node(db: pyesdb.Database) -> bool:
+    """True for a database from `open_stopped_node`."""
+    backend = db._backend  # pyright: ignore[reportPrivateUsage]
+    return isinstance(backend, EmbeddedDatabase) and backend.node.is_stopped_node
+
+
+def catch_up_catalog(db: pyesdb.Database, timeout_s: float) -> None:
+    """Wait until the node has every earlier change of the catalog. Raises Unavailable."""
+    backend = db._backend  # pyright: ignore[reportPrivateUsage]
+    if isinstance(backend, EmbeddedDatabase):
+        backend.node.system.catch_up(timeout_s)
+    elif is_cluster(db):
+        cast("SyncRemoteDatabase", backend).catch_up(timeout_s)
 
 
 def describe(db: pyesdb.Database, stores: str = "*") -> ClusterState:

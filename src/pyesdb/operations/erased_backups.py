@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, ids_in, manifest_of
+from pyesdb.operations.stale_backups import delete_unused_marks
 from pyesdb.sqlite import files
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
@@ -69,6 +70,7 @@ def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> No
             _backup_of(path).unlink(missing_ok=True)
             files.sync(folder)  # before the mark is deleted
             logger.info("the backup %s of an erased store was deleted", _backup_of(path))
+    delete_unused_marks(folder)
     left = backups_in(folder.parent, folder.name)
     for path in marks:
         hides_older = path == marks[-1] and bool(left) and is_erased(left[-1])

@@ -31,6 +31,7 @@ from pyesdb.sqlite.cipher import Keys
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.sqlite.locks import LockFile, NoLockFile
 from pyesdb.store import damage
+from pyesdb.store.barrier_run import BarrierRun
 from pyesdb.store.copied_directory import CopyCheck
 from pyesdb.store.reader import NameCache, Reader
 from pyesdb.store.reading import answers
@@ -115,6 +116,7 @@ class StoreRuntime:
         self._configuring = new_lock()
         self.changes = Changes(lambda: on_wait(self))
         self._shares_log = log is not None
+        self.barrier_run = BarrierRun()
         self.applier = Applier(
             path,
             self._durability(config),
@@ -306,6 +308,7 @@ class StoreRuntime:
 
     def _applied_shared(self, entry: Entry) -> None:
         """Do the same for an entry that any node may have proposed."""
+        self.barrier_run.on_applied(entry)
         self.changes.external.notify()
         self._applied(entry)
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from pyesdb.model.errors import SnapshotNotFound
 
 if TYPE_CHECKING:
+    from pyesdb.api.backend import AsyncStoreBackend
     from pyesdb.api.decisions import Deadline
     from pyesdb.deciders.handling import Holds, Load, Order, Queue, Step
     from pyesdb.deciders.queueing import Ticket
@@ -38,7 +39,7 @@ async def run_steps(
         ticket.leave()
 
 
-async def _carried_out(
+async def _carried_out(  # noqa: C901  (one case for each step)
     store: Any, order: "Order[Any]", step: "Step", deadline: "Deadline", ticket: "Ticket"
 ) -> Any:
     """Run one step and return its result."""
@@ -52,6 +53,8 @@ async def _carried_out(
             return decisions.decision_of(
                 await _decided(decisions.decided(order.decide, step.state))
             )
+        case h.CatchUp():
+            return await _catch_up(await store._store(), deadline)
         case h.Propose():
             name, arguments, more = decisions.proposal(order, step, store._place, deadline)
             result = await getattr(store, name)(*arguments, **more)
@@ -84,6 +87,12 @@ async def _decided(answer: Any) -> Any:
         waiting: Awaitable[Any] = answer
         return await waiting
     return answer
+
+
+async def _catch_up(backend: "AsyncStoreBackend", deadline: "Deadline") -> bool:
+    if may_lag := backend.may_lag:
+        await backend.catch_up(deadline.left)
+    return may_lag
 
 
 async def _wait_in_queue(step: "Queue", deadline: "Deadline", ticket: "Ticket") -> None:

@@ -164,7 +164,7 @@ class Database:
         `on_progress` is called with (bytes done, bytes total); if it raises, the backup is aborted.
         When the call returns, the file is complete and durable. A failed backup leaves no file at
         `path`. Raises StoreNotFound, RequestError (the path exists), DiskFull, Corrupt (the store
-        is damaged).
+        is damaged). In a cluster without a majority, the result is marked as `stale`.
         """
         return self._backend.administer(a.BackUpStore(store_id, path), on_progress)
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from pyesdb.model.errors import SnapshotNotFound
 
 if TYPE_CHECKING:
+    from pyesdb.api.backend import StoreBackend
     from pyesdb.api.decisions import Deadline
     from pyesdb.deciders.handling import Holds, Load, Order, Queue, Step
     from pyesdb.deciders.queueing import Ticket
@@ -37,7 +38,7 @@ def run_steps(
         ticket.leave()
 
 
-def _carried_out(
+def _carried_out(  # noqa: C901  (one case for each step)
     store: Any, order: "Order[Any]", step: "Step", deadline: "Deadline", ticket: "Ticket"
 ) -> Any:
     """Run one step and return its result."""
@@ -49,6 +50,8 @@ def _carried_out(
             return _loaded(store, order, step)
         case h.Decide():
             return decisions.decision_of(decisions.decided(order.decide, step.state))
+        case h.CatchUp():
+            return _catch_up(store._store(), deadline)
         case h.Propose():
             name, arguments, more = decisions.proposal(order, step, store._place, deadline)
             result = getattr(store, name)(*arguments, **more)
@@ -71,6 +74,12 @@ def _carried_out(
             return _paused(deadline.pause_s(step.retries, ticket.followers))
         case h.Known():
             return store.outcome(order.command_id)
+
+
+def _catch_up(backend: "StoreBackend", deadline: "Deadline") -> bool:
+    if may_lag := backend.may_lag:
+        backend.catch_up(deadline.left)
+    return may_lag
 
 
 def _wait_in_queue(step: "Queue", deadline: "Deadline", ticket: "Ticket") -> None:

@@ -602,6 +602,9 @@ class Store(Subscribing):
         a newly decided event, the decision is stored, and a note on the exception says so. Raises
         the same errors as `append`, and InvalidEvent for an event that cannot be decoded as its
         registered class.
+
+        In a cluster, an exception in `decide` propagates only if its state was current. Otherwise
+        `decide` is called again. Raises Unavailable if no majority can confirm the state.
         """
         from pyesdb.api.decisions import Deadline, order_of
         from pyesdb.deciders.handling import handling

@@ -361,6 +361,7 @@ class Backup(Document, kw_only=True):
     """A backup; with --all, why there is none (`error`) and which old ones were deleted.
 
     `unchanged`: the store was not copied, and `path` is a hard link to its previous backup.
+    `stale`: the backup may lack acknowledged events.
     """
 
     store: str
@@ -372,6 +373,7 @@ class Backup(Document, kw_only=True):
     deleted: tuple[str, ...] | UnsetType = UNSET
     error: str | UnsetType = UNSET
     unchanged: bool | UnsetType = UNSET
+    stale: bool | UnsetType = UNSET
 
 
 class Restored(Document):

@@ -1,6 +1,7 @@
 """Online backup of a store into one file.
 
-Invariants: a file under the name of a backup is complete and durable; no file is overwritten.
+Invariants: a file under the name of a backup is complete and durable; no file is overwritten. In a
+cluster, a backup has every event that was acknowledged before the call, or is reported as `stale`.
 """
 
 from collections.abc import Mapping
@@ -21,6 +22,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import (
     Corrupt,
     Forked,
+    PyesdbError,
     RequestError,
     StoreNotFound,
     StoreRemoved,
@@ -42,6 +44,8 @@ from pyesdb.store.runtime import StoreRuntime
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
+CATCH_UP_S = 10.0
+"""How long a backup or a copy waits for a barrier. This is long enough for a leader election."""
 _CATALOG = Record(SYSTEM, 0, 0, READY, 0, {}, {})
 """The catalog, which the nodes of a cluster copy from each other."""
 
@@ -60,7 +64,7 @@ def backup_store(
     try:
         try:
             info = _newer_backup(node, store_id, part)
-            info = info or write_backup(node, store_id, part, on_progress)
+            info = info or _own_backup(node, store_id, part, on_progress)
         except StoreElsewhere as error:
             info = _fetch_backup(node, store_id, error.incarnation, part)
         reconcile.hook("backup written")
@@ -69,7 +73,38 @@ def backup_store(
         if not isinstance(node.ended, Forked):  # a child must not delete its parent's file
             with typed_errors(target):
                 backup.discard(part)
+    if info.stale and not node.is_stopped_node:
+        logger.warning("the backup of store %s may lack the last events", store_id)
     return replace(info, path=str(target))
+
+
+def _own_backup(node: Node, store_id: str, part: Path, on_progress: Progress | None) -> BackupInfo:
+    """Back up this node's replica, even if it is stale, because it may be the last one left."""
+    if node.replication is None:
+        return replace(write_backup(node, store_id, part, on_progress), stale=node.is_stopped_node)
+    replica = node.runtime(store_id)
+    is_confirmed = _catch_up(node, replica)
+    info = write_backup(node, store_id, part, on_progress)
+    manifest = archive.read_manifest(part)
+    replica.barrier_run.backed_up = manifest.seq, manifest.chain
+    return replace(info, stale=not is_confirmed or replica.ended is not None)
+
+
+def _catch_up(node: Node, replica: StoreRuntime) -> bool:
+    """Wait until a replica has every acknowledged event. Returns False if that fails."""
+    if replica.halted or _lacks_majority(node, replica.incarnation):
+        return False
+    try:
+        replica.catch_up(CATCH_UP_S)
+    except PyesdbError as error:
+        logger.info("Store %s cannot catch up for a backup: %s", replica.store_id, error)
+        return False
+    return True
+
+
+def _lacks_majority(node: Node, incarnation: int) -> bool:
+    """True during a long outage, in which a round must not wait for a timeout for each store."""
+    return node.replication is not None and node.replication.stale_since(incarnation) is not None
 
 
 def is_current(node: Node, store_id: str, encoded: bytes) -> bool:
@@ -83,6 +118,9 @@ def is_current(node: Node, store_id: str, encoded: bytes) -> bool:
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise RequestError(f"The manifest is invalid: {error}") from None
     try:
+        replica = node.runtime(store_id)
+        if not _catch_up(node, replica):
+            return False
         moment = snapshot_of(node, store_id)
     except StoreElsewhere:
         return False
@@ -90,10 +128,8 @@ def is_current(node: Node, store_id: str, encoded: bytes) -> bool:
         new = _manifest(node, store_id, moment, old.bytes, old.sha256, encrypted=bool(moment.key))
         if moment.key and not (old.key and old.key.fits(moment.key)):
             return False
-    if (logs := node.replication) is not None:
-        is_stale = logs.stale_since(new.incarnation) is not None
-        if is_stale or logs.last_entry(new.incarnation) > new.seq:
-            return False
+    if replica.barrier_run.is_unchanged(old.seq, old.chain, new.seq):
+        new = replace(new, seq=old.seq, chain=old.chain)
     new = replace(new, created=old.created, key=old.key)  # each key check has its own salt
     return msgspec.json.decode(msgspec.json.encode(new), type=archive.Manifest) == old
 
@@ -101,11 +137,14 @@ def is_current(node: Node, store_id: str, encoded: bytes) -> bool:
 def _fetch_backup(node: Node, store_id: str, incarnation: int, part: Path) -> BackupInfo:
     """Let a node that keeps the store write the backup, so that one node can back up all stores."""
     assert node.replication is not None
+    confirm = None if _lacks_majority(node, incarnation) else node.confirm_elsewhere
+    confirmed = confirm(store_id, incarnation, CATCH_UP_S) if confirm else None
     node.replication.fetch(store_id, incarnation, part)
-    found = archive.read_manifest(part)
+    manifest = archive.read_manifest(part)
     digest = archive.Digest(part)
-    place = str(part), store_id, found.incarnation, found.position
-    return BackupInfo(*place, digest.bytes, digest.sha256)
+    place = str(part), store_id, manifest.incarnation, manifest.position
+    is_stale = confirmed is None or manifest.seq < confirmed
+    return BackupInfo(*place, digest.bytes, digest.sha256, is_stale)
 
 
 def _newer_backup(node: Node, store_id: str, part: Path) -> BackupInfo | None:
@@ -116,7 +155,7 @@ def _newer_backup(node: Node, store_id: str, part: Path) -> BackupInfo | None:
     try:
         info = _fetch_backup(node, store_id, found.incarnation, part)
     except Unavailable as error:
-        logger.warning("the backup of store %s lacks the last events: %s", store_id, error)
+        logger.info("Store %s is backed up from its halted replica: %s", store_id, error)
         return None
     if archive.read_manifest(part).seq >= found.peek(applied):
         return info

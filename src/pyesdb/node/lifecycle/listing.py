@@ -75,6 +75,7 @@ def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
 
 def _info(node: Node, record: c.Record) -> StoreInfo:
     status, reason = status_of(node, record)
+    created = to_datetime(record.created)
     return StoreInfo(
         store_id=record.store_id,
         incarnation=record.incarnation,
@@ -82,20 +83,33 @@ def _info(node: Node, record: c.Record) -> StoreInfo:
         reason=reason,
         config=node.config_of(record),
         template=record.template,
-        created=to_datetime(record.created),
-        stale_since=_stale_since(node, record.incarnation),
+        created=created,
+        stale_since=_stale_since(node, record.store_id, record.incarnation, created),
     )
 
 
-def _stale_since(node: Node, incarnation: int) -> datetime | None:
-    since = node.replication.stale_since(incarnation) if node.replication else None
-    return None if since is None else to_datetime(since)
+def _stale_since(node: Node, store_id: str, incarnation: int, created: datetime) -> datetime | None:
+    """Since when this node's replica may lack entries.
+
+    For a halted replica, this is the time of its last entry, or `created` while its file is closed.
+    A halted catalog counts, too, because the node would miss the store's next period.
+    """
+    if node.replication is None:
+        return None
+    outage = node.replication.stale_since(incarnation)
+    times = [] if outage is None else [to_datetime(outage)]
+    halted = [
+        replica for replica in (node.running(store_id), node.system) if replica and replica.halted
+    ]
+    times += [max(to_datetime(replica.applier.clock), created) for replica in halted]
+    return min(times, default=None)
 
 
 def _system_info(node: Node) -> StoreInfo:
     read = AllRead(node.system, q.ReadAll(limit=1, system=True))
     with c.readable():
         first = read.open()
+    created = first[0].created if first else to_datetime(0)
     return StoreInfo(
         store_id=SYSTEM,
         incarnation=0,
@@ -103,8 +117,8 @@ def _system_info(node: Node) -> StoreInfo:
         reason="",
         config=node.system.config,
         template=None,
-        created=first[0].created if first else to_datetime(0),
-        stale_since=_stale_since(node, 0),
+        created=created,
+        stale_since=_stale_since(node, SYSTEM, 0, created),
     )
 
 

@@ -2,6 +2,7 @@
 
 Tokens are compared by digest. Every new WebSocket rereads the catalog, so a removed token is
 refused at once. Concurrent checks share one read. An HTTP request uses the last read if current.
+In a cluster, an unknown token is refused only after a barrier of the catalog.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from urllib.parse import urlsplit
 
 from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, all_rights, digest_of
 from pyesdb.model.errors import AccessDenied, Unauthenticated, Unavailable
+from pyesdb.server.access.barriers import SharedBarriers
 from pyesdb.server.access.rights import Identity
 from pyesdb.telemetry.log import logger
 
@@ -63,6 +65,7 @@ class Tokens:
         self._known: dict[bytes, TokenRecord] = {}
         self._reading = asyncio.Lock()
         self._next: asyncio.Task[None] | None = None
+        self._barriers = SharedBarriers(node.system)
 
     async def identify(
         self, scope: Scope, digest: bytes | None = None, *, is_current: bool = False
@@ -93,6 +96,8 @@ class Tokens:
             return Identity(LOCAL, host=host, digest=digest)
         if not (is_current and (digest in self._known if digest else self._open)):
             await self.refresh()  # another process may have added the token a moment ago
+        if digest and digest not in self._known and self._node.replication is not None:
+            await self._catch_up(digest)
         found = self._known.get(digest)
         if found is not None:
             rights = all_rights(found.may)
@@ -102,6 +107,16 @@ class Tokens:
         raise Unauthenticated(
             "the token is not known, or was removed" if digest else "a token is needed"
         )
+
+    async def _catch_up(self, digest: bytes) -> None:
+        """Read the tokens that other nodes have added. Raises Unavailable if in doubt."""
+        is_confirmed = await self._barriers.catch_up()
+        await self.refresh()
+        if not is_confirmed and digest not in self._known:
+            raise Unavailable(
+                "This node does not know the token, and cannot confirm that its list of tokens is "
+                "current. Try again, or use another node."
+            )
 
     def accepts(self, identity: Identity) -> bool:
         """True if an authenticated client is still valid, as of the last `refresh`."""

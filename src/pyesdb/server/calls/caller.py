@@ -159,7 +159,10 @@ class Caller:
         shared = self.client.shared
         if self._router is not None:
             return shared.is_halted(call.sent)
-        return self.client.identity.is_forwarded and shared.needs_halted_catalog(call.sent)
+        if not self.client.identity.is_forwarded:
+            return False
+        # The client would not see this node's `stale_since`.
+        return shared.needs_halted_catalog(call.sent) or shared.reads_halted_replica(call.sent)
 
     def _begin_here(self, call: ClientCall) -> None:
         if not self._history.holds(call):

@@ -40,6 +40,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.events import Origin
 from pyesdb.model.names import SYSTEM
+from pyesdb.node.copies.backup import CATCH_UP_S
 from pyesdb.node.replication import StoreElsewhere
 from pyesdb.server.calls.call import ERRORS_OF_ONE_NODE, ClientCall, ClientState, stopping, too_late
 from pyesdb.telemetry.log import logger
@@ -64,12 +65,6 @@ The call's deadline is not a sufficient limit, because a job's deadline may be d
 """
 SILENT_S = 1.0
 """How long an unreachable node stays at the end of the list of nodes to try."""
-
-CATCH_UP_S = 10.0
-"""How long a backup or a copy waits for its replica to catch up.
-
-This is long enough for a leader election.
-"""
 
 QUERIES_MAX = 16
 """The limit on one client's forwarded queries in flight. Each answer may be several megabytes."""
@@ -102,20 +97,20 @@ def needs_newer_copy(database: EmbeddedDatabase, request: a.Request[Any]) -> boo
             return False
 
 
-def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last: bool) -> None:
+def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last: bool) -> bool:
     """Wait until this replica has all acknowledged events, before a backup or a copy.
 
     Raises StoreStarting if that fails, so that another node is tried. If the store has no majority,
     or no other node is left to try (`is_last`), a backup uses this node's replica anyway, because a
-    stale backup is better than none.
+    stale backup is better than none. The result is then False.
     """
     match request:
         case files.WriteBackup(store_id=store_id) | a.CopyStore(source=store_id):
             runtime = _replica(database, store_id)
         case _:
-            return
+            return True
     if runtime is None or runtime.halted:  # see `needs_newer_copy`
-        return
+        return database.node.replication is None
     try:
         runtime.catch_up(CATCH_UP_S)
     except PyesdbError as error:
@@ -126,6 +121,8 @@ def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last
                 begun=False,
             ) from None
         logger.warning("the backup of store %s may lack the last events: %s", store_id, error)
+        return False
+    return True
 
 
 def _replica(database: EmbeddedDatabase, store_id: str) -> StoreRuntime | None:

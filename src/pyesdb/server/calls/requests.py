@@ -84,9 +84,10 @@ class RequestRunner:
         try:
             _check_wanted(call, cancelled=running.cancelled)
             shared.reach(sent.applied, sent.left_ms / 1000)
-            if not identity.speaks_for_others:
-                catch_up_for(shared.database, request, is_last=call.waits_for_replica)
-            carry_out = partial(_administer, call, request, on_step)
+            is_current = not identity.speaks_for_others and catch_up_for(
+                shared.database, request, is_last=call.waits_for_replica
+            )
+            carry_out = partial(_administer, call, request, on_step, is_stale=not is_current)
             if sent.id:
                 answer = self._recorded.answer_once(request, sent.id, carry_out, again=sent.again)
             else:
@@ -113,11 +114,13 @@ def _is_for_others(call: ClientCall, request: a.Request[Any], router: Router | N
     return is_late
 
 
-def _administer(call: ClientCall, request: a.Request[Any], on_step: OnProgress) -> Any:
+def _administer(
+    call: ClientCall, request: a.Request[Any], on_step: OnProgress, *, is_stale: bool
+) -> Any:
     client, identity = call.client, call.client.identity
     with on_behalf_of(identity.name, identity.host, f"pyesdb {client.version}", call.sent.id.hex()):
         if isinstance(request, files.TransferRequest):
-            return client.shared.transfers.answer(client, request, on_step)
+            return client.shared.transfers.answer(client, request, on_step, is_stale=is_stale)
         return visible.administer(client.shared, identity, request, on_step)
 
 

@@ -110,6 +110,13 @@ class Shared:
         store = self.known(call.store, call.incarnation)
         return (store is not None and store.runtime.halted) or self.needs_halted_catalog(call)
 
+    def reads_halted_replica(self, call: Call) -> bool:
+        """Whether a query would read a halted replica, although other nodes keep the store."""
+        logs = self.database.node.replication
+        if logs is None or call.kind != "query" or not self.is_halted(call):
+            return False
+        return not logs.keeps_alone(call.incarnation or 0)
+
     def needs_halted_catalog(self, call: Call) -> bool:
         """Whether the catalog is halted, and a call may need it to find its store's period.
 

@@ -154,14 +154,22 @@ class Transfers:
         """Whether the timer will call `_on_time`."""
 
     def answer(
-        self, client: TransferClient, request: files.TransferRequest, on_step: OnProgress
+        self,
+        client: TransferClient,
+        request: files.TransferRequest,
+        on_step: OnProgress,
+        *,
+        is_stale: bool = False,
     ) -> Any:
-        """Run one step of a transfer. After an error, its file is deleted."""
+        """Run one step of a transfer. After an error, its file is deleted.
+
+        `is_stale`: a backup that is written now may lack acknowledged events.
+        """
         key = client.identity.name, request.transfer
         try:
             match request:
                 case files.WriteBackup() | files.WriteTrashBackup():
-                    return self._write_backup(client, request, on_step)
+                    return self._write_backup(client, request, on_step, is_stale=is_stale)
                 case files.FetchPart():
                     with self._using(client, request) as transfer:
                         return transfer.read(request.offset)
@@ -189,6 +197,8 @@ class Transfers:
         client: TransferClient,
         request: files.WriteBackup | files.WriteTrashBackup,
         on_step: OnProgress,
+        *,
+        is_stale: bool,
     ) -> BackupInfo:
         self._begin(client, request)
         node = self._database.node
@@ -210,7 +220,7 @@ class Transfers:
                     write = partial(write_backup, node, request.store_id)
                 size = size_with_log(source)
                 self.space.claim(transfer.claim, size, COPIES * size)
-                transfer.written = write(transfer.path, step)
+                transfer.written = replace(write(transfer.path, step), stale=is_stale)
                 size = transfer.written.bytes
                 transfer.claim.size = transfer.claim.needed = transfer.claim.used = size
             return replace(transfer.written, path=request.name)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from starlette.responses import RedirectResponse, Response
 
 from pyesdb.model.access import digest_of
-from pyesdb.model.errors import AccessDenied, PyesdbError, Unauthenticated
+from pyesdb.model.errors import AccessDenied, PyesdbError, Unauthenticated, Unavailable
 from pyesdb.server.console import forms
 from pyesdb.server.console.cookies import SESSION_S
 from pyesdb.server.console.rendering import render
@@ -50,7 +50,8 @@ async def log_in(handles: Handles, visit: Visit) -> Response:
         if identity.speaks_for_others:
             raise AccessDenied("This token is reserved for the nodes. Use an access token.")
     except PyesdbError as error:
-        return await render(visit, View("login.html", error=error), 403)
+        status = 503 if isinstance(error, Unavailable) else 403
+        return await render(visit, View("login.html", error=error), status)
     visit.cookies.set("session", [digest.hex()], SESSION_S)
     return RedirectResponse(visit.local(visit.text("next")), 303)
 

@@ -72,7 +72,10 @@ async def download(scope: Scope, handle: Handle, store_id: str) -> Streamed:
         for offset in range(0, info.bytes, files.PART_BYTES):
             yield files.check_part(await handle.administer(files.FetchPart(transfer, offset)))
 
+    if info.stale:  # a browser shows no header
+        name = f"{store_id}.stale.backup"
     headers = {
+        "backup-stale": "true" if info.stale else "false",
         "content-disposition": f'attachment; filename="{name}"',
         "content-length": str(info.bytes),
         "repr-digest": f"sha-256=:{b64encode(bytes.fromhex(info.sha256)).decode()}:",

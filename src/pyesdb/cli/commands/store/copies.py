@@ -82,7 +82,14 @@ def backup(
         f"{made.store_id} up to position {made.position:,}: {made.bytes:,} bytes in {made.path}",
         Backup.of(made, store=made.store_id),
     )
+    if made.stale:
+        _warn_of_stale_backup()
     return exits.OK
+
+
+def _warn_of_stale_backup() -> None:
+    text = "The backup may lack the last events, because no majority of the nodes has confirmed it."
+    report_warning(text, RuntimeWarning, as_json=current().json)
 
 
 @contextmanager
@@ -109,6 +116,8 @@ def _all(directory: str, keep: int, every: float | None) -> int:
             lacking = _lacking(db)
         for row in rows:
             _print_row(row)
+        if any(row.info and row.info.stale and not row.error for row in rows):
+            _warn_of_stale_backup()
         if lacking:
             report_warning(lacking, RuntimeWarning, as_json=current().json)
         if missing := [row.store_id for row in rows if row.info is None]:
@@ -146,6 +155,7 @@ def _print_row(row: "BackedUp") -> None:
             deleted=row.deleted,
             error=row.error,
             unchanged=row.unchanged,
+            stale=row.info is not None and row.info.stale,
         ),
     )
 

@@ -112,7 +112,10 @@ async def erase_from_trash(request: Request, query: ErasureQuery) -> None:
     f"{STORE}/backup",
     right="manage",
     answers={OCTETS: bytes},
-    answer_headers={"Repr-Digest": "The SHA-256 of the file (RFC 9530)."},
+    answer_headers={
+        "Repr-Digest": "The SHA-256 of the file (RFC 9530).",
+        "Backup-Stale": "`true` if the node could not confirm that the backup has every event.",
+    },
     errors=[e.LimitExceeded, e.DiskFull],
 )
 async def download_backup(request: Request) -> Response:

@@ -94,7 +94,7 @@ class Store(msgspec.Struct):
     settings: Settings
     origins: Annotated[dict[str, Origin], doc("Where each setting comes from.")]
     stale_since: Annotated[
-        Time | None, doc("Since when this node has found no majority for the store's log.")
+        Time | None, doc("Since when this node's replica may miss newer events.")
     ]
 
 

@@ -1,0 +1,48 @@
+"""Stale backups in a directory of backups: backups that may lack acknowledged events.
+
+Such a backup may be the last trace of a lost cluster, so a round keeps it if it is ahead of the
+store's newest backup. An empty file beside it marks it, for a schedule that restarts.
+
+Invariant: a marked backup displaces only other marked backups.
+"""
+
+from pathlib import Path
+
+from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, manifest_of
+from pyesdb.sqlite.archive import read_manifest
+
+MARK = ".stale"
+
+
+def lead_of(staged: Path) -> int:
+    """Compare a new file in a store's folder with the newest backup from the same database.
+
+    The result is positive if the file is ahead, 0 if both have one state, and otherwise negative.
+    """
+    new = read_manifest(staged)
+    for path in reversed(backups_in(staged.parent.parent, new.store_id)):
+        old = manifest_of(path)
+        if old is not None and old.database == new.database:
+            return new.incarnation - old.incarnation or new.seq - old.seq
+    return 1
+
+
+def mark(backup: Path) -> None:
+    """Mark a backup as stale, before it gets its name."""
+    _mark_of(backup).touch()
+
+
+def is_marked(backup: Path) -> bool:
+    """True if a backup was stale when it was made."""
+    return _mark_of(backup).exists()
+
+
+def delete_unused_marks(folder: Path) -> None:
+    """Delete the marks in a store's folder whose backups are gone."""
+    for path in files_of(folder, folder.name, SUFFIX + MARK):
+        if not path.with_suffix("").exists():
+            path.unlink(missing_ok=True)
+
+
+def _mark_of(backup: Path) -> Path:
+    return backup.with_name(backup.name + MARK)

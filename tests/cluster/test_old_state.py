@@ -1,0 +1,127 @@
+"""The state of a lagging or halted replica does not pass for the current state."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from typing import Any
+from unittest.mock import AsyncMock, patch
+from uuid import uuid4
+
+import pytest
+
+import pyesdb
+from pyesdb import Decider, NewEvent, select
+from pyesdb.embedded.database import node_of
+from pyesdb.server.calls import forwarding
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.placement import LONGEST_S
+from tests.support.cluster.served import Served
+
+BALANCE = Decider(initial=int, evolve=lambda balance, event: balance + event.json())
+
+
+@pytest.fixture
+def served(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[Served]:
+    monkeypatch.setattr(forwarding, "CONNECT_S", LONGEST_S)
+    nodes.databases[2].create_store("shop").append("s", NewEvent("E", 0))
+    for database in nodes.databases:
+        node_of(database).runtime("shop").catch_up(LONGEST_S)
+    with ExitStack() as stack:
+        yield Served(nodes, stack)
+
+
+@contextmanager
+def lagging(replica: Any) -> Iterator[None]:
+    """Let a replica apply no entry until it proposes one itself."""
+    replica.catch_up(LONGEST_S)
+    deliver, propose, proposed = (
+        replica.applier.deliver,
+        replica.queue.log.propose,
+        threading.Event(),
+    )
+    with (
+        patch.object(replica.applier, "deliver", lambda entry: proposed.wait() and deliver(entry)),
+        patch.object(replica.queue.log, "propose", lambda batch: proposed.set() or propose(batch)),
+    ):
+        try:
+            yield
+        finally:
+            proposed.set()
+
+
+def handle_sync(url: str, *arguments: Any, **options: Any) -> Any:
+    with pyesdb.open(url, timeout=LONGEST_S) as db:
+        return db.store("shop").handle(BALANCE, *arguments, **options)
+
+
+def handle_async(url: str, *arguments: Any, **options: Any) -> Any:
+    async def handle() -> Any:
+        async with pyesdb.open_async(url, timeout=LONGEST_S) as db:
+            return await db.store("shop").handle(BALANCE, *arguments, **options)
+
+    return asyncio.run(handle())
+
+
+@pytest.mark.parametrize("run", [handle_sync, handle_async])
+def test_a_decision_on_a_lagging_node_is_about_the_current_state(served: Served, run: Any) -> None:
+    store = served.nodes.databases[2].store("shop")
+    replica = node_of(served.nodes.databases[0]).runtime("shop")
+    handle = partial(run, served.url(0))
+    states: list[int] = []
+
+    def withdraw(balance: int) -> NewEvent:
+        states.append(balance)
+        if balance < 100:
+            raise ValueError(f"the balance is {balance}")
+        return NewEvent("E", -100)
+
+    def withdraw_or_pass(balance: int) -> NewEvent | None:
+        return withdraw(balance) if balance else states.append(balance)
+
+    for target in "s", select.stream("s"):
+        for decide in withdraw, withdraw_or_pass:
+            with lagging(replica):
+                store.append("s", NewEvent("E", 100))
+                assert handle(target, decide).result.count == 1
+    assert states == [0, 100] * 4
+
+    with lagging(replica):  # the node has not seen the first call with this id
+        store.append("repeated", NewEvent("E", 100))
+        store.handle(BALANCE, "repeated", withdraw, command_id=(command_id := uuid4()))
+        assert handle("repeated", withdraw, command_id=command_id).result.duplicate
+
+    states.clear()
+    store.append("deleted", NewEvent("E", 7))
+    with lagging(replica):  # a deletion keeps the version
+        store.delete_stream("deleted")
+        for _ in range(2):
+            with pytest.raises(ValueError, match="the balance is 0"):
+                handle("deleted", withdraw, retries=0)
+    assert states == [7, 0, 0]
+
+    outage = AsyncMock(side_effect=pyesdb.LeaderUnavailable("no majority"))
+    with patch.object(type(replica), "catch_up_async", outage):
+        assert handle("new", lambda _: NewEvent("E", 1)).state == 1
+        outage.assert_not_called()
+        with pytest.raises(pyesdb.Unavailable):
+            handle("new", withdraw)
+
+
+def test_a_halted_replica_is_marked_and_answers_no_other_node(served: Served) -> None:
+    with pyesdb.open(served.url(0)) as first, pyesdb.open(served.url(1)) as second:
+        stores = first.store("shop"), second.store("shop")
+        for node, store in enumerate(stores):
+            assert (store.version("s"), store.info().stale_since) == (0, None)
+            served.halt(node)
+            assert store.info().stale_since is not None
+        assert first.list_stores()["default"].stale_since is None
+        served.nodes.databases[2].store("shop").append("s", NewEvent("E", 1))
+        placement = served.nodes.replications[0].placement
+        with patch.object(placement, "hosts", lambda _: tuple("abc")):  # it asks the second next
+            assert stores[0].version("s") == 1
+        served.halt(2)
+        assert stores[1].version("s") == 0  # the last resort is the replica that is marked
