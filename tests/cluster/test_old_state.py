@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from typing import Any
 from unittest.mock import AsyncMock, patch
@@ -15,11 +15,14 @@ import pytest
 
 import pyesdb
 from pyesdb import Decider, NewEvent, select
+from pyesdb.cluster.members import Member, cluster_of
+from pyesdb.cluster.peers import Peers
 from pyesdb.embedded.database import node_of
+from pyesdb.model.access import Secret
 from pyesdb.server.calls import forwarding
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.placement import LONGEST_S
-from tests.support.cluster.served import Served
+from tests.support.cluster.served import PEER, Served
 
 BALANCE = Decider(initial=int, evolve=lambda balance, event: balance + event.json())
 
@@ -77,15 +80,15 @@ def test_a_decision_on_a_lagging_node_is_about_the_current_state(served: Served,
         states.append(balance)
         if balance < 100:
             raise ValueError(f"the balance is {balance}")
-        return NewEvent("E", -100)
+        return NewEvent("E", -100, tags=["t"])
 
     def withdraw_or_pass(balance: int) -> NewEvent | None:
         return withdraw(balance) if balance else states.append(balance)
 
-    for target in "s", select.stream("s"):
+    for target in "s", select.tags("t"):
         for decide in withdraw, withdraw_or_pass:
             with lagging(replica):
-                store.append("s", NewEvent("E", 100))
+                store.append("s", NewEvent("E", 100, tags=["t"]))
                 assert handle(target, decide).result.count == 1
     assert states == [0, 100] * 4
 
@@ -125,3 +128,19 @@ def test_a_halted_replica_is_marked_and_answers_no_other_node(served: Served) ->
             assert stores[0].version("s") == 1
         served.halt(2)
         assert stores[1].version("s") == 0  # the last resort is the replica that is marked
+
+
+def test_another_node_confirms_a_store_only_with_a_barrier(served: Served) -> None:
+    members = [
+        Member(name, "127.0.0.1", server.port, 10 + number)
+        for number, (name, server) in enumerate(zip("abc", served.servers, strict=True))
+    ]
+    cluster = cluster_of("shop", "a", members, "a secret of tests")
+    replica = node_of(served.nodes.databases[2]).runtime("shop")
+    last = replica.applier.newest
+    with closing(Peers(cluster, served.nodes.replications[0].placement)) as peers:
+        peers._token = Secret(PEER)
+        assert (peers.confirm("shop", replica.incarnation, LONGEST_S) or 0) > last
+        outage = AsyncMock(side_effect=pyesdb.LeaderUnavailable("no majority"))
+        with patch.object(type(replica), "catch_up_async", outage):
+            assert peers.confirm("shop", replica.incarnation, LONGEST_S) is None

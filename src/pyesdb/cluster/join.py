@@ -160,6 +160,7 @@ def join(
         catalog, zones = CatalogWatch(node, cluster.others, peers), Zones(cluster, placement, node)
         moving = MovingLogs(server, connection, replication, node)
         leadership = Leadership(server, connection, heartbeats)
+        node.confirm_elsewhere = peers.confirm
         node.erasure = erasure = Erasure(node, server, replication, peers)
         for name, duty, every_s in (
             ("compare nodes", checks.report, EVERY_S),

@@ -23,6 +23,7 @@ from pyesdb.model.access import Secret
 from pyesdb.model.administration import ListCopies, Request
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.names import SYSTEM
+from pyesdb.model.queries import Progress
 from pyesdb.model.results import CopyState
 from pyesdb.telemetry.log import logger
 
@@ -96,6 +97,18 @@ class Peers:
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
         """Write a backup of another node's replica into a new file; raises Unavailable."""
         self._fetch(self._having(store_id, incarnation), store_id, path)
+
+    def confirm(self, store_id: str, incarnation: int, timeout_s: float) -> int | None:
+        """See `node.replication.ConfirmElsewhere`."""
+        for member in self._having(store_id, incarnation):
+            try:
+                store = self.database(member).find(store_id, None, timeout_s)
+                if store.incarnation == incarnation:
+                    store.catch_up(timeout_s)
+                    return store.ask(Progress(), timeout_s).applied
+            except PyesdbError as error:
+                logger.info("Store %s cannot catch up on %s: %s", store_id, member, error)
+        return None
 
     def fetch_removed(self, store_id: str, incarnation: int, least: int, path: Path) -> None:
         """Like `fetch`, for a replica in the trash that has the entry `least`."""

@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Unpack
 
 from pyesdb.embedded.database import EmbeddedDatabase
-from pyesdb.model.errors import PyesdbError, RequestError
+from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError
 from pyesdb.server.access.origins import checked_origins
 from pyesdb.server.access.tokens import Access
 from pyesdb.server.asgi import Receive, Scope, Send, status_of
@@ -103,7 +103,8 @@ class App:
         try:
             identity = await self.service.identify(scope)
         except PyesdbError as error:
-            why = f"{error}: this needs the header Authorization: Bearer TOKEN\n"
+            advice = ": this needs the header Authorization: Bearer TOKEN"
+            why = f"{error}{advice if isinstance(error, AccessDenied) else ''}\n"
             await _reply(send, status_of(error), why.encode())
             return
         accept = dict(scope["headers"]).get(b"accept", b"").decode("latin-1")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,7 +18,8 @@ import pyesdb
 from pyesdb.embedded.database import node_of
 from pyesdb.operations import add_token
 from pyesdb.server.access import barriers
-from tests.support.kurrent.raw import RawClient, framed
+from pyesdb.server.web.connection import ServerLoop
+from tests.support.kurrent.raw import RawClient, framed, messages
 from tests.support.replicated.nodes import replicate
 from tests.support.server.http import http_client
 from tests.support.server.tools import serving
@@ -98,6 +100,12 @@ def test_a_lagging_node_accepts_a_new_token_or_reports_an_outage(
         monkeypatch.setattr(node.catalog, "tokens", tokens)
 
     with serving(replicated) as server:
+        if ask is kurrent:
+            messages()  # skips without the libraries
+            service = import_module("pyesdb.server.kurrent.service").KurrentService(
+                server.app.handles
+            )
+            monkeypatch.setattr(ServerLoop, "first_protocol", service.protocol)
         assert ask(server.port, token) == in_doubt
         assert http(server.port, "") == 401
         barrier.side_effect = deliver_token
