@@ -1,4 +1,4 @@
-"""Clients of the latest release use today's server, and today's clients use its server."""
+"""Clients of the releases use today's server, and today's clients use their servers."""
 
 from __future__ import annotations
 
@@ -19,22 +19,27 @@ from pyesdb.model.monitoring import SumUpStores
 from pyesdb.worker import Worker
 from tests.support.cluster.ports import free_ports
 from tests.support.contract.newer_calls import NEWER_CALLS
-from tests.support.versions.fixtures import Process, Raised, Sources, Start
+from tests.support.versions.fixtures import Process, Raised, Sources, Start, slow
 
-PAIRS = [("latest", "today"), ("today", "latest")]
+PAIRS = [
+    ("a22f5762", "today"),
+    ("today", "a22f5762"),
+    slow("4356f45f", "today"),
+    slow("today", "4356f45f"),
+]
 
 
 class Server:
     """`pyesdb serve` of one version at a time, always on the same directory and port."""
 
-    def __init__(self, data: Path, sources: Sources, latest: Process) -> None:
+    def __init__(self, data: Path, sources: Sources, released: Process) -> None:
         self._data, self._sources = data, sources
         self._process: subprocess.Popen[str] | None = None
         (self.port,) = free_ports(1)
         # the release creates the directory, because it cannot open a newer format
-        latest(f"from pyesdb.operations import add_token; db = open({str(data)!r})")
-        self.token = latest("add_token(db, 'root', stores=['*'], may=['admin'])")
-        latest("db.close()")
+        released(f"from pyesdb.operations import add_token; db = open({str(data)!r})")
+        self.token = released("add_token(db, 'root', stores=['*'], may=['admin'])")
+        released("db.close()")
 
     def url(self, token: str = "") -> str:
         return f"pyesdb://{token or self.token}@127.0.0.1:{self.port}"
@@ -63,7 +68,7 @@ class Server:
 
 @pytest.fixture
 def server(data_dir: Path, sources: Sources, start: Start) -> Iterator[Server]:
-    made = Server(data_dir, sources, start("latest"))
+    made = Server(data_dir, sources, start("a22f5762"))
     yield made
     made.kill()
 
@@ -162,12 +167,19 @@ def test_a_long_read_needs_no_columns(
     assert client("[e.json() for e in store.read('s', backwards=True)][::-1]") == [*range(2997)]
 
 
-@pytest.mark.parametrize("client_version", ["latest", "today"])
+@pytest.mark.parametrize(
+    ("release", "client_version"),
+    [("a22f5762", "a22f5762"), ("a22f5762", "today"), slow("4356f45f", "4356f45f")],
+)
 def test_a_follower_continues_over_an_upgrade_of_its_server_and_the_way_back(
-    server: Server, connect: Callable[[str], Process], client_version: str, data_dir: Path
+    server: Server,
+    connect: Callable[[str], Process],
+    release: str,
+    client_version: str,
+    data_dir: Path,
 ) -> None:
     """The way back is a copy of the directory from before the upgrade."""
-    server.start("latest")
+    server.start(release)
     client = connect(client_version)
     client("shop = db.create_store('shop'); follower = shop.follow()")
 
@@ -183,29 +195,55 @@ def test_a_follower_continues_over_an_upgrade_of_its_server_and_the_way_back(
     server.kill()
     shutil.rmtree(data_dir)
     copy.rename(data_dir)
-    for number, version in enumerate(["latest", "today"], 1):
+    for number, version in enumerate([release, "today"], 1):
         server.start(version)
         append_and_follow(number)
         server.kill()
 
 
-def test_no_metric_is_gone(server: Server, connect: Callable[[str], Process]) -> None:
+@pytest.mark.parametrize("release", ["a22f5762", slow("4356f45f")])
+def test_no_metric_is_gone(server: Server, connect: Callable[[str], Process], release: str) -> None:
     opener = build_opener(ProxyHandler({}))
     opener.addheaders = [("Authorization", f"Bearer {server.token}")]
     metrics: dict[str, set[str]] = {}
-    for version in "latest", "today":
+    for version in release, "today":
         server.start(version)
         connect(version)("db.store().append('s', NewEvent('E')); db.close()")
         with opener.open(f"http://127.0.0.1:{server.port}/metrics", timeout=60) as answer:
             lines = answer.read().decode().splitlines()
         metrics[version] = {line for line in lines if line.startswith("# TYPE pyesdb")}
         server.kill()
-    assert len(metrics["latest"]) > 10
-    assert metrics["latest"] <= metrics["today"]
+    assert len(metrics[release]) > 10
+    assert metrics[release] <= metrics["today"]
+
+
+DEFER_AND_ERASE = """
+from datetime import timedelta
+
+store = db.store()
+store.append('s', [NewEvent('E', n) for n in range(3)])
+store.truncate_stream('s', before_version=1)
+store.save_subscription('sub', select.everything)
+with store.consume('sub', hidden=False) as consumer:
+    consumer.defer(consumer.get(60), until=timedelta(days=1))
+db.create_store('gone'); db.remove_store('gone'); db.erase_from_trash('gone')
+"""
+
+
+@pytest.mark.parametrize(("client_version", "server_version"), PAIRS[2:])
+def test_the_calls_that_4356f45f_added(
+    server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
+) -> None:
+    server.start(server_version)
+    client = connect(client_version)
+    client(DEFER_AND_ERASE)
+    assert client("store.subscription_info('sub').deferred, len(db.trash())") == (1, 0)
+    assert client("[event.json() for event in store.read_all(hidden=False)]") == [1, 2]
+    assert client("store.sql('SELECT max(position) FROM events').rows[0][0]") == 3
 
 
 def test_a_released_server_refuses_a_new_query_or_request_clearly(server: Server) -> None:
-    server.start("latest")
+    server.start("a22f5762")
     with pyesdb.open(server.url()) as db:
         with pytest.raises(pyesdb.NewerFormat, match=r"too old for the call Previews\. .* Upgrade"):
             db.store()._ask(Previews())
@@ -219,7 +257,7 @@ def test_a_released_server_refuses_a_new_query_or_request_clearly(server: Server
 def test_a_released_server_cannot_defer_and_a_released_consumer_gets_deferred_events(
     server: Server, connect: Callable[[str], Process]
 ) -> None:
-    server.start("latest")
+    server.start("a22f5762")
     with pyesdb.open(server.url(), timeout=60) as db:
         store = db.store()
         store.append("s", [pyesdb.NewEvent("E", n) for n in range(4)])
@@ -236,7 +274,7 @@ def test_a_released_server_cannot_defer_and_a_released_consumer_gets_deferred_ev
             consumer.defer(consumer.get(60), until=datetime.max.replace(tzinfo=UTC))
             consumer.defer(consumer.get(60), until=timedelta(seconds=0.3))
 
-    client = connect("latest")
+    client = connect("a22f5762")
     client("consumer = db.store().consume('sub'); got = set()")
     client("for _ in 'ab': event = consumer.get(60); got.add(event.json()); consumer.ack(event)")
     assert client("got, consumer.get(0.01)") == ({2, 3}, None)
@@ -246,7 +284,7 @@ def test_a_released_server_cannot_defer_and_a_released_consumer_gets_deferred_ev
 def test_a_released_server_refuses_newer_arguments_and_a_released_client_reads_their_results(
     server: Server, connect: Callable[[str], Process]
 ) -> None:
-    server.start("latest")
+    server.start("a22f5762")
     with pyesdb.open(server.url(), timeout=60) as db:
         store = db.store()
         store.append("kept", pyesdb.NewEvent("E"))
@@ -265,14 +303,14 @@ def test_a_released_server_refuses_newer_arguments_and_a_released_client_reads_t
         for call in NEWER_CALLS:
             call(store)
 
-    client = connect("latest")
+    client = connect("a22f5762")
     assert client("db.store().stream_info('unused').version") == -1
     assert client("db.store().subscription_info('custom').position") == 0
     assert client("db.store().consume('custom').get(60).stream") == "kept"
 
 
 def test_a_worker_says_that_the_released_server_is_too_old(server: Server) -> None:
-    server.start("latest")
+    server.start("a22f5762")
     worker = Worker(server.url())
     worker.consumer("notes", pyesdb.select.everything)(print)
     with pytest.raises(pyesdb.NewerFormat, match="too old"):

@@ -1,4 +1,4 @@
-"""The directories of a cluster of the latest release open today, node by node or all at once."""
+"""The directories of a released cluster open today, node by node or all at once."""
 
 from __future__ import annotations
 
@@ -75,10 +75,11 @@ class Mixed(Cluster):
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, sources: Sources) -> Iterator[Mixed]:
+def cluster(request: pytest.FixtureRequest, tmp_path: Path, sources: Sources) -> Iterator[Mixed]:
+    """A cluster of a22f5762, or of the release that a test passes as the parameter."""
     made = Mixed(tmp_path, sources)
     try:
-        made.run("latest", "abc")
+        made.run(getattr(request, "param", "a22f5762"), "abc")
         made.write("released")
         yield made
     finally:
@@ -147,7 +148,7 @@ def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed) -> None:
 
 @pytest.mark.slow
 def test_one_node_after_the_other_is_upgraded_and_one_goes_back(cluster: Mixed) -> None:
-    for version, name in ("today", "a"), ("today", "b"), ("today", "c"), ("latest", "b"):
+    for version, name in ("today", "a"), ("today", "b"), ("today", "c"), ("a22f5762", "b"):
         cluster.run(version, name)
         cluster.write(f"{version}-{name}")
         (cluster.folder / name / file_states.FILE).touch()  # a cache that the release does not know
@@ -156,7 +157,7 @@ def test_one_node_after_the_other_is_upgraded_and_one_goes_back(cluster: Mixed) 
     cluster.check()
     cluster.running.pop("b").stop()
     shutil.rmtree(cluster.folder / "b")
-    cluster.run("latest", "b")  # it copies all stores from nodes of today
+    cluster.run("a22f5762", "b")  # it copies all stores from nodes of today
     cluster.write("copied")
     cluster.check()
 
@@ -192,7 +193,7 @@ def test_a_subscription_continues_while_the_nodes_are_upgraded(cluster: Mixed) -
         defer_one(db.store("released-a"))
 
     cluster.running.pop("c").stop()
-    released = cluster.begin("c", wrapper=cluster.wrapper("latest"))
+    released = cluster.begin("c", wrapper=cluster.wrapper("a22f5762"))
     assert released.process.wait() != 0
     assert "NewerFormat" in released.said
     assert "has format 3, this pyesdb knows 1: upgrade pyesdb" in released.said
@@ -212,8 +213,8 @@ def test_stores_sleep_only_after_the_upgrade(
 
     writer = Writer(cluster.address("abc"))
     today = cluster.wrapper("today")
-    released = cluster.wrapper("latest")
-    sleepy = {"today": [*today, "PYESDB_MAX_AWAKE_STORES=0"], "latest": released}
+    released = cluster.wrapper("a22f5762")
+    sleepy = {"today": [*today, "PYESDB_MAX_AWAKE_STORES=0"], "a22f5762": released}
     monkeypatch.setattr(cluster, "wrapper", sleepy.get)
     try:
         for name in "abc":
@@ -231,3 +232,24 @@ def test_stores_sleep_only_after_the_upgrade(
         for store_id, numbers in writer.stored.items():
             events = db.store(store_id).read("s", consistency="linearizable")
             assert [event.json() for event in events] == numbers
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cluster", ["4356f45f"], indirect=True)
+def test_a_cluster_with_sleeping_stores_is_upgraded_node_by_node(cluster: Mixed) -> None:
+    """A client appends throughout. At the end, one node is rolled back."""
+    writer = Writer(cluster.address("abc"))
+    try:
+        for version, name in ("today", "a"), ("today", "b"), ("today", "c"), ("4356f45f", "b"):
+            with pyesdb.open(cluster.url(name), timeout=60) as db:  # this ends the store's period
+                until(lambda: db.store("released-a").scavenge(rewrite=True).erased)
+                assert describe(db, "released-a").stores[0].asleep
+            cluster.run(version, name)
+            cluster.write(f"with-{version}-{name}")
+    finally:
+        writer.stop()
+    cluster.check()
+    with pyesdb.open(cluster.url("c"), timeout=60) as db:
+        for store_id, numbers in writer.stored.items():
+            events = db.store(store_id).read("s", consistency="linearizable")
+            assert [event.json() for event in events] == numbers != []

@@ -39,7 +39,7 @@ def test_a_file_that_grows_is_imported_by_one_after_the_other(
             for n, document in enumerate(documents):
                 document["id"] = f"0198b6f0-0000-7000-8000-00000000000{n}"
         file.write_text("".join(json.dumps(one) + "\n" for one in documents), "utf-8")
-        version = "older" if count < 5 else "today"
+        version = "1a16b51" if count < 5 else "today"
         found = imported(start, version, tmp_path / "data", file, source)
         assert found == list(range(count))
 
@@ -50,7 +50,7 @@ def test_a_rewritten_file_goes_on_where_the_released_version_was(
     file = tmp_path / "x.jsonl"
     documents = [{"stream": "s", "type": "T", "data": {"n": n}} for n in range(5)]
     file.write_text("".join(json.dumps(one) + "\n" for one in documents[:3]), "utf-8")
-    assert imported(start, "older", tmp_path / "data", file, None) == [0, 1, 2]
+    assert imported(start, "1a16b51", tmp_path / "data", file, None) == [0, 1, 2]
     lines = [json.dumps(one, separators=(",", ":")) + "\r\n" for one in documents]
     file.write_bytes("".join(lines).encode("utf-8-sig"))
     assert imported(start, "today", tmp_path / "data", file, None) == [0, 1, 2, 3, 4]
@@ -58,7 +58,7 @@ def test_a_rewritten_file_goes_on_where_the_released_version_was(
 
 def test_cloudevents_go_on_as_well(start: Start, tmp_path: Path) -> None:
     file = tmp_path / "x.jsonl"
-    for count, version in ((1, "older"), (3, "older"), (4, "today"), (6, "today")):
+    for count, version in ((1, "1a16b51"), (3, "1a16b51"), (4, "today"), (6, "today")):
         events = [
             {"specversion": "1.0", "id": f"{n}", "source": "/x", "type": "T", "subject": "s",
              "time": f"2024-01-31T12:00:0{n}+02:00", "data": {"n": n}}
@@ -76,7 +76,7 @@ def test_an_export_of_the_released_version_is_imported_whole(
     start: Start, tmp_path: Path, kind: str
 ) -> None:
     """Also events that say JSON and are none: that version stored them."""
-    older = start("older")
+    older = start("1a16b51")
     older("from pyesdb.transfer import export_events")
     older(f"db = pyesdb.open({str(tmp_path / 'data')!r}, durability='os')")
     older(f"events = [NewEvent('T', data, content_type={kind!r}) for data in {ODD!r}]")

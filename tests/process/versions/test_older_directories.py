@@ -19,7 +19,7 @@ from pyesdb.telemetry.clock import set_source
 from pyesdb.transfer import export_events, import_events
 from tests.support.cli.fixtures import run_here
 from tests.support.contract.erasing import found
-from tests.support.versions.fixtures import RELEASES, Process, Raised, Start
+from tests.support.versions.fixtures import OLDER_FORMATS, RELEASES, Process, Raised, Start, slow
 
 WRITE = """
 import pickle
@@ -97,7 +97,7 @@ datastore.close()
 """
 
 
-@pytest.fixture(params=RELEASES)
+@pytest.fixture(params=[*OLDER_FORMATS, slow("4356f45f")])
 def older(request: pytest.FixtureRequest, start: Start, data_dir: Path) -> Process:
     """A process of each release. It has written a directory with everything, and was killed."""
     process = start(request.param)
@@ -212,21 +212,21 @@ def test_everything_is_restored_from_its_backups(data_dir: Path) -> None:
         whole(after)
 
 
-def test_the_latest_release_and_today_take_turns_with_a_directory(
+def test_a_release_of_format_2_and_today_take_turns_with_a_directory(
     start: Start, data_dir: Path
 ) -> None:
     """Today reads beside it, upgrades the directory after it, and is then refused by it.
 
     The way back is an export.
     """
-    latest, backup = start("latest"), f"{data_dir}.backup"
-    latest(f"db = open({str(data_dir)!r}, durability='os'); store = db.store()")
-    latest("store.append('s', NewEvent('E')); store.save_subscription('sub', select.everything)")
+    released, backup = start("a22f5762"), f"{data_dir}.backup"
+    released(f"db = open({str(data_dir)!r}, durability='os'); store = db.store()")
+    released("store.append('s', NewEvent('E')); store.save_subscription('sub', select.everything)")
     with pytest.raises(pyesdb.DatabaseLocked, match="Nothing was changed"):
         pyesdb.open(data_dir)
     with pyesdb.open(data_dir, read_only=True) as db:
         assert db.store().subscription_info("sub").lag == 1
-    latest("db.close()")
+    released("db.close()")
     with pyesdb.open(data_dir) as db:
         with db.store().consume("sub") as consumer:  # the store's first entry of version 3
             consumer.defer(consumer.get(60), until=timedelta(days=1))
@@ -236,17 +236,17 @@ def test_the_latest_release_and_today_take_turns_with_a_directory(
         whole(db)
     for read_only in True, False:
         with pytest.raises(Raised, match=r"NewerFormat: .*upgrade pyesdb"):
-            latest(f"open({str(data_dir)!r}, read_only={read_only})")
-    latest(f"db = open({f'{data_dir}.other'!r}, durability='os')")
+            released(f"open({str(data_dir)!r}, read_only={read_only})")
+    released(f"db = open({f'{data_dir}.other'!r}, durability='os')")
     with pytest.raises(Raised, match=r"NewerFormat: .*upgrade pyesdb"):
-        latest(f"db.restore_backup({backup!r}, as_='x')")
-    latest("from pyesdb.transfer import import_events")
-    latest(f"import_events(db.store(), {f'{backup}.jsonl'!r})")
-    assert latest("[event.type for event in db.store().read('s')]") == ["E"]
-    latest("db.close()")
+        released(f"db.restore_backup({backup!r}, as_='x')")
+    released("from pyesdb.transfer import import_events")
+    released(f"import_events(db.store(), {f'{backup}.jsonl'!r})")
+    assert released("[event.type for event in db.store().read('s')]") == ["E"]
+    released("db.close()")
 
 
-@pytest.mark.parametrize("older", ["older"], indirect=True)
+@pytest.mark.parametrize("older", ["1a16b51"], indirect=True)
 def test_a_backup_of_today_is_refused_by_the_released_version(
     older: Process, start: Start, data_dir: Path
 ) -> None:
@@ -256,7 +256,7 @@ def test_a_backup_of_today_is_refused_by_the_released_version(
         db.backup_store("default", f"{target}.backup")  # nothing was written to it since
         wanted = sum(map(len, streams(db.store()).values()))  # without what is hidden
         export_events(db.store(), f"{target}.jsonl")
-    back = start("older")
+    back = start("1a16b51")
     back("from pyesdb.transfer import import_events")
     back(f"db = open({f'{target}.older'!r}, durability='os')")
     with pytest.raises(Raised, match=r"NewerFormat: .*upgrade pyesdb"):
@@ -282,7 +282,7 @@ def test_its_read_models_and_aggregates_go_on(start: Start, data_dir: Path, rele
 
 def test_events_that_would_be_refused_today_are_kept(start: Start, data_dir: Path) -> None:
     """Data that was declared as JSON and is not: nobody looked."""
-    older = start("older")
+    older = start("1a16b51")
     older(f"db = open({str(data_dir)!r}, durability='os'); store = db.create_store('odd')")
     for data in (b"{no json", b"", b"NaN", b"\xff"):
         event = f"NewEvent('Odd', {data!r}, content_type='application/json')"
@@ -306,7 +306,7 @@ def test_events_that_would_be_refused_today_are_kept(start: Start, data_dir: Pat
 
 def test_a_backup_has_nothing_that_the_older_version_removed(start: Start, data_dir: Path) -> None:
     """Its scavenge left the removed events in free pages of the file."""
-    older = start("older")
+    older = start("1a16b51")
     older(f"db = open({str(data_dir)!r}, durability='os'); store = db.create_store('used')")
     older("store.append('s', [NewEvent('E', 'needle ' * 500) for _ in range(300)])")
     older("store.append('s', NewEvent('E', 'kept'))")

@@ -28,7 +28,9 @@ from tests.support.surface.spec import REQUIRED, Surface
 Facts = Iterator[tuple[str, str]]
 """Of an owner each, and a word."""
 
-MODULES = ("operations", "encryption", "transfer", "projections", "testing", "eventsourcing")
+MODULES = (
+    "operations", "encryption", "transfer", "projections", "testing", "eventsourcing", "worker",
+)  # fmt: skip
 
 
 def lost(published: Iterable[tuple[str, str]], today: Iterable[tuple[str, str]]) -> list[str]:

@@ -27,8 +27,20 @@ from tests.support.unpacking import unpack
 ROOT = Path(__file__).parents[3]
 TODAY = Path(pyesdb.__file__).parents[1]
 """The sources under test, which may be those of a mutant."""
-RELEASES = {"older": "1a16b51", "latest": "a22f5762"}
-"""The older one writes format 1 and has no server. CONTRIBUTING.md has the table of formats."""
+RELEASES = "1a16b51", "a22f5762", "4356f45f"
+"""They write the formats 1, 2 and 3. The first has no server, and only the last has HTTP routes."""
+OLDER_FORMATS = RELEASES[:2]
+"""The releases whose directories today's version upgrades."""
+
+
+def slow(*values: str) -> Any:
+    """Parameters of a test that `make versions` leaves to `make slow`."""
+    return pytest.param(*values, marks=pytest.mark.slow)
+
+
+def surface_of(release: str) -> str:
+    """The folder in which a release describes its public interface."""
+    return "tests/surface" if release in ("1a16b51", "a22f5762") else "tests/support/surface"
 
 
 class Raised(Exception):
@@ -86,13 +98,11 @@ def sources(tmp_path_factory: pytest.TempPathFactory) -> Sources:
     def of(version: str) -> Path:
         if version == "today":
             return TODAY
-        paths = "src", "docs", "README.md", "tests/__init__.py", "tests/surface"
+        paths = "src", "docs", "README.md", "tests/__init__.py", surface_of(version)
         try:
-            archive = subprocess.check_output(
-                ["git", "archive", RELEASES[version], *paths], cwd=ROOT
-            )
+            archive = subprocess.check_output(["git", "archive", version, *paths], cwd=ROOT)
         except (FileNotFoundError, subprocess.CalledProcessError):
-            absent("history", f"git cannot find commit {RELEASES[version]} in this copy")
+            absent("history", f"git cannot find commit {version} in this copy")
         folder = tmp_path_factory.mktemp(version)
         with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
             unpack(tar, folder)

@@ -1,0 +1,52 @@
+"""Nothing that a release published is gone."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.surface import published
+from tests.support.surface.spec import load_surface
+from tests.support.versions.fixtures import RELEASES, ROOT, Sources, surface_of
+
+
+@pytest.mark.parametrize("release", RELEASES[1:])
+def test_the_interface_has_everything(sources: Sources, release: str) -> None:
+    file = sources(release).parent / surface_of(release) / "api.pyi"
+    before = published.of_interface(load_surface(str(file)))
+    assert published.lost(before, published.of_interface(load_surface())) == []
+
+
+@pytest.mark.parametrize(("release", "unlisted"), [("a22f5762", ()), ("4356f45f", ("worker",))])
+def test_modules_commands_settings_and_json_have_everything(
+    sources: Sources, release: str, unlisted: tuple[str, ...]
+) -> None:
+    """`unlisted` are public modules that the release's own list lacks."""
+    program = (
+        f"from {surface_of(release).replace('/', '.')} import published\n"
+        f"published.MODULES += {unlisted}\n"
+        "print(published.written(published.facts()), end='')"
+    )
+    before = subprocess.check_output(
+        [sys.executable, "-c", program],
+        cwd=sources(release).parent,
+        env={**os.environ, "PYTHONPATH": str(sources(release))},
+        text=True,
+    )
+    assert "command cluster status:" in before
+    assert published.lost(published.read(before), published.facts()) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_changelog_tells_the_releases_apart(sources: Sources, release: str) -> None:
+    usage = subprocess.check_output(
+        [sys.executable, "-m", "pyesdb.cli", "--help"],
+        env={**os.environ, "PYTHONPATH": str(sources(release))},
+        text=True,
+    )
+    serve, mcp = ("yes" if f"\n  {command} " in usage else "no" for command in ("serve", "mcp"))
+    assert f"| `{release}` | {serve} | {mcp} |" in (ROOT / "CHANGELOG.md").read_text("utf-8")
