@@ -56,7 +56,7 @@ def test_clients_are_told_to_prefer_other_nodes_until_the_server_has_caught_up(
         def server_id() -> str:
             return (ask(server.monitor, "/jsz") or {}).get("server_id", "")
 
-        joined.heartbeats.report_to(told.append)
+        joined.health.report_to(lambda health: told.append(health.penalty))
         until(lambda: told[-1] == 0)
         while not (first := server_id()):  # a busy server may miss the timeout
             continue
@@ -67,7 +67,7 @@ def test_clients_are_told_to_prefer_other_nodes_until_the_server_has_caught_up(
         until(lambda: server_id() not in ("", *disabled))
         monkeypatch.setattr(supervisor, "ROOM_BYTES", inf)
         assert joined.database.store().append("s", NewEvent("E"), timeout=60).version == 0
-        until(lambda: not server._disabled and joined.heartbeats.reaches_all())
+        until(lambda: not server._disabled and joined.health.heartbeats.reaches_all())
         reports = len(told)
         until(lambda: len(told) > reports + 1)
         assert told[-1] == 1

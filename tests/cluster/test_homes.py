@@ -152,11 +152,11 @@ def test_a_client_leaves_a_home_that_stops_and_comes_back(
         follower.start()
         assert append(served, store) == [home]
         service = served.servers[home].app.service
-        service.ready = False
+        service.shared.health.is_stopping = True
         for session in served.servers[home].sessions:
             session.caller.client.loop.call_soon_threadsafe(session.leave)
         until(lambda: append(served, store) != [home])
-        service.ready = True
+        service.shared.health.is_stopping = False
         until(lambda: append(served, store) == [home])
         last = store.append("s", NewEvent("Last"))
         follower.join(LONGEST_S)

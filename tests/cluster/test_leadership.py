@@ -15,6 +15,7 @@ from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep import heartbeats
 from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX, Heartbeats
 from pyesdb.cluster.upkeep.leadership import Leadership
+from pyesdb.model.health import NodeHealth
 from tests.support.cluster.nodes import start_log_servers
 from tests.support.waiting import until
 
@@ -72,7 +73,7 @@ def test_only_a_node_that_hears_from_all_is_better_connected(
 ) -> None:
     monkeypatch.setattr(heartbeats, "BEAT_S", 0.3)
     beats = {
-        name: Heartbeats(link, server.cluster, server.is_disabled)
+        name: Heartbeats(link, server.cluster, NodeHealth)
         for name, (server, link) in servers.items()
     }
     lost: set[tuple[str, bytes]] = {("a", b"c"), ("c", b"a")}

@@ -108,7 +108,7 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
             node.wait_until_ready()
         logs: Any = node_of(joined.database).replication
         told = [-1]
-        joined.heartbeats.report_to(told.append)
+        joined.health.report_to(lambda health: told.append(health.penalty))
         until(lambda: told[-1] == 0)
         numbers = count()
         while "a" not in {log.leader for log in logs.sizes()}:

@@ -13,6 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.model.health import NodeHealth
 from pyesdb.server.calls import forwarding
 from pyesdb.server.calls.forwarding import Router
 from tests.support.cluster.served import Served
@@ -40,7 +41,7 @@ def test_a_call_goes_on_elsewhere_when_its_node_begins_to_stop(
 
     def forward(router: Router, *args: Any) -> None:
         if router._client.shared is stopped.shared:
-            stopped.shared.stopping = True
+            stopped.shared.health.is_stopping = True
             for caller in stopped.callers:
                 caller.observer.leave()
         real(router, *args)
@@ -49,7 +50,7 @@ def test_a_call_goes_on_elsewhere_when_its_node_begins_to_stop(
     both = f"{served.url(first).rstrip('/')},127.0.0.1:{served.servers[second].port}"
     with pyesdb.open(both, timeout=60) as db:
         assert db.store("shop").append("s", NewEvent("E", 1)).version == 1
-    assert stopped.shared.stopping
+    assert stopped.shared.health.is_stopping
 
 
 def test_a_call_waits_for_the_nodes_with_a_copy_although_another_one_answers(
@@ -80,3 +81,31 @@ def test_a_backup_does_not_wait_for_them_until_its_deadline(
     refused = pytest.raises(pyesdb.LeaderUnavailable, match="no node that has a copy")
     with pyesdb.open(served.url(own)) as db, unreachable(served, keeping), refused:
         db.backup_store("shop", tmp_path / "backup")
+
+
+def test_forwarded_calls_avoid_a_node_with_an_outage(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def append() -> int:
+        """Return the node that has stored the event, once the follower has it too."""
+        before = served.calls("append")
+        position = store.append("s", NewEvent("E")).position
+        assert next(follower).position == position
+        until(lambda: any(served.calls("append")[node] > before[node] for node in keeping))
+        return next(node for node in keeping if served.calls("append")[node] > before[node])
+
+    monkeypatch.setattr(forwarding, "CONNECT_S", 60)
+    keeping, (own, _) = shop(served)
+    with (
+        pyesdb.open(served.url(own), timeout=60) as db,
+        (store := db.store("shop")).follow(after=1) as follower,
+    ):
+        first = append()
+        service = served.servers[first].app.service
+        callers = set(service.callers)
+        service.report_health(NodeHealth(is_disk_stalled=True))
+        until(lambda: not callers & service.callers)
+        assert append() != first
+        for node in keeping:
+            served.servers[node].app.service.report_health(NodeHealth(is_cut_off=True))
+        assert store.version("s") == 2

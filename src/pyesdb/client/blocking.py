@@ -167,7 +167,8 @@ class BlockingConnection:
                         if again or message.n != self._n:
                             raise ConnectionError(str(error))
                         raise error
-                    case m.Welcome():  # the link also receives this message
+                    # A load balancer may have given the link another node, so an outage ends this.
+                    case m.Welcome(outage=""):
                         pass
                     case _:
                         raise ConnectionError(f"{message!r:.80}")
@@ -193,7 +194,7 @@ class BlockingConnection:
             self._held, self._half_sent = b"", False
             self._send(m.encode(m.Hello(m.PROTOCOL, m.package_version())))
             (welcome,) = m.from_server(self._message())
-            if not isinstance(welcome, m.Welcome):
+            if not isinstance(welcome, m.Welcome) or welcome.outage:
                 raise ConnectionError(f"{welcome!r:.80}")
         except Exception as error:  # noqa: BLE001  (the link sends the call instead)
             logger.debug("cannot open the blocking connection: %r", error)

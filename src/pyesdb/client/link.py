@@ -389,7 +389,7 @@ class Link:
         """Start to use a new connection."""
         self.welcome, self.connected = welcome, True
         self._leaving, self._out = False, []
-        self.moving.note_unreachable(welcome.unheard)
+        self.moving.note_health(welcome)
         self._on_connected(self)
         self._send_waiting()
 
@@ -429,7 +429,7 @@ class Link:
                 case m.Changed():
                     self._on_changed(message)
                 case m.Welcome():
-                    self.moving.note_unreachable(message.unheard)
+                    self.moving.note_health(message)
                 case _:  # for a call that has already ended
                     pass
         self._send_waiting()

@@ -1,4 +1,4 @@
-"""Moves a link from a partitioned node to a node that can reach more of the cluster.
+"""Moves a link from a partitioned or impaired node to a healthier node.
 
 The link stays on its node until a better node exists, so reads continue while the cluster has no
 majority. If the link's first host is the home of a store, the link returns to that host once the
@@ -20,6 +20,8 @@ from pyesdb.wire.messages import Welcome
 PAUSE_S, PAUSE_MAX_S = 1.5, 30.0
 """The pause before other nodes are probed; it doubles each time. The first pause is long enough for
 all nodes to notice that a node has stopped."""
+OUTAGE_PAUSE_MAX_S = 5.0
+"""The longest pause while the node reports an outage."""
 HOME_S = 10.0
 """How often the home node is probed.
 
@@ -36,6 +38,8 @@ class Moving:
         self._is_home = False
         """Whether the link returns to its first host, because that host is some store's home."""
         self._unreachable = 0
+        self.outage = ""
+        """The last `Welcome.outage` of the current node."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._transfers: list[None] = []
         """One item for each backup that is being transferred."""
@@ -53,14 +57,22 @@ class Moving:
         if self._reconnector.task is None:
             self._reconnector.start_further()
         elif self._reconnector.socket is not None:
-            self.note_unreachable(self._unreachable)
+            self._probe()
 
-    def note_unreachable(self, count: int) -> None:
-        """Record how many nodes the current node cannot reach, and probe for a better node."""
+    def note_health(self, welcome: Welcome) -> None:
+        """Record the health of the current node, and probe for a better node."""
+        self._unreachable, self.outage = welcome.unheard, welcome.outage
+        if self._reconnector.can_move:
+            self._probe()
+
+    def _probe(self) -> None:
         self.stop()
-        self._unreachable = count
+        count = self._unreachable
         hosts, place = self._reconnector.address.hosts, self._reconnector.place
-        if count and (others := [one for one in hosts if one != place]):
+        others = [host for host in hosts if host != place]
+        if self.outage:  # the host may be a load balancer, which now leads to another node
+            others.append(place)
+        if count and others:
             self._begin(self._search(count, others))
         if self._is_home and place != hosts[0]:
             self._begin(self._go_home(count, hosts[0]))
@@ -86,7 +98,7 @@ class Moving:
         pause = PAUSE_S
         while True:
             await asyncio.sleep(pause)
-            pause = min(PAUSE_MAX_S, 2 * pause)
+            pause = min(OUTAGE_PAUSE_MAX_S if self.outage else PAUSE_MAX_S, 2 * pause)
             for place in others:
                 other = await self._welcome_of(place)
                 if other and other.unheard < unreachable and self._go_to(place):
@@ -96,7 +108,9 @@ class Moving:
         """Move to a host, unless that would abort a job or a transfer. Return True if it moved."""
         if self._transfers or "job" in self._calls.kinds_in_flight():
             return False
-        cause = Unavailable(f"{self._reconnector.place[0]} is cut off from other nodes")
+        cause = Unavailable(
+            self.outage or f"{self._reconnector.place[0]} is cut off from other nodes"
+        )
         return self._reconnector.switch_to(place, cause)
 
     async def _welcome_of(self, place: Place) -> Welcome | None:

@@ -77,6 +77,8 @@ class Reconnector:
         self.address = address
         self._calls = calls
         self._caller = caller
+        self.can_move = caller is None
+        """Whether another connection may replace the current one."""
         self.dialer = Dialer(address)
         self.socket: Socket | None = None
         """The current connection, once the server has welcomed it."""

@@ -44,11 +44,12 @@ from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.cluster.upkeep.checks import CLOCK_EVERY_S, EVERY_S, Checks
 from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
 from pyesdb.cluster.upkeep.duplicates import check_only_one
-from pyesdb.cluster.upkeep.heartbeats import Heartbeats
+from pyesdb.cluster.upkeep.health_watch import HealthWatch
 from pyesdb.cluster.upkeep.leadership import Leadership
 from pyesdb.cluster.upkeep.log_generation import LogGeneration
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
 from pyesdb.cluster.upkeep.memory import Memory
+from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
 from pyesdb.cluster.upkeep.moving_logs import EVERY_S as MOVE_EVERY_S
 from pyesdb.cluster.upkeep.moving_logs import MovingLogs
 from pyesdb.cluster.upkeep.sleeping import Sleeping
@@ -80,7 +81,7 @@ class Joined(NamedTuple):
     overview: Overview
     peers: Peers
     recovery: Recovery
-    heartbeats: Heartbeats
+    health: HealthWatch
     placement: Placement
 
     def is_first_host(self, incarnation: int) -> bool:
@@ -88,7 +89,7 @@ class Joined(NamedTuple):
 
         Nodes that reach each other agree on that node, so it can do work that is needed only once.
         """
-        reachable = filter(self.heartbeats.is_reachable, self.placement.hosts(incarnation))
+        reachable = filter(self.health.heartbeats.is_reachable, self.placement.hosts(incarnation))
         return next(reachable, None) == self.placement.own
 
 
@@ -129,8 +130,8 @@ def join(
         checks.wait()
         connection = _connect(server, stack)
         answer_others(connection, cluster, base)
-        heartbeats = Heartbeats(connection, cluster, server.is_disabled)
-        heartbeats.start()
+        health = HealthWatch(connection, cluster, [base, server.folder], server.is_disabled)
+        health.heartbeats.start()
         if known is None or taken is not None or is_unfinished(base):
             logger.info("waiting for the other nodes of cluster %s", cluster.name)
             server.wait_until_formed(FORMING_S, checks.check)
@@ -159,12 +160,13 @@ def join(
         recovery = Recovery(cluster, server, connection, replication, peers, database)
         catalog, zones = CatalogWatch(node, cluster.others, peers), Zones(cluster, placement, node)
         moving = MovingLogs(server, connection, replication, node)
-        leadership = Leadership(server, connection, heartbeats)
         node.confirm_elsewhere = peers.confirm
+        leadership = Leadership(server, connection, health.heartbeats)
+        missing = MissingReplicas(node, cluster.others, peers, is_new=known is None)
         node.erasure = erasure = Erasure(node, server, replication, peers)
         for name, duty, every_s in (
             ("compare nodes", checks.report, EVERY_S),
-            ("clock", partial(_watch_clock, checks, heartbeats, leadership), CLOCK_EVERY_S),
+            ("clock", partial(_watch_clock, checks, health, leadership), CLOCK_EVERY_S),
             ("move logs", moving.move, MOVE_EVERY_S),
             ("zones", zones.check, ZONE_EVERY_S),
             ("lost logs", recovery.report, REPORT_EVERY_S),
@@ -173,6 +175,7 @@ def join(
         with (
             database,
             catalog.running(has_log=has_log),
+            health.running(missing, node.system.catch_up),
             truncation.running(),
             leadership.running(),
             Memory(node).running(),
@@ -185,7 +188,7 @@ def join(
             overview.running(),
         ):
             _record(node, replication, zones, is_new=known is None)
-            yield Joined(database, overview, peers, recovery, heartbeats, placement)
+            yield Joined(database, overview, peers, recovery, health, placement)
         catalog.raise_reason()
 
 
@@ -196,17 +199,17 @@ def _record(node: Node, replication: Replication, zones: Zones, *, is_new: bool)
     zones.record()
 
 
-def _watch_clock(checks: Checks, heartbeats: Heartbeats, leadership: Leadership) -> None:
+def _watch_clock(checks: Checks, health: HealthWatch, leadership: Leadership) -> None:
     """While this node's clock is wrong, move its clients and log leadership to other nodes."""
     is_wrong = checks.is_clock_wrong()
-    if is_wrong and not heartbeats.is_clock_wrong:
+    if is_wrong and not health.is_clock_wrong:
         logger.error(
             "the clock of this node is wrong, so its clients move to other nodes, and it leads no "
             "logs: synchronize it, for example with chrony"
         )
-    elif heartbeats.is_clock_wrong and not is_wrong:
+    elif health.is_clock_wrong and not is_wrong:
         logger.info("the clock of this node no longer differs from a majority")
-    heartbeats.is_clock_wrong = is_wrong
+    health.is_clock_wrong = is_wrong
     if is_wrong:
         leadership.hand_over_logs()
 

@@ -7,6 +7,7 @@ from functools import cached_property
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Unpack
+from urllib.parse import parse_qs
 
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError
@@ -15,7 +16,6 @@ from pyesdb.server.access.tokens import Access
 from pyesdb.server.asgi import Receive, Scope, Send, status_of
 from pyesdb.server.calls.service import Service
 from pyesdb.server.calls.shared import Authenticate, ServiceOptions
-from pyesdb.server.health import Health
 from pyesdb.server.monitoring import metrics
 from pyesdb.server.native import session
 from pyesdb.server.web.exchange import Exchange
@@ -49,7 +49,7 @@ class App:
         self._origins = checked_origins(options.access.get("origins", ()))
         self._site: Site | None = None
         self.service = Service(backend, options)
-        self._health = Health(self.service.shared)
+        self._health = self.service.shared.health
 
     @cached_property
     def handles(self) -> Handles:
@@ -64,7 +64,7 @@ class App:
             case "websocket":
                 await session.connect(self.service, scope, receive, send)
             case "http":
-                await Exchange(scope, receive, send).run(self._http)
+                await Exchange(scope, receive, send, self._health).run(self._http)
             case "lifespan":
                 await _lifespan(receive, send)
             case _:
@@ -75,7 +75,11 @@ class App:
         if path == "/health/live":
             await _reply(send, 200, b"ok\n")
         elif path == "/health/ready":
-            problem = await self._health.problem() if self.service.ready else "stopping"
+            query = parse_qs(
+                scope.get("query_string", b"").decode("latin-1"), keep_blank_values=True
+            )
+            local = query.get("local", ["false"])[-1] not in ("false", "0")
+            problem = await self._health.problem(local=local)
             await _reply(send, 503 if problem else 200, f"{problem or 'ok'}\n".encode())
         elif path == "/metrics":
             await self._metrics(scope, send)

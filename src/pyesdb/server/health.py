@@ -1,42 +1,115 @@
-"""Reports whether a server can answer its clients, for load balancers and supervisors.
+"""The health of a server, for readiness checks, gossip, event streams and native clients.
 
-Anyone can request the check without a token. Therefore the answer names no store, and the check
-runs at most once per second.
+Anyone can ask for it without a token. Therefore the answer names no store, and the local check runs
+at most once per second.
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
+from collections.abc import AsyncGenerator, Callable
 from concurrent.futures import Future
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING
 
-from pyesdb.model.errors import PyesdbError
+from pyesdb.model.errors import LeaderUnavailable, PyesdbError
+from pyesdb.model.health import NodeHealth
 from pyesdb.model.names import SYSTEM
 from pyesdb.store.reading import answers
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
-    from pyesdb.server.calls.shared import Shared
+    from pyesdb.node.node import Node
 
 FRESH_S = 1.0
 """How long the result of a check is cached."""
 PATIENCE_S = 5.0
+GRACE_S = 2.0
+"""How long a call may continue during an outage. That is enough to send the local events, and it
+slows down a client that keeps reconnecting to this node."""
 
 
 class Health:
-    """Checks what all clients need: the thread pool, the directory and the catalog.
+    """Holds the node's record, and checks the thread pool (`submit`), directory and catalog.
 
     A failed store or a full disk does not fail the check: other stores and reads still work.
     """
 
-    def __init__(self, shared: Shared) -> None:
-        self._shared = shared
+    def __init__(self, node: Node, submit: Callable[[Callable[[], None]], object]) -> None:
+        self._node, self._submit = node, submit
+        self.record = NodeHealth()
+        self.is_stopping = False
+        """True once new clients and new calls are refused."""
+        self._outage_began = 0.0
+        self._listeners: dict[Callable[[], None], asyncio.AbstractEventLoop] = {}
         self._check: asyncio.Future[str] | None = None
         self._began = 0.0
         self._reported = ""
 
-    async def problem(self) -> str:
-        """Return why the server is not ready, or "" if it is."""
+    def update(self, record: NodeHealth) -> None:
+        """From any thread: replace the node's record."""
+        previous = self.record
+        if not previous.outage:
+            self._outage_began = time.monotonic()
+        self.record = record
+        if record.outage != previous.outage:
+            for listener, loop in self._listeners.copy().items():
+                with suppress(RuntimeError):  # the loop is closed
+                    loop.call_soon_threadsafe(self._notify, listener)
+        if record.problem != previous.problem:
+            log = logger.warning if record.outage else logger.info
+            log("the node is %s", f"not ready: {record.problem}" if record.problem else "ready")
+
+    def _notify(self, listener: Callable[[], None]) -> None:
+        if listener in self._listeners:
+            listener()
+
+    def listen(self, listener: Callable[[], None]) -> Callable[[], object]:
+        """Call `listener` on this loop when an outage begins or ends. The result unregisters it."""
+        self._listeners[listener] = asyncio.get_running_loop()
+        return lambda: self._listeners.pop(listener, None)
+
+    @asynccontextmanager
+    async def until_outage(self, began: float | None = None) -> AsyncGenerator[None]:
+        """Cancel a block with LeaderUnavailable once its call has spent `GRACE_S` in an outage.
+
+        `began` is the start of the call (monotonic seconds). Without it, the block does not even
+        begin during an outage, because some clients look for another node only after a refusal.
+        """
+        if began is None and (outage := self.record.outage):
+            text = f"The call was refused, because {outage}. Use another node."
+            raise LeaderUnavailable(text, retry_after=1.0)
+        call_began = time.monotonic() if began is None else began
+        loop, limit, outage = asyncio.get_running_loop(), asyncio.timeout(None), ""
+
+        def reschedule() -> None:
+            nonlocal outage
+            if not limit.expired():
+                outage = self.record.outage
+                left_s = max(call_began, self._outage_began) + GRACE_S - time.monotonic()
+                limit.reschedule(loop.time() + left_s if outage else None)
+
+        stop_listening = self.listen(reschedule)
+        try:
+            async with limit:
+                reschedule()
+                yield
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            text = f"The call was interrupted, because {outage}. Repeat it on another node."
+            raise LeaderUnavailable(text, retry_after=1.0) from None
+        finally:
+            stop_listening()
+
+    async def problem(self, *, local: bool = False) -> str:
+        """Return why the server is not ready, or "". `local` ignores the node's record."""
+        if self.is_stopping:
+            return "stopping"
+        return ("" if local else self.record.problem) or await self._local_problem()
+
+    async def _local_problem(self) -> str:
         loop = asyncio.get_running_loop()
         if self._check is None or (self._check.done() and loop.time() > self._began + FRESH_S):
             self._began = loop.time()
@@ -57,7 +130,7 @@ class Health:
             except BaseException as error:  # noqa: BLE001  (raised by `problem`)
                 check.set_exception(error)
 
-        self._shared.pool.submit(work)
+        self._submit(work)
         return check
 
     def _examine(self) -> str:
@@ -65,7 +138,7 @@ class Health:
 
         This runs on the query pool, so that it sees the same delays as a query.
         """
-        node = self._shared.database.node
+        node = self._node
         try:
             if not node.layout.file(SYSTEM).exists():
                 return "the directory of the database is missing"

@@ -74,7 +74,7 @@ class Server:
                 certificate.offer(service.ALPN_PROTOCOLS)
         if joined is not None:
             joined.overview.own_certificate = options.certificate
-            joined.heartbeats.report_to(self._application.service.report_unreachable)
+            joined.health.report_to(self._application.service.report_health)
 
     def run(self, on_ready: Callable[[], None]) -> None:
         """Serve until SIGTERM or SIGINT, then finish the calls in flight."""

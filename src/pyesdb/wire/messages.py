@@ -105,7 +105,7 @@ ToServer = Hello | Call | Cancel
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
-    """The answer to `Hello`. It is sent again when `unheard` changes."""
+    """The answer to `Hello`. It is sent again when `unheard` or `outage` changes."""
 
     protocol: int
     version: str
@@ -122,8 +122,10 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
     caller: str = ""
     """The name of the client whose rights count, if a node has connected on its behalf."""
     unheard: int = 0
-    """How many nodes of its cluster this node cannot reach, plus one for a wrong clock or a full
-    disk. Clients prefer a lower number."""
+    """How many nodes of its cluster this node cannot reach, plus one if the node is impaired.
+    Clients prefer a lower number."""
+    outage: str = ""
+    """Why the node can neither store nor receive events; empty if it can."""
 
 
 class Find(msgspec.Struct, frozen=True, array_like=True):

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from http.client import HTTPConnection, HTTPResponse
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from websockets.sync.client import connect
@@ -274,7 +275,7 @@ def test_a_large_response_stops_when_its_connection_is_lost() -> None:
                 parts.append(message["body"])
                 asyncio.get_running_loop().call_soon(request.cancel)
 
-        request = exchange.Exchange({"headers": []}, asyncio.Queue().get, send)
+        request = exchange.Exchange({"headers": []}, asyncio.Queue().get, send, Mock())
         await request.run(application)
 
     asyncio.run(main())

@@ -142,7 +142,7 @@ def test_a_call_that_a_stopping_server_refused_goes_to_the_next_one_at_once(
     ):
         store = client.store()
         store.append("s", NewEvent("E"))
-        first.app.service.shared.stopping = True
+        first.app.service.shared.health.is_stopping = True
         append = pool.submit(store.append, "s", NewEvent("E"), timeout=SOON_S)
         waiting = client._backend.connection.link._waiting  # type: ignore[attr-defined]
         until(lambda: any(call.paused for call in list(waiting)))

@@ -16,6 +16,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.client import blocking, moving, reconnecting, websocket
 from pyesdb.client.handshake import Dialer
+from pyesdb.model.health import NodeHealth
 from pyesdb.server.calls.queries import ClientQueries
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.reading import SOON_S, numbers
@@ -123,7 +124,7 @@ def test_a_client_moves_to_a_node_that_hears_more(
         link, places = db._backend.connection.link, []
         link._on_connected = lambda _: places.append(link.reconnector.place[1])
         for server, unheard in zip(servers[::-1], (1, 2, 2), strict=True):
-            server.app.service.report_unreachable(unheard)
+            server.app.service.report_health(NodeHealth(unreachable=unheard))
         until(lambda: places)
         assert db.store().append("s", NewEvent("E")).version == 0
         assert places == [servers[2].port]
@@ -144,7 +145,7 @@ def test_a_client_moves_only_when_its_backup_has_arrived(
         link = db._backend.connection.link
 
         def cut_off(*_: int) -> None:
-            first.app.service.report_unreachable(1)
+            first.app.service.report_health(NodeHealth(unreachable=1))
             until(lambda: other.connections >= 2)
             assert link.reconnector.place[1] == first.port
 

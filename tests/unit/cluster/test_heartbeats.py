@@ -12,6 +12,7 @@ import pytest
 from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.upkeep import heartbeats
 from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX, Heartbeats
+from pyesdb.model.health import NodeHealth
 from tests.support.cluster.fixtures import SECRET, three
 
 
@@ -22,14 +23,18 @@ def beats_that_hear_all(running: list[str], *, is_disabled: bool = False) -> lis
 
     async def publish(subject: str, _data: bytes, _timeout_s: float) -> None:
         if subject == heartbeats._HEARS_ALL:
-            found.append(own._beats)
+            found.append(own.beats)
         elif names := next(rounds, None):
             own._missed |= {name.encode(): 0 for name in names}
         else:
             raise EOFError
 
     connection: Any = SimpleNamespace(publish=publish)
-    own = Heartbeats(connection, cluster_of("shop", "a", three(), SECRET), lambda: is_disabled)
+    own = Heartbeats(
+        connection,
+        cluster_of("shop", "a", three(), SECRET),
+        lambda: NodeHealth(is_log_disabled=is_disabled),
+    )
     with suppress(EOFError):
         asyncio.run(own._beat())
     return found
@@ -64,9 +69,7 @@ def test_the_others_hear_a_returning_node_as_soon_as_it_hears_them() -> None:
 
     connection: Any = SimpleNamespace(publish=publish)
     for name in "abc":
-        nodes[name] = Heartbeats(
-            connection, cluster_of("shop", name, three(), SECRET), lambda: False
-        )
+        nodes[name] = Heartbeats(connection, cluster_of("shop", name, three(), SECRET), NodeHealth)
     for name in "bc":
         nodes[name]._missed |= {b"b": 0, b"c": 0}
     asyncio.run(publish(heartbeats._SUBJECT, b"b", 0))

@@ -126,7 +126,7 @@ def test_a_server_is_ready_while_it_can_answer(
         assert (status, "directory of the database is missing" in text) == (503, True)
         (tmp_path / "moved").rename(catalog)
         assert await get(application, "/health/ready") == (200, "ok\n")
-        application.service.ready = False
+        application.service.shared.health.is_stopping = True
         assert await get(application, "/health/ready") == (503, "stopping\n")
         assert await get(application, "/health/live") == (200, "ok\n")
 

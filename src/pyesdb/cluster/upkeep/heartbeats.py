@@ -1,8 +1,7 @@
 """Counts the nodes that this node cannot reach through the log servers.
 
 If a node's log server hangs or is partitioned, the node still answers its clients but cannot store
-their events. The node therefore reports the count to its clients, which move to a node with a lower
-count. A node with a wrong clock or a full disk adds one to the count, so that its clients move too.
+their events. `health_watch` draws the conclusions.
 """
 
 from __future__ import annotations
@@ -20,6 +19,7 @@ if TYPE_CHECKING:
     from nats.aio.msg import Msg
 
     from pyesdb.cluster.members import Cluster
+    from pyesdb.model.health import NodeHealth
 
 _SUBJECT = "pyesdb.heartbeat"
 _HEARS_ALL = "pyesdb.heartbeat.all"
@@ -28,6 +28,8 @@ _HEARS_ALL = "pyesdb.heartbeat.all"
 It must have done so for more than MISSED_MAX heartbeats in a row. By then the other nodes also hear
 from a node that has started, and a node that was paused has noticed who is missing.
 """
+_SLOW_DISK = "pyesdb.heartbeat.slow-disk"
+"""The subject of a further heartbeat, which a node sends while its disk is slow."""
 _JITTER = 2
 """A node that runs may have missed this many heartbeats, because the nodes' timers differ."""
 BEAT_S = 1.0
@@ -42,34 +44,33 @@ when it resumes.
 class Heartbeats:
     """Sends this node's heartbeats, and counts the missed heartbeats of every node.
 
-    `is_disabled()` tells whether this node's log server is disabled, or catching up after that.
+    `assess()` returns the node's health. It is called whenever the counts may have changed.
     """
 
     def __init__(
-        self, connection: NatsConnection, cluster: Cluster, is_disabled: Callable[[], bool]
+        self, connection: NatsConnection, cluster: Cluster, assess: Callable[[], NodeHealth]
     ) -> None:
         self._connection = connection
-        self._is_disabled = is_disabled
+        self._assess = assess
         self._own = cluster.node.encode()
         self._missed = {member.name.encode(): MISSED_MAX + 1 for member in cluster.members}
-        self._beats = 0
+        self._majority = len(cluster.members) // 2 + 1
+        self.beats = 0
+        """The number of this node's heartbeats: a clock that stops while the process is paused."""
         self._hears_all: dict[str, float] = {}
         """When each node last said that it hears from all nodes (monotonic seconds)."""
-        self._notify: Callable[[int], None] = lambda _: None
-        self.is_clock_wrong = False
-        """True if clients should prefer other nodes. A change is reported with the next
-        heartbeat."""
+        self._slow_until: dict[bytes, int] = {}
+        """The beat until which the disk of each node counts as slow."""
 
     def start(self) -> None:
         """Start sending heartbeats. They stop when the connection is closed."""
-        for subject, take in (_SUBJECT, self._heard), (_HEARS_ALL, self._heard_hears_all):
+        for subject, take in (
+            (_SUBJECT, self._heard),
+            (_HEARS_ALL, self._heard_hears_all),
+            (_SLOW_DISK, self._heard_slow_disk),
+        ):
             self._connection.call(self._connection.subscribe(subject, take), API_S)
         self._connection.start(self._beat())
-
-    def report_to(self, notify: Callable[[int], None]) -> None:
-        """Call `notify` with the count for clients, now and at each heartbeat."""
-        self._notify = notify
-        self._connection.soon(self._report)
 
     def is_reachable(self, node: str) -> bool:
         """Whether a node's heartbeats arrive."""
@@ -84,18 +85,26 @@ class Heartbeats:
 
         If a node has stopped, the others cease to say so before this node misses it.
         """
-        if self.reaches_all() or self._beats <= MISSED_MAX:  # it may only have started
+        if self.reaches_all() or self.beats <= MISSED_MAX:  # it may only have started
             return frozenset()
         since = time.monotonic() - BEAT_S
         return frozenset([node for node, at in self._hears_all.copy().items() if at > since])
 
-    def _report(self) -> None:
-        unreachable = sum(missed > MISSED_MAX for missed in self._missed.values())
-        self._notify(unreachable + self._is_unfit())
+    def count_unreachable(self) -> int:
+        """Count the nodes whose heartbeats do not arrive, which may include this node."""
+        return sum(missed > MISSED_MAX for missed in self._missed.values())
 
-    def _is_unfit(self) -> bool:
-        """Whether clients should prefer other nodes. Such a node does not offer to lead logs."""
-        return self.is_clock_wrong or self._is_disabled()
+    def reaches_majority(self) -> bool:
+        """Whether the heartbeats of most nodes arrive."""
+        return len(self._missed) - self.count_unreachable() >= self._majority
+
+    def others_can_continue(self) -> bool:
+        """Whether the other nodes that are reachable, and have no slow disk, form a majority."""
+        return self._majority <= sum(
+            missed <= MISSED_MAX and self._slow_until.get(name, -1) < self.beats
+            for name, missed in self._missed.items()
+            if name != self._own
+        )
 
     async def _heard(self, message: Msg) -> None:
         """Answer a node that was unreachable at once.
@@ -109,11 +118,15 @@ class Heartbeats:
             if is_back:
                 with suppress(Unavailable):
                     await self._connection.publish(_SUBJECT, self._own, BEAT_S / 10)
-            self._report()
+            self._assess()
 
     async def _heard_hears_all(self, message: Msg) -> None:
         if message.data in self._missed and message.data != self._own:
             self._hears_all[message.data.decode()] = time.monotonic()
+
+    async def _heard_slow_disk(self, message: Msg) -> None:
+        if message.data in self._missed:
+            self._slow_until[message.data] = self.beats + MISSED_MAX + 1
 
     async def _beat(self) -> None:
         steady, last = 0, time.monotonic()
@@ -121,12 +134,14 @@ class Heartbeats:
             is_late, last = time.monotonic() - last > 1.5 * BEAT_S, time.monotonic()
             for name in self._missed:
                 self._missed[name] += 1
-            self._report()
-            self._beats += 1
+            health = self._assess()
+            self.beats += 1
             hears_all = max(self._missed.values()) <= _JITTER
-            steady = steady + 1 if hears_all and not (is_late or self._is_unfit()) else 0
+            steady = steady + 1 if hears_all and not (is_late or health.is_impaired) else 0
             with suppress(Unavailable):
                 await self._connection.publish(_SUBJECT, self._own, BEAT_S / 10)
+                if health.is_disk_slow:
+                    await self._connection.publish(_SLOW_DISK, self._own, BEAT_S / 10)
                 if steady > MISSED_MAX:
                     await self._connection.publish(_HEARS_ALL, self._own, BEAT_S / 10)
             await asyncio.sleep(BEAT_S)

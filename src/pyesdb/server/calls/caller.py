@@ -40,7 +40,7 @@ class Observer:
         """Called periodically, so that the protocol can end a connection that is stuck."""
 
     def cluster_changed(self) -> None:
-        """Called when the number of unreachable nodes changes."""
+        """Called when the node's health changes."""
 
     def leave(self) -> None:
         """Called when the server begins to stop. Calls in flight are still answered."""
@@ -100,7 +100,7 @@ class Caller:
             for call in calls:
                 call.forward = self._router.forward
         refusal = self.over.exception() if self.over.done() else None
-        if refusal is not None or client.shared.stopping:
+        if refusal is not None or client.shared.health.is_stopping:
             for call in calls:
                 call.fail(refusal or stopping())
         elif client.share.calls_per_second is None:
@@ -234,7 +234,8 @@ class Caller:
             limits.CLIENT_BYTES_MAX,
             shared=shared.database.node.replication is not None,
             caller=identity.name if identity.is_forwarded else "",
-            unheard=shared.meter.unreachable or 0,
+            unheard=shared.health.record.penalty,
+            outage=shared.health.record.outage,
         )
 
     def figures(self) -> ClientFigures:

@@ -173,8 +173,8 @@ class Router:
             error = None  # nothing was done here
         if _left_s(call) <= 0:
             call.refuse(error or too_late())
-        elif self._client.shared.stopping and error is None:  # the client tries the next node
-            call.refuse(stopping())
+        elif self._client.shared.health.is_stopping and error is None:
+            call.refuse(stopping())  # the client tries the next node
         else:
             call.attempt(self._send, error, elsewhere)
 
@@ -421,6 +421,8 @@ class Forwarded:
         self._nodes = nodes
         self._left = list(nodes)
         """The nodes still to try in this round. A round tries each node once."""
+        self._postponed: set[Address] = set()
+        """The nodes that were moved to the end of this round, because they report an outage."""
         self._answers = 0
         """The number of nodes in this round whose error a retry will not fix."""
         self._doubtful = False
@@ -484,6 +486,7 @@ class Forwarded:
             self._forwarder.connection(self.node).add_done_callback(self._connected)
         elif not is_late and self._asks_again():
             self._left, self._answers = list(self._nodes), 0
+            self._postponed.clear()
             self._loop.call_later(self._pause_s, self.ask_next)
             self._pause_s = min(PAUSE_MAX_S, 2 * self._pause_s)
         else:
@@ -497,6 +500,11 @@ class Forwarded:
 
     def _connected(self, made: asyncio.Task[RemoteConnection]) -> None:
         if self._cancelled or not _is_usable(made):
+            self.ask_next()
+            return
+        if made.result().link.moving.outage and self.node and self.node not in self._postponed:
+            self._postponed.add(self.node)
+            self._left.append(self.node)
             self.ask_next()
             return
         self.connection = made.result()

@@ -9,7 +9,14 @@ from typing import TYPE_CHECKING
 
 from pyesdb.concurrency.signals import AsyncWaiter
 from pyesdb.model.access import UNKNOWN
-from pyesdb.model.errors import AccessDenied, Ended, PyesdbError, Unauthenticated, Unavailable
+from pyesdb.model.errors import (
+    AccessDenied,
+    ConnectionLost,
+    Ended,
+    PyesdbError,
+    Unauthenticated,
+    Unavailable,
+)
 from pyesdb.server.access.tokens import Tokens, check_browser
 from pyesdb.server.calls.caller import Caller, CommonHandlers, Observer
 from pyesdb.server.calls.forwarding import Forwarding
@@ -20,6 +27,7 @@ from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.embedded.database import EmbeddedDatabase
+    from pyesdb.model.health import NodeHealth
     from pyesdb.server.access.rights import Identity
     from pyesdb.server.asgi import Scope
 
@@ -39,8 +47,6 @@ class Service:
         self.shared = Shared(database, options)
         self.tokens = Tokens(database.node, **options.access)
         self.callers: set[Caller] = set()
-        self.ready = True
-        """False once the server accepts no new clients."""
         self._authenticate = options.authenticate
         forwarding = options.nodes and Forwarding(options.nodes)
         self._handlers = CommonHandlers(QuickQueries(), RequestRunner(database), forwarding)
@@ -91,7 +97,7 @@ class Service:
 
         Raises Unavailable if the client cannot be served.
         """
-        if not self.ready:
+        if self.shared.health.is_stopping:
             raise Unavailable("the server is stopping")
         observer = observer or Observer()
         caller = Caller(self.shared, self._handlers, identity, address, observer, self.callers)
@@ -132,16 +138,23 @@ class Service:
         finally:
             changes.head.discard(waiter)
 
-    def report_unreachable(self, count: int) -> None:
-        """From any thread: notify clients of the number of nodes that this node cannot reach."""
-        before, self.shared.meter.unreachable = self.shared.meter.unreachable or 0, count
-        if count != before:
+    def report_health(self, record: NodeHealth) -> None:
+        """From any thread: record the node's health, and notify clients of a change."""
+        previous = self.shared.health.record
+        self.shared.health.update(record)
+        self.shared.meter.unreachable = record.penalty
+        is_new_outage = bool(record.outage) and not previous.outage
+        if (record.penalty, record.outage) != (previous.penalty, previous.outage):
             for caller in list(self.callers):
-                caller.client.post(caller.observer.cluster_changed)
+                if is_new_outage and caller.client.identity.is_forwarded:
+                    # The other node then forwards the calls and watches to its next choice.
+                    caller.client.post(caller.end, ConnectionLost(record.outage))
+                else:
+                    caller.client.post(caller.observer.cluster_changed)
 
     async def drain(self, is_forced: Callable[[], bool]) -> None:
         """Refuse new calls, ask clients to reconnect, and wait for the calls in flight."""
-        self.ready, self.shared.stopping = False, True
+        self.shared.health.is_stopping = True
         for caller in self.callers:
             caller.observer.leave()
         end = time.monotonic() + DRAIN_S

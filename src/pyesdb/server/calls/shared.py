@@ -21,6 +21,7 @@ from pyesdb.server.calls.shares import THREADS, Shares
 from pyesdb.server.calls.space import Space
 from pyesdb.server.calls.transfers import Transfers
 from pyesdb.server.calls.workers import Workers
+from pyesdb.server.health import Health
 from pyesdb.server.monitoring.load import measure
 from pyesdb.server.monitoring.metrics import Meter
 from pyesdb.server.monitoring.sampler import Sampler
@@ -93,8 +94,7 @@ class Shared:
             database.node.layout.base, options.max_transfer_bytes, options.keep_free_bytes
         )
         self.transfers = Transfers(database, space)
-        self.stopping = False
-        """True once new calls are refused."""
+        self.health = Health(database.node, self.pool.submit)
         self.closed = False
         """True once long-running work must be aborted."""
 

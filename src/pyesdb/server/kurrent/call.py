@@ -57,6 +57,7 @@ class Connection(Protocol):
     is_tls: bool
 
     def admit(self, traffic: Traffic) -> None: ...  # noqa: D102
+    def go_away(self) -> None: ...  # noqa: D102
     def open_window(self, call: Call, size: int) -> None: ...  # noqa: D102
     def forgive(self, sent: int) -> None: ...  # noqa: D102
     def send_headers(self, call: Call, headers: Headers) -> None: ...  # noqa: D102

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 from uuid import uuid4
@@ -13,11 +15,14 @@ from pyesdb.telemetry import clock
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from pyesdb.server.health import Health
     from pyesdb.server.kurrent.call import Call
     from pyesdb.server.kurrent.request import Request
 
 VERSION = "26.1.0"
 """The release of KurrentDB whose protocol is served. Node's client checks it."""
+_HEALTH_S = 0.5
+"""A server that needs longer to check its health is only busy, and clients do not wait long."""
 _LEADER = 8
 _MEMBER_ID = uuid4().bytes
 _BUILT_IN_PROJECTIONS = "$by_category", "$by_event_type"
@@ -27,8 +32,16 @@ _METHOD_FEATURES = {
 }
 
 
-async def gossip(call: Call) -> None:
-    """Name one member: this node, as the leader, at the address that the client used."""
+async def gossip(call: Call, health: Health) -> None:
+    """Name one member: this node, as the leader, at the address that the client used.
+
+    A node that is not ready fails the call, so that the client asks its next address.
+    """
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_HEALTH_S):
+            if problem := await health.problem():
+                call.connection.go_away()
+                raise Failure(Code.UNAVAILABLE, f"Not ready: {problem}. Use another node.")
     try:
         address = urlsplit("//" + call.headers.get(b":authority", b"").decode("ascii"))
         host, port = address.hostname or "", address.port

@@ -85,7 +85,11 @@ class _Reader(ABC):
         self._size = 0
 
     async def run(self) -> None:
-        await (self.subscribe() if self.options.HasField("subscribe") else self.read())
+        if self.options.HasField("subscribe"):
+            async with self.request.handle.health.until_outage():
+                await self.subscribe()
+        else:
+            await self.read()
         await self.flush()
 
     @abstractmethod

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -25,12 +26,13 @@ CLOSE_S = 1.0
 _CLOSE_CHECK_S = 0.02
 
 _STREAMS = "/event_store.client.streams.Streams/"
+_READ = _STREAMS + "Read"
 _MULTI_STREAM = "/kurrentdb.protocol.v2.streams.StreamsService/"
 _GOSSIP = "/event_store.client.gossip.Gossip/Read"
 _FEATURES = "/event_store.client.server_features.ServerFeatures/GetSupportedMethods"
 
 METHODS: dict[str, Callable[[Request], Awaitable[None]]] = {
-    _STREAMS + "Read": reading.read,
+    _READ: reading.read,
     _STREAMS + "Append": appending.append,
     _STREAMS + "BatchAppend": appending.batch_append,
     _STREAMS + "Delete": deleting.delete,
@@ -63,12 +65,23 @@ class KurrentService:
         path = call.headers.get(b":path", b"").decode("latin-1")
         if self._is_stopping:  # a client that asks for gossip then tries its next address
             raise Failure(Code.UNAVAILABLE, "The server is stopping. Try again.")
+        health = self._handles.health
+        is_local_read = path == _READ and call.headers.get(b"requires-leader") == b"false"
+        is_local = is_local_read or path == _FEATURES
+        try:
+            async with nullcontext() if is_local else health.until_outage():
+                await self._dispatch(path, call)
+        finally:
+            if health.record.outage:  # a load balancer can then choose another node
+                call.connection.go_away()
+
+    async def _dispatch(self, path: str, call: Call) -> None:
         if method := self._methods.get(path):
             await method(await authenticate(self._handles, call))
             return
         call.admit_without_token()
         if path == _GOSSIP:
-            await discovery.gossip(call)
+            await discovery.gossip(call, self._handles.health)
         elif path == _FEATURES:
             await call.send(self._features)
         else:

@@ -85,7 +85,7 @@ class Meter:
         self.backups = backups
         """When the newest backup of each store began; None without scheduled backups."""
         self.unreachable: int | None = None
-        """The number of unreachable nodes; None outside a cluster."""
+        """The node's `NodeHealth.penalty`; None outside a cluster."""
         self.certificate = certificate
         """The certificate in use; None if the server does not use TLS."""
         self.errors: Counter[str] = Counter()
@@ -306,7 +306,7 @@ def _of_server(
         "pyesdb_connections_opened", "Connections of clients.", meter.connections
     )
     if meter.unreachable is not None:
-        about = "Nodes that this one does not hear; one more for a wrong clock or a full disk."
+        about = "Nodes that this one does not hear; one more while this node is impaired."
         yield GaugeMetricFamily("pyesdb_nodes_unheard", about, meter.unreachable)
     if (certificate := meter.certificate()) is not None:
         yield GaugeMetricFamily(

@@ -170,7 +170,7 @@ class Session(Observer):
             self.caller.end(Unavailable(f"the client read nothing for {read_s:.0f} s"))
 
     def cluster_changed(self) -> None:
-        """Send Welcome, which carries the number of unreachable nodes."""
+        """Send Welcome, which carries the node's health."""
         if self._protocol is not None:
             self.sender.put(m.encode(self.caller.welcome(self._protocol)))
 

@@ -12,6 +12,7 @@ import sys
 import time
 import weakref
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from pyesdb.server.calls.loop import StandbyLoop
@@ -20,6 +21,7 @@ from pyesdb.server.web.exchange import CONNECTION, PART_BYTES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pyesdb.server.health import Health
     from pyesdb.server.listening import Listener
     from pyesdb.server.web.exchange import Exchange
     from pyesdb.server.web.traffic import Traffic
@@ -91,6 +93,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._parsed_s = 0.0
         self._turn: asyncio.Task[None] | None = None
         self._lost = asyncio.Event()
+        self._stop_listening: Callable[[], object] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the first request."""
@@ -170,6 +173,8 @@ class HttpConnection(asyncio.BufferedProtocol):
 
     def _release(self) -> None:
         self._lost.set()
+        if self._stop_listening is not None:
+            self._stop_listening()
         if self._timer is not None:
             self._timer.cancel()
         if self._turn is not None:
@@ -198,6 +203,14 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._exchange = exchange
         if self._lost.is_set():
             asyncio.get_running_loop().call_soon(exchange.cancel)
+        elif self._stop_listening is None:
+            health = exchange.health
+            self._stop_listening = health.listen(partial(self._close_in_outage, health))
+
+    def _close_in_outage(self, health: Health) -> None:
+        """Close an idle connection, because its next request would wait until its deadline."""
+        if health.record.outage and self._exchange is None:
+            self._wire.close()
 
     def request_ended(self, exchange: Exchange) -> None:
         """Limit the time in which the client reads the rest, and sends its next request."""
@@ -208,6 +221,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             self._release()
         elif not self._lost.is_set():
             self._abort_after(KEEP_ALIVE_S)
+            self._close_in_outage(exchange.health)
 
     def _abort_after(self, delay_s: float) -> None:
         """Abort the connection unless a request begins in time. Requests share one timer."""

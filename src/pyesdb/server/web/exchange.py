@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pyesdb.server.asgi import Application, Message, Receive, Scope, Send
+    from pyesdb.server.health import Health
     from pyesdb.server.web.traffic import Traffic
 
 CONNECTION: ContextVar[Callable[[], Connection | None]] = ContextVar("pyesdb.connection")
@@ -113,8 +114,9 @@ class BaseExchange(ABC):
 class Exchange(BaseExchange):
     """One HTTP request and its response."""
 
-    def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
+    def __init__(self, scope: Scope, receive: Receive, send: Send, health: Health) -> None:
         super().__init__()
+        self.health = health
         self._scope, self._receive, self._send = scope, receive, send
         offered = CONNECTION.get(None)
         self._connection: Connection | None = offered and offered()
@@ -225,11 +227,14 @@ class Exchange(BaseExchange):
         self._is_over = is_last
 
     def _start(self, message: Message) -> Message:
-        """Keep the connection open only if the client has a token and has nothing more to send."""
+        """Keep the connection open only if the client has a token and has nothing more to send.
+
+        During an outage it is closed, so that a load balancer can choose another node.
+        """
         connection = self._connection
         pipelines = connection is not None and connection.backlog > BACKLOG_BYTES_MAX
         still_sends = self._has_unread_body or pipelines
-        if self.traffic is not None and not still_sends:
+        if self.traffic is not None and not still_sends and not self.health.record.outage:
             return message
         self._lingers = still_sends and connection is not None
         return {**message, "headers": [*message.get("headers", ()), (b"connection", b"close")]}

@@ -52,6 +52,7 @@ class Handle:
         self.db = AsyncDatabase(self._backend)
         self.identity = session.caller.client.identity
         self._client = session.caller.client
+        self.health = self._client.shared.health
         self.is_cluster = self._client.shared.options.overview is not None
         self._traffic = traffic
         self.exchanges: set[BaseExchange] = set()
@@ -163,6 +164,7 @@ class Handles:
     def __init__(self, service: Service) -> None:
         self._service = service
         self.options = service.shared.options
+        self.health = service.shared.health
         self._idle_max = min(IDLE_MAX, self.options.connections_max // 8)
         self._traffic: dict[str, Traffic] = {}
         self._open: dict[tuple[Identity, bool], Handle] = {}

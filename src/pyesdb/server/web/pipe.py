@@ -78,6 +78,7 @@ class _Pipe(Reconnector):
 
     def __init__(self, session: Session, traffic: Traffic, address: Address, calls: Calls) -> None:
         super().__init__(address, calls, None)
+        self.can_move = False
         self._session = session
         self._server = _ServerEnd(self._deliver, traffic)
         self._server.put(m.frame([m.encode(m.Hello(m.PROTOCOL, m.package_version(), None))]))

@@ -189,7 +189,8 @@ async def claim_events(
     settled = UNSET if wanted.settle is None else await _settle(request, name, wanted.settle)
     store = await request.handle.backend(request.store_id)
     wait_s = min(wanted.wait, query.timeout / 2) if query.timeout else wanted.wait
-    found = await batch.claim(store, name, wanted.limit, wait_s, hidden=wanted.hidden)
+    async with request.handle.health.until_outage():
+        found = await batch.claim(store, name, wanted.limit, wait_s, hidden=wanted.hidden)
     if found is None:
         return Claimed([], None, None, settled)
     events: list[ClaimedEvent] = []

@@ -1,6 +1,6 @@
 """The route that follows a store with server-sent events."""
 
-import asyncio
+import time
 from collections.abc import AsyncGenerator
 from typing import Annotated, Literal
 
@@ -65,7 +65,8 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
 
     Each event is an unnamed message whose `id` is its cursor. The message `caught_up` is sent once,
     after the existing events. `progress` is sent every 15 seconds. Both have an `id`, too. The
-    message `problem` ends the stream; if it is `retryable`, reconnect with `Last-Event-ID`.
+    message `problem` ends the stream; if it is `retryable`, reconnect with `Last-Event-ID`. A node
+    also sends it when it is cut off from its cluster, or when its disk has stalled.
     """
     given = headers.last or query.after
     after: int | Cursor | Literal["end"]
@@ -75,7 +76,8 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
         after = "end" if given == "end" else Cursor.parse(given)
     store = await request.handle.backend(request.store_id)
     if query.consistency == "linearizable":  # a follower's own queries are not
-        await store.catch_up(query.timeout or store.timeout_s)
+        async with request.handle.health.until_outage():
+            await store.catch_up(query.timeout or store.timeout_s)
     await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
     follower = request.store.follow(filter_of(query), after=after, hidden=query.hidden)
     await follower.__aenter__()  # errors at the start get their status
@@ -85,7 +87,8 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
 async def _messages(
     request: Request, follower: AsyncFollower, form: Format
 ) -> AsyncGenerator[bytes]:
-    now = asyncio.get_running_loop().time
+    now = time.monotonic
+    began = now()
     has_caught_up, progress_at = False, now() + PROGRESS_S
     unsent: list[bytes] = []
     try:
@@ -98,7 +101,10 @@ async def _messages(
                     progress_at = now() + PROGRESS_S
                     yield _progress(b"progress", follower)
                 wait_s = progress_at - now() if has_caught_up else CATCHING_UP_S
-                await fetch(follower, wait_s, lambda event: unsent.append(_message(event, form)))
+                async with request.handle.health.until_outage(began):
+                    await fetch(
+                        follower, wait_s, lambda event: unsent.append(_message(event, form))
+                    )
                 if unsent:
                     yield b"".join(unsent)
                     unsent.clear()

@@ -1,0 +1,58 @@
+"""Detects a disk whose syncs hang, even while no store is written."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from pyesdb.sqlite.flushing import write_synced
+
+EVERY_S = 2.0
+SLOW_BEATS, STALLED_BEATS = 3, 8
+_FILE = ".pyesdb.probe"
+
+
+class DiskProbe:
+    """Syncs a small file in each folder.
+
+    Durations are counted in the node's heartbeats (`beats`), so a paused or starved process does
+    not blame its disk.
+    """
+
+    def __init__(self, folders: Sequence[Path], beats: Callable[[], int]) -> None:
+        self._folders = folders
+        self._beats = beats
+        self._began: int | None = None
+        """The beat at which the sync in progress began."""
+        self._longest = 0
+        """The longest sync since the last round in which all syncs were quick."""
+
+    def probe(self) -> None:
+        """Sync once in each folder. This blocks for as long as a disk does."""
+        if max(map(self._sync, self._folders)) < SLOW_BEATS:
+            self._longest = 0
+
+    def _sync(self, folder: Path) -> int:
+        began = self._began = self._beats()
+        with suppress(OSError):  # a full disk answers, so it has not stalled
+            write_synced(folder / _FILE, b"%d\n" % began, os.O_TRUNC)
+        duration = self._beats() - began
+        self._longest = max(self._longest, duration)
+        self._began = None
+        return duration
+
+    def _delay(self) -> int:
+        began = self._began
+        return max(self._longest, 0 if began is None else self._beats() - began)
+
+    @property
+    def is_slow(self) -> bool:
+        """True once a sync has taken `SLOW_BEATS`, and until syncs are quick again."""
+        return self._delay() >= SLOW_BEATS
+
+    @property
+    def is_stalled(self) -> bool:
+        """True once a sync has taken `STALLED_BEATS`, and until syncs are quick again."""
+        return self._delay() >= STALLED_BEATS

@@ -1,0 +1,92 @@
+"""Builds the node's `NodeHealth` from its heartbeats, disk, replicas, clock and log server."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.upkeep import disk_probe
+from pyesdb.cluster.upkeep.heartbeats import Heartbeats
+from pyesdb.concurrency.background import repeating
+from pyesdb.model.health import NodeHealth
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.members import Cluster
+    from pyesdb.cluster.nats.connection import NatsConnection
+    from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
+
+CUT_OFF_BEATS = 5
+"""How long a majority may be unreachable before the node counts as cut off.
+
+A restart of the node's log server takes less time.
+"""
+EVERY_S = 0.5
+_BARRIER_S = 2.0
+
+
+class HealthWatch:
+    """Assesses the node at each heartbeat. Checks that may block run on threads of their own.
+
+    `folders` are on the node's disks. `is_log_disabled` is `LogServer.is_disabled`.
+    """
+
+    def __init__(
+        self,
+        connection: NatsConnection,
+        cluster: Cluster,
+        folders: Sequence[Path],
+        is_log_disabled: Callable[[], bool],
+    ) -> None:
+        self.heartbeats = Heartbeats(connection, cluster, self._assess)
+        self.is_clock_wrong = False
+        self._is_log_disabled = is_log_disabled
+        self._disk = disk_probe.DiskProbe(folders, lambda: self.heartbeats.beats)
+        self._missing: MissingReplicas | None = None
+        self._majority_at = -inf
+        """The last beat at which the node has reached a majority."""
+        self._notify: Callable[[NodeHealth], None] = lambda _: None
+
+    @contextmanager
+    def running(
+        self, missing: MissingReplicas, barrier: Callable[[float], object]
+    ) -> Generator[None]:
+        """Run the checks during a block. `barrier(timeout_s)` raises without a majority."""
+        self._missing = missing
+        with (
+            repeating(self._disk.probe, "pyesdb-disk", disk_probe.EVERY_S),
+            repeating(partial(self._check, missing, barrier), "pyesdb-health", EVERY_S),
+        ):
+            yield
+
+    def report_to(self, notify: Callable[[NodeHealth], None]) -> None:
+        """Call `notify` with the node's health, now and at each heartbeat."""
+        notify(self._health())
+        self._notify = notify
+
+    def _check(self, missing: MissingReplicas, barrier: Callable[[float], object]) -> None:
+        missing.check(self.heartbeats.is_reachable)
+        if not self.heartbeats.reaches_majority():  # log servers may outlive their nodes
+            barrier(_BARRIER_S)
+            self._majority_at = self.heartbeats.beats
+
+    def _assess(self) -> NodeHealth:
+        if self.heartbeats.reaches_majority():
+            self._majority_at = self.heartbeats.beats
+        self._notify(health := self._health())
+        return health
+
+    def _health(self) -> NodeHealth:
+        heartbeats = self.heartbeats
+        return NodeHealth(
+            unreachable=heartbeats.count_unreachable(),
+            is_cut_off=heartbeats.beats - self._majority_at > CUT_OFF_BEATS,
+            is_disk_slow=self._disk.is_slow,
+            is_disk_stalled=self._disk.is_stalled and heartbeats.others_can_continue(),
+            lacks_replicas=self._missing is not None and self._missing.remain,
+            is_clock_wrong=self.is_clock_wrong,
+            is_log_disabled=self._is_log_disabled(),
+        )

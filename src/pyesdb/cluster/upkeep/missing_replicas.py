@@ -1,0 +1,73 @@
+"""Tracks the replicas that a node lacks at its start, until the reconciler has created them."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.peers import answers_of
+from pyesdb.model.administration import ListCopies
+from pyesdb.model.errors import PyesdbError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from pyesdb.cluster.members import Member
+    from pyesdb.cluster.peers import Peers
+    from pyesdb.node.node import Node
+
+_ASK_S = 2.0
+
+
+class MissingReplicas:
+    """Visits all stores twice: at the start, and when the catalog has caught up.
+
+    Stores that are created or moved later do not count, because they concern all nodes at once.
+    `is_new` means that the node has started with an empty directory.
+    """
+
+    def __init__(self, node: Node, others: Sequence[Member], peers: Peers, *, is_new: bool) -> None:
+        self._node, self._others, self._peers = node, others, peers
+        self._is_new = is_new
+        self._has_caught_up = False
+        self._store_ids = self._list()
+
+    @property
+    def remain(self) -> bool:
+        """True if the node lacks a replica, or is new and does not know all stores yet."""
+        return bool(self._store_ids) or (self._is_new and not self._has_caught_up)
+
+    def check(self, is_reachable: Callable[[str], bool]) -> None:
+        """Forget the replicas that have arrived, or that no other node can provide."""
+        assert self._node.periods is not None
+        if not self._has_caught_up:
+            with suppress(PyesdbError):
+                self._node.periods.catch_up_once(_ASK_S)
+                self._store_ids = self._list()
+                self._has_caught_up = True
+        while self._store_ids:
+            store_id = self._store_ids[-1]
+            if self._is_missing(store_id) and self._may_arrive(store_id, is_reachable):
+                return
+            self._store_ids.pop()
+
+    def _list(self) -> list[str]:
+        return list(filter(self._is_missing, self._node.catalog.records()))
+
+    def _is_missing(self, store_id: str) -> bool:
+        node, record = self._node, self._node.catalog.get(store_id)
+        assert node.replication is not None
+        if record is None or not record.ready or not node.replication.keeps(record.incarnation):
+            return False
+        try:
+            return not node.layout.file(store_id).exists()
+        except OSError:  # the store has failed, which does not concern the other stores
+            return False
+
+    def _may_arrive(self, store_id: str, is_reachable: Callable[[str], bool]) -> bool:
+        """False if the running nodes are a majority, and each reports no usable replica."""
+        answers = answers_of(self._peers, self._others, ListCopies(store_id), _ASK_S)
+        silent = [member.name for member in self._others if member.name not in answers]
+        if len(silent) > len(answers) or any(map(is_reachable, silent)):
+            return True
+        return any(not replica.problem for replicas in answers.values() for replica in replicas)

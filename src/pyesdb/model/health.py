@@ -1,0 +1,47 @@
+"""The health of a cluster node, from which all protocols decide whether to keep their clients."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class NodeHealth(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node knows about itself. The defaults also describe a single server."""
+
+    unreachable: int = 0
+    """The number of nodes whose heartbeats do not arrive."""
+    is_cut_off: bool = False
+    """True if the node has reached no majority for several seconds."""
+    is_disk_slow: bool = False
+    """True while a sync takes seconds. This only keeps other nodes from relying on this one."""
+    is_disk_stalled: bool = False
+    """True if a sync hangs, and the other nodes can continue without this one."""
+    lacks_replicas: bool = False
+    """True until a node that has started has the replicas that other nodes can provide."""
+    is_clock_wrong: bool = False
+    is_log_disabled: bool = False
+    """True while a full disk has disabled the log server, and while the server catches up."""
+
+    @property
+    def outage(self) -> str:
+        """Why the node can neither store nor receive events, or "". Its clients must leave."""
+        if self.is_disk_stalled:
+            return "the disk of this node has stalled"
+        return "this node cannot reach a majority of its cluster" if self.is_cut_off else ""
+
+    @property
+    def problem(self) -> str:
+        """Why the node should get no new clients, or ""."""
+        copying = "this node is still copying its stores" if self.lacks_replicas else ""
+        return self.outage or copying
+
+    @property
+    def is_impaired(self) -> bool:
+        """True if an equally well connected node is a better choice for clients and leadership."""
+        has_disk_problem = self.is_log_disabled or self.is_disk_stalled
+        return has_disk_problem or self.is_clock_wrong or self.lacks_replicas
+
+    @property
+    def penalty(self) -> int:
+        """Native clients move to a node with a lower number."""
+        return self.unreachable + self.is_impaired
