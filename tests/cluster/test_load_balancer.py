@@ -18,11 +18,11 @@ from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.process import process_of
 from tests.support.chaos import machines
 from tests.support.cluster import protocol_clients as c
+from tests.support.cluster import sync_gate
 from tests.support.cluster.authority import Authority
 from tests.support.cluster.balancer import Balancer
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.serving import Cluster, wait_until_healthy
-from tests.support.cluster.stalled_disk import can_stall_disks, stalled_disk
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -34,11 +34,13 @@ ALL = *WITH_FAILOVER, c.http_writer, c.http_follower
 class Deployment:
     """Three nodes with TLS, two balancers, and clients that are connected to node a."""
 
-    def __init__(
-        self, cluster: Cluster, stack: ExitStack, network: machines.Machines | None
-    ) -> None:
+    def __init__(self, cluster: Cluster, stack: ExitStack, fault: str) -> None:
+        network = stack.enter_context(machines.Machines("abc")) if fault == "partition" else None
         self._cluster, self._network = cluster, network
+        self._gate = cluster.folder / "stalled"
+        wrappers = {"a": sync_gate.wrapper(self._gate)} if fault == "stalled disk" else {}
         if network:
+            wrappers = {name: network.wrapper(name) for name in "abc"}
             cluster.members = {
                 name: Member(name, network.host(name), 12115, 12116) for name in "abc"
             }
@@ -49,8 +51,7 @@ class Deployment:
         cert, key = authority.sign("node", ",".join(f"IP:{host}" for host in hosts))
         options = "--kurrent", f"--tls-cert={cert}", f"--tls-key={key}", f"--tls-ca={self.ca}"
         self.nodes = {
-            name: cluster.begin(name, *options, wrapper=network.wrapper(name) if network else ())
-            for name in "abc"
+            name: cluster.begin(name, *options, wrapper=wrappers.get(name, ())) for name in "abc"
         }
         stack.callback(cluster.stop)
         for node in self.nodes.values():
@@ -100,7 +101,8 @@ class Deployment:
                 self._network.separate("a", other)
                 repairs.callback(self._network.connect, "a", other)
         elif fault == "stalled disk":
-            repairs.enter_context(stalled_disk(self.nodes["a"].process.pid, log_server))
+            self._gate.touch()
+            repairs.callback(self._gate.unlink)
         else:
             os.kill(log_server, signal.SIGSTOP)
             repairs.callback(os.kill, log_server, signal.SIGCONT)
@@ -118,11 +120,10 @@ def deployment(
         monkeypatch.delenv(name)
     if fault == "partition" and (reason := machines.missing()):
         pytest.skip(reason)
-    if fault == "stalled disk" and not can_stall_disks():
-        pytest.skip("strace is missing, or may not attach to the nodes")
+    if fault == "stalled disk" and not sync_gate.is_supported():
+        pytest.skip("this system cannot intercept syncs with seccomp")
     with ExitStack() as stack:
-        network = stack.enter_context(machines.Machines("abc")) if fault == "partition" else None
-        yield Deployment(cluster, stack, network)
+        yield Deployment(cluster, stack, fault)
 
 
 @pytest.mark.timeout(240)

@@ -162,7 +162,6 @@ def join(
         moving = MovingLogs(server, connection, replication, node)
         node.confirm_elsewhere = peers.confirm
         leadership = Leadership(server, connection, health.heartbeats)
-        missing = MissingReplicas(node, cluster.others, peers, is_new=known is None)
         node.erasure = erasure = Erasure(node, server, replication, peers)
         for name, duty, every_s in (
             ("compare nodes", checks.report, EVERY_S),
@@ -175,7 +174,10 @@ def join(
         with (
             database,
             catalog.running(has_log=has_log),
-            health.running(missing, node.system.catch_up),
+            health.running(
+                MissingReplicas(node, cluster.others, peers, is_new=known is None),
+                node.system.catch_up,
+            ),
             truncation.running(),
             leadership.running(),
             Memory(node).running(),
