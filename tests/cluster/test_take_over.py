@@ -19,11 +19,10 @@ from pyesdb.cluster import join
 from pyesdb.cluster.admin import take_over
 from pyesdb.cluster.admin.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
 from pyesdb.cluster.logs.catalog_log import (
-    answer_others,
     find_catalog,
     find_or_make_catalog,
-    others_with_stores,
 )
+from pyesdb.cluster.logs.presence import answer_others, others_with_stores
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.nats.connection import NatsConnection

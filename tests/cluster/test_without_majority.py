@@ -10,7 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb import DeadlineExceeded, LeaderUnavailable
-from pyesdb.cluster.logs.replication import has_majority
+from pyesdb.cluster.logs.stream_info import has_majority
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.lost_logs import Shop
 from tests.support.cluster.serving import Cluster

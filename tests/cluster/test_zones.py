@@ -15,7 +15,8 @@ import pytest
 
 from pyesdb import NewEvent, RequestError, Unavailable
 from pyesdb.cluster.logs.comparison import compared
-from pyesdb.cluster.logs.replication import Replication, incarnation_of, nodes_of
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.logs.stream_info import incarnation_of, nodes_of
 from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement

@@ -29,11 +29,10 @@ from pyesdb.cluster.admin.upgrade import begin_at_first_version
 from pyesdb.cluster.admin.vanished_streams import VanishedStreams
 from pyesdb.cluster.logs.catalog_log import (
     DATABASE,
-    answer_others,
     find_catalog,
     find_or_make_catalog,
-    others_with_stores,
 )
+from pyesdb.cluster.logs.presence import answer_others, others_with_stores
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.supervisor import LogServer

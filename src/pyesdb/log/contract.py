@@ -45,12 +45,14 @@ class State(StrEnum):
 
     OPEN = "open"
     NO_LEADER = "no leader"
+    UNCONFIRMED = "unconfirmed"
+    """It has a leader, but may lack entries that another node has applied."""
     FULL = "full"
     GONE = "gone"
     BEHIND = "behind"
     """It no longer has the entry that this node needs next."""
     SHORT = "short"
-    """It ends before the last entry that this node has applied. The entries may still come back."""
+    """It lacks entries that this node has applied, and no node has applied others instead."""
     DIVERGED = "diverged"
     """It has other entries than this node has applied under the same numbers."""
 

@@ -42,6 +42,17 @@ class End(NamedTuple):
     successor: str = ""
 
 
+class Progress(NamedTuple):
+    """How far a replica is."""
+
+    entry: int = 0
+    """Its last entry."""
+    clock: int = 0
+    """The latest time among its entries (us); 0 if it is not known."""
+    closed: int = 0
+    """The entry of its last `Close`."""
+
+
 class Period(msgspec.Struct, frozen=True, array_like=True):
     """A part of a log. Message n of its stream is entry `after` + n."""
 
@@ -243,7 +254,7 @@ class PeriodLog:
             return found
         if self._standing is _OPEN:
             state, since, _ = self._source.standing
-            if state in (State.NO_LEADER, State.FULL, State.GONE):
+            if state in (State.NO_LEADER, State.UNCONFIRMED, State.FULL, State.GONE):
                 return Standing(state, since)
         return self._standing
 

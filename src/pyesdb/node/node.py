@@ -45,6 +45,7 @@ from pyesdb.node.recovery.startup import settle
 from pyesdb.node.recovery.system_store import lost, make_system
 from pyesdb.node.replicas import copies
 from pyesdb.node.replicas.catalog import renew_catalog
+from pyesdb.node.replicas.progress import read_progress
 from pyesdb.node.replicas.reconciler import Reconciler
 from pyesdb.node.replication import ConfirmElsewhere, Erasure, Replication
 from pyesdb.node.upkeep.file_states import SAVE_EVERY_S
@@ -153,6 +154,7 @@ class Node(Context):
         self.file_states.load()
         self.duties.add("file states", self._save_file_states, SAVE_EVERY_S)
         replication.follow_records(self.periods.records)
+        replication.report_progress(partial(read_progress, self))
         self.system.follow()
 
     def machine(self) -> int:

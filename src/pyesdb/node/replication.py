@@ -6,7 +6,7 @@ from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 from pyesdb.log.contract import Log
-from pyesdb.log.periods import FIRST, LogRecord, Period
+from pyesdb.log.periods import FIRST, LogRecord, Period, Progress
 from pyesdb.model.administration import EraseTraces
 from pyesdb.model.errors import PyesdbError, StoreStarting
 from pyesdb.model.results import CopyState
@@ -93,6 +93,10 @@ class Replication(Protocol):
 
     def follow_records(self, records: LogRecords) -> None:
         """From now on, find the streams of a store in these records."""
+        ...
+
+    def report_progress(self, read: Callable[[str, int], Progress]) -> None:
+        """From now on, answer other nodes with `read(store_id, incarnation)`, which may block."""
         ...
 
     def take_spare(self, incarnation: int, on_taken: OnSpare) -> None:

@@ -5,11 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
+from types import SimpleNamespace
 from typing import Any
 
+from pyesdb.cluster.logs.roll_call import Question
+from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.cluster.nats.connection import Stored
 from pyesdb.log.contract import Batch
+from pyesdb.log.periods import Progress
 from pyesdb.model.commands import Barrier, Entry, encode_entry, with_digest
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.telemetry.clock import now_us
@@ -53,9 +57,17 @@ class Store:
     """Follows a log, and keeps the numbers of its entries."""
 
     def __init__(self, server: Server) -> None:
+        self.others: dict[str, Progress] = {}
+        """The answers of other nodes, which are not needed for a majority."""
+
+        async def ask(_: Question) -> dict[str, Progress]:
+            return self.others
+
+        fakes: Any = server, SimpleNamespace(own="a", voters=lambda _: "a", ask=ask)
+        check = StreamCheck(*fakes, Question("stream", "shop", 7), 0, lambda: None)
         made: Any = server, Pool()
         self.closed = asyncio.Event()
-        self.log = StreamLog(*made, "stream", "subject", lambda _: self.closed.set())
+        self.log = StreamLog(*made, check, "subject", lambda _: self.closed.set())
         self.numbers: list[int] = []
         self.errors: list[Exception] = []
         """What the next deliveries raise after their first entry."""

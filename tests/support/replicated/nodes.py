@@ -52,6 +52,9 @@ class Replicated:
     def follow_records(self, records: Any) -> None:
         self._records = records
 
+    def report_progress(self, read: Any) -> None:
+        pass
+
     def take_spare(self, incarnation: int, on_taken: OnSpare) -> None:
         name = uuid4().hex
         self.spares[name] = None

@@ -13,6 +13,7 @@ from pyesdb import LeaderUnavailable, StoreFailed
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.nats.connection import LOG_FULL
 from pyesdb.log.contract import Batch, NotYetError, State
+from pyesdb.log.periods import Progress
 from pyesdb.model.commands import Entry
 from pyesdb.telemetry.clock import now_us
 from tests.support.cluster.fake_stream import Server, Store, proposing, run, stored, until
@@ -25,13 +26,13 @@ def test_nothing_is_applied_after_entries_that_the_log_has_lost(applied: int) ->
         store = Store(server)
         store.numbers = [*range(1, applied + 1)]
         store.log.start(applied, applied * 10, store.deliver)
-        await until(lambda: store.numbers == [1, 2, 3] and store.log._compared)
+        await until(lambda: store.numbers == [1, 2, 3] and store.log._confirmed.is_set())
+        store.others = {"b": Progress(4, 50)}
         server.stored = [*server.stored[:2], stored(3, 40), stored(4, 50)]
         store.log.arrived(server.stored[2])
         store.log.propose(Batch([], now_us() + 60_000_000))
         store.log.arrived(server.stored[3])
-        sent = store.log._sending
-        await until(lambda: bool(sent) and all(task.done() for task in sent.values()))
+        await until(lambda: bool(store.log.standing.error) or 4 in store.numbers)
         assert store.numbers == [1, 2, 3]
         assert isinstance(store.log.standing.error, StoreFailed)
 
@@ -113,7 +114,7 @@ def test_a_log_is_open_again_after_an_outage_that_no_batch_has_outlived(
         monkeypatch.setattr(stream_log, "now_us", lambda: batch.expires + 1)
         await until(lambda: not log._sending)
         log.works()
-        assert log.standing.state is State.OPEN
+        await until(lambda: log.standing.state is State.OPEN)
 
     run(test)
 
@@ -183,7 +184,7 @@ def test_a_missing_entry_is_read_again_after_an_election() -> None:
     run(test)
 
 
-def test_a_copy_stays_too_old_whatever_becomes_of_a_batch() -> None:
+def test_a_copy_stays_too_old_whatever_becomes_of_its_servers() -> None:
     class Shortened(Server):
         async def ask(self, _: str) -> dict[str, Any]:
             return {"state": {"first_seq": 500, "last_seq": 900}}
@@ -191,9 +192,9 @@ def test_a_copy_stays_too_old_whatever_becomes_of_a_batch() -> None:
     async def test() -> None:
         store = Store(Shortened())
         store.log.start(10, 0, store.deliver)
-        store.log.propose(Batch([], now_us() + 60_000_000))
-        sent = store.log._sending
-        await until(lambda: bool(sent) and all(task.done() for task in sent.values()))
+        await until(lambda: store.log.standing.state is State.BEHIND)
+        store.log.out_of_space()
+        store.log.works()
         assert store.log.standing.state is State.BEHIND
 
     run(test)
@@ -202,7 +203,7 @@ def test_a_copy_stays_too_old_whatever_becomes_of_a_batch() -> None:
 def test_one_old_answer_after_an_outage_is_no_lost_log(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = SimpleNamespace(monotonic=lambda: 0.0)
     monkeypatch.setattr(stream_log, "time", clock)
-    lasts, errors = [None, 1, 3], []
+    lasts, errors = [None, 1, 1, 3], []
 
     class Returning(Server):
         async def ask(self, _: str) -> dict[str, Any]:
@@ -218,7 +219,7 @@ def test_one_old_answer_after_an_outage_is_no_lost_log(monkeypatch: pytest.Monke
 
     store = Store(Returning(10, 20, 30))
     run(test)
-    assert errors == [None] * 3
+    assert errors == [None] * 4
 
 
 class Short(Server):
@@ -235,18 +236,25 @@ class Short(Server):
         return self.infos.pop(0) if self.infos else await super().ask(_)
 
 
-@pytest.mark.parametrize(("leader", "meanwhile"), [("", State.OPEN), ("a-1", State.SHORT)])
+@pytest.mark.parametrize(
+    ("group", "meanwhile"),
+    [
+        ({"leader": ""}, State.NO_LEADER),
+        ({"leader": "a-1", "replicas": [{"active": 10**10}] * 2}, State.UNCONFIRMED),
+        ({"leader": "a-1"}, State.SHORT),
+    ],
+)
 def test_only_a_leader_can_say_that_entries_are_lost_and_they_may_come_back(
-    monkeypatch: pytest.MonkeyPatch, leader: str, meanwhile: State
+    monkeypatch: pytest.MonkeyPatch, group: dict[str, Any], meanwhile: State
 ) -> None:
     async def test() -> None:
         server.store.log.start(2, 20, server.store.deliver)
         await until(lambda: server.store.numbers == [3])
 
     monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", -1.0)
-    server = Short([{"state": {"first_seq": 1, "last_seq": 1}, "cluster": {"leader": leader}}])
+    server = Short([{"state": {"first_seq": 1, "last_seq": 1}, "cluster": group}] * 2)
     run(test)
-    assert server.states == [State.OPEN, meanwhile]
+    assert server.states[-1] is meanwhile
     assert server.store.log.standing[::2] == (State.OPEN, None)
 
 
@@ -256,9 +264,42 @@ def test_a_shorter_log_with_a_later_entry_has_another_history_at_once() -> None:
         await until(lambda: bool(server.store.log.standing.error or server.store.numbers))
 
     state = {"first_seq": 1, "last_seq": 1, "messages": 1, "last_ts": "1970-01-01T00:00:01Z"}
-    server = Short([{"state": state}])
+    server = Short([{"state": state}] * 2)
+    server.store.others = {"b": Progress(1, 1_000_000)}
     run(test)
     assert (server.store.log.standing.state, server.store.numbers) == (State.DIVERGED, [])
+
+
+@pytest.mark.parametrize(
+    ("other", "state"), [(Progress(9, 90, 4), State.BEHIND), (Progress(1, 10), State.UNCONFIRMED)]
+)
+def test_a_stream_that_has_lost_its_close_is_not_followed(
+    monkeypatch: pytest.MonkeyPatch, other: Progress, state: State
+) -> None:
+    async def test() -> None:
+        store = Store(Server(10, 20, 30))
+        store.others, store.log.check._recorded_end = {"b": other}, lambda: 4
+        store.log.start(1, 10, store.deliver)
+        await until(lambda: store.log.standing.state is state or bool(store.numbers))
+        assert store.numbers == []
+
+    monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", -1.0)
+    run(test)
+
+
+def test_an_election_that_was_missed_is_found_before_entries_are_read() -> None:
+    async def test() -> None:
+        server = Server(10)
+        store = Store(server)
+        store.log.start(0, 0, store.deliver)
+        await until(lambda: store.numbers == [1])
+        server.stored.append(stored(2, 25))
+        store.others = {"b": Progress(2, 20)}
+        store.log.listed(await server.ask("") | {"cluster": {"leader": "a-1"}})
+        await until(lambda: store.log.standing.state is State.UNCONFIRMED or 2 in store.numbers)
+        assert store.numbers == [1]
+
+    run(test)
 
 
 def test_a_reminder_calls_the_store_without_an_entry() -> None:

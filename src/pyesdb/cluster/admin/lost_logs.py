@@ -28,8 +28,9 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from pyesdb.cluster.logs.catalog_log import DATABASE, others_with_stores
+from pyesdb.cluster.logs.catalog_log import DATABASE
 from pyesdb.cluster.logs.comparison import same_history
+from pyesdb.cluster.logs.presence import others_with_stores
 from pyesdb.cluster.peers import ask_each
 from pyesdb.embedded.database import node_of
 from pyesdb.log.periods import FIRST, LogRecord

@@ -29,8 +29,8 @@ from pyesdb.cluster.logs.catalog_log import (
     delete_logs,
     find_catalog,
     left_logs,
-    others_with_stores,
 )
+from pyesdb.cluster.logs.presence import others_with_stores
 from pyesdb.cluster.nats.supervisor import end_left_server
 from pyesdb.cluster.private_files import write_private
 from pyesdb.config.settings import EVERY

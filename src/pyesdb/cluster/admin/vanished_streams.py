@@ -15,6 +15,7 @@ from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
 from pyesdb.cluster.admin.lost_logs import chosen
+from pyesdb.cluster.admin.short_logs import ShortLogs
 from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
 from pyesdb.cluster.peers import answers_of
 from pyesdb.concurrency.background import repeating
@@ -36,7 +37,7 @@ EVERY_S = 1.0
 _ASK_S = 5.0
 _RECORDING_US = 10_000_000
 """How long the answers of the nodes count. A node forgets an abandoned stream when it restarts."""
-_STUCK = State.GONE, State.NO_LEADER, State.FULL
+_STUCK = State.GONE, State.NO_LEADER, State.FULL, State.SHORT
 
 
 def ended_record(record: LogRecord, copies: Mapping[str, CopyState]) -> LogRecord | None:
@@ -64,6 +65,7 @@ class VanishedStreams:
         self._replication = replication
         self._peers = peers
         self._others = others
+        self._short_logs = ShortLogs(node, replication, peers, others)
         self._missed: set[Period] = set()
         """The periods whose streams were missing in the previous round."""
         self._reported: set[Period] = set()
@@ -75,8 +77,10 @@ class VanishedStreams:
     def run(self) -> None:
         """End the periods whose streams are missing for the second time. Raises Unavailable.
 
-        Once is not enough, because a busy server may not know a new stream yet.
+        Once is not enough, because a busy server may not know a new stream yet. Short streams are
+        replaced on the same thread, because they are missing for a moment.
         """
+        self._short_logs.run()
         before, self._missed = self._missed, set()
         logs = self._periods.with_streams() if self._periods.is_on else {}
         missing = self._missing({one: log.current for one, log in logs.items() if log.current})

@@ -11,25 +11,19 @@ import time
 from typing import TYPE_CHECKING
 from uuid import uuid4
 
-import msgspec
-
+from pyesdb.cluster.logs.presence import Presence, other_nodes
 from pyesdb.cluster.logs.replication import BEGINS
-from pyesdb.cluster.nats.connection import API_S, NO_STREAM, NatsConnection, StreamError
+from pyesdb.cluster.nats.connection import NO_STREAM, NatsConnection, StreamError
 from pyesdb.log.catalog_periods import SUCCESSOR
 from pyesdb.log.periods import FIRST, Period
 from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.node.catalog.incarnations import random_beginning
-from pyesdb.node.directory import is_database
-from pyesdb.sqlite import files
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
-    from pathlib import Path
-
-    from nats.aio.msg import Msg
 
     from pyesdb.cluster.logs.replication import LogSize, Replication
     from pyesdb.cluster.members import Cluster
@@ -38,56 +32,9 @@ DATABASE = "database"
 """The key of the database identity in the log's metadata."""
 MACHINE = "machine"
 """The key of the machine version that all nodes supported when they formed the cluster."""
-_SUBJECT = "pyesdb.nodes"
-_ANSWER_S = 2.0
 _AGAIN_S = 0.5
 _PATIENCE_S = 10.0
 """After this time, a waiting node logs what it is waiting for."""
-
-
-class Presence(msgspec.Struct):
-    """What a node reports about itself."""
-
-    node: str
-    has_stores: bool
-    takes_over: bool
-    """True if a new cluster should start with this node's stores, even if they have been lost."""
-    machine: int = files.MACHINE
-    """The highest machine version that the node supports. Older releases omit it."""
-
-
-def answer_others(connection: NatsConnection, cluster: Cluster, base: Path) -> None:
-    """Start answering other nodes that ask whether this node has, or should have, stores."""
-
-    async def answer(message: Msg) -> None:
-        presence = Presence(cluster.node, is_database(base), cluster.take_over, MACHINE_VERSION)
-        await message.respond(msgspec.json.encode(presence))
-
-    connection.call(connection.subscribe(_SUBJECT, answer), API_S)
-
-
-def others_with_stores(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[str]:
-    """Return the other nodes that have stores. Raises Unavailable unless all answer in time."""
-    return [one.node for one in _others(connection, cluster, timeout_s) if one.has_stores]
-
-
-def _others(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[Presence]:
-    """Collect the reports of all other nodes, sorted by name."""
-    names = {member.name for member in cluster.members}
-    end = time.monotonic() + timeout_s
-    while True:
-        asked = connection.ask_all(_SUBJECT, len(names), _ANSWER_S)
-        answers = connection.call(asked, len(names) * _ANSWER_S + API_S)
-        decoded = [msgspec.json.decode(answer, type=Presence) for answer in answers]
-        found = {presence.node: presence for presence in decoded}
-        silent = names - found.keys()
-        if not silent:
-            return [found[member.name] for member in cluster.others]
-        if time.monotonic() >= end:
-            raise Unavailable(
-                f"no answer from {' and '.join(sorted(silent))}: see the log of each node that "
-                "does not answer"
-            )
 
 
 def catalog_streams(replication: Replication) -> list[str]:
@@ -161,7 +108,7 @@ def find_or_make_catalog(
         try:
             if (found := find_catalog(replication)) is not None:
                 return found[DATABASE]
-            others = _others(connection, cluster, end - time.monotonic())
+            others = other_nodes(connection, cluster, end - time.monotonic())
             having = [one.node for one in others if one.has_stores or one.takes_over]
             if not having:
                 return _make_catalog(replication, cluster, others)

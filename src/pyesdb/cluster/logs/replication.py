@@ -17,7 +17,16 @@ from typing import Any, NamedTuple, Protocol
 from nats.aio.msg import Msg
 
 from pyesdb.cluster.logs.full_servers import FullServers
+from pyesdb.cluster.logs.roll_call import Question, RollCall
 from pyesdb.cluster.logs.spares import Spares, Streams
+from pyesdb.cluster.logs.stream_check import StreamCheck
+from pyesdb.cluster.logs.stream_info import (
+    has_majority,
+    incarnation_of,
+    is_moving,
+    late_nodes,
+    nodes_of,
+)
 from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.cluster.nats.configuration import node_of, only_on
 from pyesdb.cluster.nats.connection import (
@@ -31,7 +40,8 @@ from pyesdb.cluster.nats.connection import (
 )
 from pyesdb.cluster.placement import Placement
 from pyesdb.log.catalog_periods import SUCCESSOR, made_after
-from pyesdb.log.periods import FIRST, LogRecord, Period
+from pyesdb.log.contract import State
+from pyesdb.log.periods import FIRST, LogRecord, Period, Progress
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
 from pyesdb.node.log_records import ONLY_FIRST, LogRecords
@@ -60,13 +70,6 @@ STALE_S = 10.0
 """How long a log may lack a majority before its store replica counts as stale.
 
 An election takes less time.
-"""
-_ANSWERED_NS = 3 * 10**9
-"""A healthy replica has answered its leader within this time. Replicas answer once a second."""
-_LAG_MAX = 100
-"""A replica that lags by more entries than this is reported as late.
-
-In a busy log, a small lag is normal.
 """
 _LACKING_US = 1_000_000
 """How long a spare stream with too few replicas is used. The missing node may be back by then, and
@@ -159,6 +162,8 @@ class Replication:
         self._prefix = prefix
         self.placement = placement
         self.full_servers = FullServers(connection)
+        self._roll_call = RollCall(connection, placement, prefix, self._describe)
+        self._read_progress: Callable[[str, int], Progress] | None = None
         self._pool = ThreadPoolExecutor(_THREADS, thread_name_prefix="pyesdb-apply")
         self._logs: dict[str, StreamLog] = {}
         """The logs in use, by the name of the stream."""
@@ -184,6 +189,7 @@ class Replication:
         self._connection.on_connected = self._reconnected
         for subject, take in (f"{self._prefix}.new.*", self._arrived), (_ELECTED, self._elected):
             self._connection.call(self._connection.subscribe(subject, take), API_S)
+        self._connection.call(self._roll_call.listen(), API_S)
         self._connection.start(self._check_always())
 
     def close(self) -> None:
@@ -281,13 +287,16 @@ class Replication:
         record = record or self.record_of(incarnation)
         for period in record.periods:
             try:
-                state = self._ask("INFO", self.stream_of(incarnation, period))["state"]
+                return self.begins_after(incarnation, period) + 1
             except StreamError as error:
                 if error.number != NO_STREAM or period == record.current:
                     raise
-            else:
-                return period.after + max(1, state["first_seq"])
         return (record.last or 0) + 1
+
+    def begins_after(self, incarnation: int, period: Period) -> int:
+        """Return the entry before the first one that a period's stream has. Raises Unavailable."""
+        state = self._ask("INFO", self.stream_of(incarnation, period))["state"]
+        return period.after + max(1, state["first_seq"]) - 1
 
     def last_entry(self, incarnation: int) -> int:
         """See `node.replication.Replication`."""
@@ -299,6 +308,14 @@ class Replication:
     def report_entries(self, on_entry: Callable[[int], None]) -> None:
         """See `node.replication.Replication`."""
         self._on_entry = on_entry
+
+    def report_progress(self, read: Callable[[str, int], Progress]) -> None:
+        """See `node.replication.Replication`."""
+        self._read_progress = read
+
+    def short_logs(self) -> list[StreamCheck]:
+        """Return the checks of the streams that lack entries which this node has applied."""
+        return [log.check for log in list(self._logs.values()) if log.standing.state is State.SHORT]
 
     def catalog_closes(self, after: int) -> list[int]:
         """See `node.replication.Replication`.
@@ -498,12 +515,17 @@ class Replication:
 
     def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> StreamLog:
         """See `node.replication.Replication`."""
-        del store_id
         name = self.stream_of(incarnation, period)
         subject = f"{self._prefix}.log.{period.stream or incarnation}"
-        found = StreamLog(self._connection, self._pool, name, subject, self._closed, period.after)
-        self._connection.soon(self._logs.__setitem__, name, found)
-        return found
+
+        def recorded_end() -> int | None:
+            return self.record_of(incarnation).ended().get(period)
+
+        question = Question(name, store_id, incarnation)
+        check = StreamCheck(self._connection, self._roll_call, question, period.after, recorded_end)
+        log = StreamLog(self._connection, self._pool, check, subject, self._closed)
+        self._connection.soon(self._logs.__setitem__, name, log)
+        return log
 
     def delete(self, incarnation: int) -> None:
         """See `node.replication.Replication`."""
@@ -614,6 +636,17 @@ class Replication:
         if self._logs.get(log.stream) is log:
             del self._logs[log.stream]
 
+    async def _describe(self, question: Question) -> Progress:
+        """Answer another node's roll call. Raises PyesdbError."""
+        log = self._logs.get(question.stream)
+        if log is not None and (progress := log.answer(question)):
+            return progress
+        if (read := self._read_progress) is not None:
+            with suppress(RuntimeError):  # the pool is shut down
+                reading = self._pool.submit(read, question.store_id, question.incarnation)
+                return await asyncio.wrap_future(reading)
+        raise Unavailable("this node is starting or stopping")
+
     def _heard_of(self, name: str, message: int) -> None:
         """Report a message of a stream, if it is a new entry of an open period."""
         incarnation, period = self._owner(name) or (0, None)
@@ -693,7 +726,9 @@ class Replication:
                 self._compare_last_entry(stream)
                 log = unchecked.pop(name, None)
                 if log is not None:
-                    log.seen(log.after + stream["state"]["last_seq"])
+                    log.listed(stream)
+                    if log.standing.state is State.UNCONFIRMED:
+                        without_majority.add(name)
                     if self._is_full(stream):
                         log.out_of_space()
                     elif "cluster" not in stream or stream["cluster"].get("leader"):
@@ -736,50 +771,3 @@ class Replication:
             offset += found["limit"]  # a page omits the streams that did not answer
             if offset >= found["total"]:
                 return streams
-
-
-def incarnation_of(stream: Mapping[str, Any]) -> int:
-    """Return the incarnation of the store that a stream belongs to (see `Replication.streams`)."""
-    if "incarnation" in stream:
-        return stream["incarnation"]
-    return int(stream["config"]["name"].rpartition("-")[2])
-
-
-def is_moving(stream: Mapping[str, Any]) -> bool:
-    """Whether JetStream is adding or removing replicas of a log."""
-    return "desired" in stream.get("cluster", {})
-
-
-def nodes_of(stream: Mapping[str, Any]) -> frozenset[str]:
-    """Return the nodes whose servers hold a replica of a log."""
-    group = stream.get("cluster", {})
-    others: list[dict[str, Any]] = group.get("replicas") or []
-    names = [group.get("leader"), *[each["name"] for each in others]]
-    return frozenset([node_of(name) for name in names if name])
-
-
-def late_nodes(stream: Mapping[str, Any]) -> frozenset[str]:
-    """Return the nodes whose log replica does not answer the leader, or lags far behind."""
-    replicas: list[dict[str, Any]] = stream.get("cluster", {}).get("replicas") or []
-    return frozenset(
-        node_of(each["name"])
-        for each in replicas
-        if each.get("offline") or not _is_heard(each) or each.get("lag", 0) > _LAG_MAX
-    )
-
-
-def _is_heard(replica: Mapping[str, Any]) -> bool:
-    return 0 < replica.get("active", 0) < _ANSWERED_NS
-
-
-def has_majority(stream: Mapping[str, Any]) -> bool:
-    """Whether a log has a leader that reaches most of its replicas.
-
-    A partitioned leader keeps reporting itself as the leader for up to 20 s.
-    """
-    group = stream.get("cluster")
-    if group is None:  # a single-node cluster
-        return True
-    replicas: list[dict[str, Any]] = group.get("replicas") or []
-    heard = sum(map(_is_heard, replicas))
-    return bool(group.get("leader")) and 2 * (1 + heard) > 1 + len(replicas)

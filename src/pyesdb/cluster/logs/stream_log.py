@@ -8,6 +8,8 @@ Everything except `deliver` runs on the connection's thread. Invariants:
 - Entries are delivered in order and without a gap.
 - An acknowledgement only means that the entry will arrive.
 - In a cluster of several nodes, no batch is sent to a leader that is the only replica.
+- After a start, a reconnect or an election, no batch is sent and no entry is accepted until the
+  stream is confirmed (`confirmation`).
 """
 
 from __future__ import annotations
@@ -16,13 +18,17 @@ import asyncio
 import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Callable, Coroutine, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from pyesdb.cluster.logs.confirmation import Verdict
+from pyesdb.cluster.logs.stream_info import has_majority, leadership_of
 from pyesdb.cluster.nats import connection as c
 from pyesdb.log.contract import Batch, Deliver, NotYetError, Standing, State
+from pyesdb.log.periods import Progress
 from pyesdb.model.commands import Entry, decode_entry, encode_entry
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, StoreFailed, Unavailable
 from pyesdb.telemetry.clock import now_us
@@ -30,6 +36,9 @@ from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor
+
+    from pyesdb.cluster.logs.roll_call import Question
+    from pyesdb.cluster.logs.stream_check import StreamCheck
 
 _ACKNOWLEDGED_S = 1.0
 """How long to wait for an acknowledgement before a batch is sent again."""
@@ -43,20 +52,12 @@ _FULL_REFUSALS = 3
 """After this many consecutive refusals, the log counts as full. One refusal is not enough: a full
 leader steps down, and the next leader may have space."""
 _PAIR = 2
-_OLD_ANSWERS_S = 30.0
+_OLD_ANSWERS_S = 4.0
+"""How long a stream must be short before that counts. A deposed leader reports an old last entry,
+but notices sooner that it has no majority."""
 _WAITING_MAX = 2048
 """The maximum number of entries buffered for a store that applies them slower than they arrive."""
 _MISFITS = State.BEHIND, State.SHORT, State.DIVERGED
-
-
-class _Extent(NamedTuple):
-    """The range of entries in a stream, as one server reports it."""
-
-    first: int
-    last: int
-    last_time: int
-    """The time of the last entry (us); 0 if the stream is empty."""
-    has_leader: bool
 
 
 class StreamLog:
@@ -69,13 +70,13 @@ class StreamLog:
         self,
         connection: c.NatsConnection,
         pool: Executor,
-        stream: str,
+        check: StreamCheck,
         subject: str,
         on_closed: Callable[[StreamLog], None],
-        after: int = 0,
     ) -> None:
-        self.stream = stream
-        self.after = after
+        self.check = check
+        self.stream = check.question.stream
+        self.after = check.after
         self._connection = connection
         self._pool = pool
         self._subject = subject
@@ -97,8 +98,14 @@ class StreamLog:
 
         An entry with the same number but a different timestamp is a different entry.
         """
-        self._compared = False
-        """Whether the stream was verified to match the entries that this node has applied."""
+        self._newest_time = 0
+        """The latest time among the entries before `_next`."""
+        self._confirmed = asyncio.Event()
+        """Set while the stream is known to contain the entries that the replicas have applied."""
+        self._leadership: tuple[str, str] | None = None
+        """The leader under which the stream was last confirmed."""
+        self._short_since: float | None = None
+        """Since when every check has found the stream short (monotonic seconds)."""
         self._must_notify = False
         """Whether `deliver` must be called although there is no new entry."""
         self._reminder: asyncio.TimerHandle | None = None
@@ -149,62 +156,97 @@ class StreamLog:
             return
         self._deliver = deliver
         self._applied, self._clock = applied, clock
-        self._next = applied + 1
-        self._ready, self._early, self._times = [], {}, {}
-        self._compared = False
+        self._next, self._newest_time = applied + 1, clock
+        self._ready, self._times, self._leadership = [], {}, None
+        self._confirm_again()
+
+    # -- confirmation
+
+    def _confirm_again(self) -> None:
+        """Send no batch and accept no entry until the stream is confirmed."""
+        self._confirmed.clear()
         if self._reading is not None:
             self._reading.cancel()
-        self._reading = _task(self._begin(applied, clock))
+        self._reading = _task(self._confirm())
 
-    async def _begin(self, applied: int, clock: int) -> None:
-        """Compare the stream with the applied entries, then read the entries that follow.
-
-        A partitioned server, or a server without a stream leader, may report an outdated last
-        entry. The stream therefore counts as too short only after its leader has reported an
-        earlier last entry for 30 s.
-        """
-        pause, end = _AGAIN_S, time.monotonic() + _OLD_ANSWERS_S
-        while True:
-            state = await self._state()
-            if state is not None and state.last >= applied:
-                break
-            if state is not None and state.last_time > clock:
-                self._set_state(State.DIVERGED, _other(self.stream, state.last))
-                return
-            if state is None or not state.has_leader:
-                end = time.monotonic() + _OLD_ANSWERS_S
-            elif time.monotonic() > end:
-                self._set_state(State.SHORT, _lost(self.stream, applied, state.last))
+    async def _confirm(self) -> None:
+        """Check the stream until it is confirmed, then read the entries that follow."""
+        pause, self._short_since = _AGAIN_S, None
+        while not await self._check_once():
             await asyncio.sleep(pause)
             pause = min(_AGAIN_MAX_S, 2 * pause)
-        self._last = max(self._last, state.last)
-        if state.first > applied + 1:
-            self._set_state(State.BEHIND)
-            return
-        if state.first <= applied and not await self._has(applied, clock):
-            self._set_state(State.DIVERGED, _other(self.stream, applied))
-            return
-        self._compared = True
-        self._set_state(State.OPEN)
-        self._advance()
         await self._read()
 
-    async def _state(self) -> _Extent | None:
-        """Return the stream's range of entries, or None if it cannot be queried now."""
+    async def _check_once(self) -> bool:
+        """Return whether the stream is confirmed, or this replica can never follow it."""
+        short_since, self._short_since = self._short_since, None
+        self._early, self._last = {}, 0  # the stream may have lost these entries
+        self.check.is_suspect = short_since is not None
         try:
-            found = await self._info()
-        except c.StreamError as error:
-            if error.number == c.NO_STREAM:
+            info = await self._info()
+            if self.after + info["state"]["first_seq"] > self._next:
+                self._set_state(State.BEHIND)
+                return True
+            if leadership_of(info) is None:
+                raise LeaderUnavailable("the log has no leader at the moment")
+            verdict = await self.check.run(info, Progress(self._next - 1, self._newest_time))
+        except Unavailable as error:
+            is_gone = isinstance(error, c.StreamError) and error.number == c.NO_STREAM
+            if is_gone and self._leadership is None:
                 self._set_state(State.GONE)
-        except Unavailable:
-            self._set_state(State.NO_LEADER)
+            else:
+                self._set_refused()
+            return False
+        if verdict is Verdict.CONFIRMED:
+            self._resume(info)
+        elif verdict is Verdict.DIVERGED:
+            self._set_state(State.DIVERGED, _other(self.stream, self._next - 1))
+        elif verdict is Verdict.SHORT and has_majority(info):
+            self._short_since = time.monotonic() if short_since is None else short_since
+            self._on_short(time.monotonic() - self._short_since)
         else:
-            state = found["state"]
-            last_time = c.microseconds(state["last_ts"]) if state.get("messages") else 0
-            has_leader = "cluster" not in found or bool(found["cluster"].get("leader"))
-            first, last = self.after + max(1, state["first_seq"]), self.after + state["last_seq"]
-            return _Extent(first, last, last_time, has_leader)
-        return None
+            self._set_state(State.UNCONFIRMED)
+        is_final = verdict in (Verdict.CONFIRMED, Verdict.DIVERGED)
+        return is_final or self.standing.state is State.BEHIND
+
+    def _on_short(self, lasted_s: float) -> None:
+        if lasted_s < _OLD_ANSWERS_S:
+            self._set_state(State.UNCONFIRMED)
+        elif any(replica.closed >= self._next for replica in self.check.missing.values()):
+            self._set_state(State.BEHIND)  # the period has ended, and another node has all of it
+        elif not self.check.lacks_own_entries:
+            self._set_state(State.UNCONFIRMED)
+        elif self.standing.state is not State.SHORT:
+            self._set_state(State.SHORT, _lost(self.stream, self._next - 1))
+
+    def _resume(self, info: Mapping[str, Any]) -> None:
+        self._confirmed.set()
+        self._leadership = leadership_of(info)
+        self._last = max(self._last, self.after + info["state"]["last_seq"])
+        if self.standing.state in (State.NO_LEADER, State.FULL) and not self.standing.error:
+            self.works()
+        else:
+            self._set_state(State.OPEN)
+        self._advance()
+
+    def answer(self, question: Question) -> Progress | None:
+        """Answer another node's roll call; None if this log is not started."""
+        if question.is_suspect and self._confirmed.is_set():
+            self.check.must_ask = True
+            self.resend()
+        return Progress(self._next - 1, self._newest_time) if self._deliver else None
+
+    def listed(self, info: Mapping[str, Any]) -> None:
+        """Use a periodic report of the stream, in case an election or an entry was missed."""
+        leadership = leadership_of(info)
+        if not self._confirmed.is_set() or leadership is None:
+            return
+        if leadership == self._leadership:
+            self.seen(self.after + info["state"]["last_seq"])
+        else:
+            self.resend()
+
+    # -- entries
 
     async def _info(self) -> dict[str, Any]:
         """Fetch JetStream's stream info; raises Unavailable."""
@@ -212,22 +254,6 @@ class StreamLog:
         is_changing = "desired" in found.get("cluster", {})
         self._may_be_alone = is_changing or found.get("config", {}).get("num_replicas") == _PAIR
         return found
-
-    async def _has(self, applied: int, clock: int) -> bool:
-        """True if the stream's entry number `applied` may be the entry that this node applied.
-
-        If the stream lost entries and then grew again, the same number now belongs to a newer
-        entry.
-        """
-        while True:
-            try:
-                return (await self._read_one(applied)).time <= clock
-            except c.StreamError as error:
-                if error.number == c.NO_MESSAGE:  # removed meanwhile
-                    return True
-            except Unavailable:
-                pass
-            await asyncio.sleep(_AGAIN_MAX_S)
 
     async def _read_one(self, number: int) -> c.Stored:
         found = await self._connection.read_one(self.stream, number - self.after)
@@ -239,8 +265,8 @@ class StreamLog:
         if self._deliver is None:
             return
         if message.number < self._next:  # the entry was already read from the stream
-            if self._is_other(message):
-                self._fail(_other(self.stream, message.number), State.DIVERGED)
+            if self._is_other(message) and self._confirmed.is_set():
+                self.resend()
             return
         if len(self._ready) + len(self._early) < _WAITING_MAX:
             self._early[message.number] = message
@@ -262,25 +288,28 @@ class StreamLog:
 
     def _advance(self) -> None:
         """Move consecutive entries from `_early` to `_ready`, and start their delivery."""
-        while self._compared and (message := self._early.pop(self._next, None)) is not None:
+        while (
+            self._confirmed.is_set() and (message := self._early.pop(self._next, None)) is not None
+        ):
             self._ready.append(message)
             self._times[self._next] = message.time
             self._times.pop(self._next - _WAITING_MAX, None)
             self._next += 1
+            self._newest_time = max(self._newest_time, message.time)
             self._full_refusals = 0
         if self._early:
             self._read_missing()
         self._call()
 
     def _read_missing(self) -> None:
-        waits = self._compared and self._deliver is not None and self._next <= self._last
+        waits = self._confirmed.is_set() and self._deliver is not None and self._next <= self._last
         if waits and (self._reading is None or self._reading.done()):
             self._reading = _task(self._read())
 
     async def _read(self) -> None:
         """Read entries from the stream until none is missing."""
         pause = _AGAIN_S
-        while self._compared and self._deliver is not None and self._next <= self._last:
+        while self._confirmed.is_set() and self._deliver is not None and self._next <= self._last:
             if len(self._ready) >= _WAITING_MAX:
                 return  # `_called` resumes reading
             before = self._next
@@ -396,7 +425,11 @@ class StreamLog:
         new leader.
         """
         refuses = self.standing.state in (State.NO_LEADER, State.FULL)
-        if refuses and self._compared and all(task.done() for task in self._sending.values()):
+        if (
+            refuses
+            and self._confirmed.is_set()
+            and all(task.done() for task in self._sending.values())
+        ):
             self._full_refusals = 0
             self._set_state(State.OPEN)
 
@@ -409,20 +442,28 @@ class StreamLog:
         self._set_refused()
 
     def resend(self) -> None:
-        """Resend the requests in flight. A former leader or a lost connection drops them."""
+        """Confirm the stream again, then resend all batches, even the acknowledged ones.
+
+        A former leader or a lost connection drops requests, and a new leader may lack entries.
+        """
         reading = self._reading
-        if reading and not reading.cancelling() and reading.cancel():
-            again = self._read() if self._compared else self._begin(self._applied, self._clock)
-            self._reading = _task(again)
+        is_checking = reading is not None and not (reading.done() or reading.cancelling())
+        if self._deliver is not None and (self._confirmed.is_set() or is_checking):
+            self._confirm_again()
         for batch, task in list(self._sending.items()):
-            if task.cancel():
-                self._sending[batch] = _task(self._send(batch))
+            task.cancel()
+            self._sending[batch] = _task(self._send(batch))
 
     async def _send(self, batch: Batch) -> None:
         """Send a batch until it is acknowledged or has expired."""
         body = encode_entry(Entry(0, 0, batch.commands))
         pause = _AGAIN_S
         while now_us() <= batch.expires:
+            if not self._confirmed.is_set():
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_AGAIN_MAX_S):
+                        await self._confirmed.wait()
+                continue
             try:
                 if self._may_be_alone:
                     await self._check_replicas()
@@ -430,6 +471,8 @@ class StreamLog:
                 found = msgspec.json.decode(answer)
             except LeaderUnavailable:
                 self._set_refused()
+                if self._confirmed.is_set():  # the batch could overtake the news of the election
+                    self._confirm_again()
             except Unavailable as error:  # the batch may be stored, but resending is harmless
                 logger.debug("%s: %s", self.stream, error)
             else:
@@ -476,9 +519,9 @@ class StreamLog:
     def _set_state(self, state: State, error: PyesdbError | None = None) -> None:
         """Change the state of the log, and notify the store.
 
-        An error or a mismatch with the log (`_MISFITS`) persists until a comparison succeeds.
+        An error or a mismatch with the log (`_MISFITS`) persists until the stream is confirmed.
         """
-        if not self._compared:
+        if not self._confirmed.is_set():
             error, known = error or self.standing.error, self.standing.state
             if known is State.BEHIND or (known in _MISFITS and state not in _MISFITS):
                 state = known
@@ -486,13 +529,13 @@ class StreamLog:
             self.standing = Standing(state, time.monotonic(), error)
             self._notify()
 
-    def _fail(self, error: PyesdbError, state: State = State.OPEN) -> None:
+    def _fail(self, error: PyesdbError) -> None:
         """Stop delivering entries until `start` is called again."""
-        self._compared = False
+        self._confirmed.clear()
         self._ready = []
         if self._reading is not None:
             self._reading.cancel()
-        self._set_state(state, error)
+        self._set_state(State.OPEN, error)
 
     def _close(self) -> None:
         self._closed, self._deliver = True, None  # `_start` may have run since `close`
@@ -522,15 +565,14 @@ def _entry(message: c.Stored) -> Entry:
     )
 
 
-def _lost(stream: str, applied: int, last: int) -> StoreFailed:
+def _lost(stream: str, applied: int) -> StoreFailed:
     """Return the error for a log that has lost entries.
 
     The error is not `Corrupt`, because that would make the node replace its replica, which may be
     the only complete replica.
     """
     return StoreFailed(
-        f"the log {stream} ends with entry {last}, and this node has applied entry {applied}: the "
-        "log has lost entries"
+        f"the log {stream} has lost entries: it lacks entry {applied}, which this node has applied"
     )
 
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any
 
-from pyesdb.cluster.logs.replication import incarnation_of, is_moving, nodes_of
+from pyesdb.cluster.logs.stream_info import incarnation_of, is_moving, nodes_of
 from pyesdb.cluster.nats.configuration import node_of, only_on
 from pyesdb.cluster.nats.connection import API_S, StreamError
 from pyesdb.model.errors import Unavailable

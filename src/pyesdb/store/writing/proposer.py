@@ -313,6 +313,11 @@ class Proposer(WaitingCalls):
                 "The store's log has no leader, because a majority of the nodes cannot be reached. "
                 "Nothing was stored. Try again later."
             )
+        if state is State.UNCONFIRMED and time.monotonic() - since > _LEADER_PATIENCE_S:
+            return LeaderUnavailable(
+                "The store's log may lack entries that another node has. Nothing was stored. "
+                "Start the nodes that are down, and try again."
+            )
         return None
 
     def _next_flight(self) -> Flight | None:

@@ -1,0 +1,115 @@
+"""Decides whether a stream contains everything that the replicas of its store have applied.
+
+Raft assumes that a server keeps what it has synced. A server that restarts with a damaged file can
+instead elect a leader that lacks committed entries. Only the files of the store show that.
+
+An entry is identified by its number and by the time that its leader gave it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from enum import Enum, auto
+from typing import NamedTuple
+
+from pyesdb.log.periods import Progress
+
+_SEARCH_MAX = 64
+"""How many entries are searched for a replica's time. A former leader leaves fewer uncommitted."""
+
+
+class Extent(NamedTuple):
+    """The entries of a stream, as its leader reports them."""
+
+    first: int
+    last: int
+    time_of: Callable[[int], Awaitable[int | None]]
+    """Returns the time of an entry (us), or None if it was removed. Raises Unavailable."""
+
+
+class Verdict(Enum):
+    """What a node may do with a stream."""
+
+    CONFIRMED = auto()
+    """It may send batches and apply entries."""
+    TOO_FEW = auto()
+    """It waits, because no majority of the replicas has confirmed the stream."""
+    SHORT = auto()
+    """It waits, because the stream lacks entries of a replica whose history must be kept."""
+    DIVERGED = auto()
+    """It stops, because another replica has applied other entries than its own replica."""
+
+
+def within(progress: Progress, after: int, end: int | None) -> Progress:
+    """Limit a replica's progress to the period that begins after entry `after`.
+
+    `end` is the period's last entry, if the catalog has recorded one.
+    """
+    if end is None and progress.closed > after:
+        end = progress.closed
+    if end is None or progress.entry < end:
+        return Progress(progress.entry, progress.clock)
+    return Progress(end, progress.clock if progress.entry == end else 0, end)
+
+
+async def find_missing(extent: Extent, replicas: Mapping[str, Progress]) -> dict[str, Progress]:
+    """Select the replicas whose last entry is not in the stream. Raises Unavailable."""
+    distinct = set(replicas.values())
+    contained = [each for each in sorted(distinct) if await _contains(extent, each, distinct)]
+    return {node: progress for node, progress in replicas.items() if progress not in contained}
+
+
+async def _contains(extent: Extent, replica: Progress, replicas: Collection[Progress]) -> bool:
+    if replica.entry > extent.last:
+        return False
+    if replica.entry < extent.first or not replica.clock:
+        return True
+    time = await extent.time_of(replica.entry)
+    if time is None or time == replica.clock:
+        return True
+    if time > replica.clock:
+        return False
+    # An older entry comes from a leader whose clock is behind, or from a former leader that never
+    # committed it. Only in the first case has an earlier entry set the replica's clock.
+    earlier = [
+        other.entry
+        for other in replicas
+        if 0 < other.clock < replica.clock and 0 <= replica.entry - other.entry <= _SEARCH_MAX
+    ]
+    if not earlier or max(earlier) + 1 < extent.first:
+        return True
+    times = [await extent.time_of(number) for number in range(max(earlier) + 1, replica.entry)]
+    return replica.clock in times or None in times
+
+
+def judge(
+    own: str,
+    voters: Collection[str],
+    replicas: Mapping[str, Progress],
+    missing: Mapping[str, Progress],
+) -> Verdict:
+    """Judge a stream on the node `own`. `voters` are the nodes that should have a replica.
+
+    `replicas` are the answers of the nodes, and `missing` is the result of `find_missing`.
+    """
+    confirming = {node: progress for node, progress in replicas.items() if node not in missing}
+    diverged = {
+        node
+        for node, progress in missing.items()
+        if any(_has_passed(other, progress) for other in confirming.values())
+    }
+    if own in diverged:
+        return Verdict.DIVERGED
+    if missing.keys() - diverged:
+        return Verdict.SHORT
+    return Verdict.CONFIRMED if is_majority(confirming, voters) else Verdict.TOO_FEW
+
+
+def _has_passed(replica: Progress, other: Progress) -> bool:
+    """Whether a replica is too far, or too new, to have only the beginning of another's history."""
+    return replica.entry >= other.entry or 0 < other.clock < replica.clock
+
+
+def is_majority(nodes: Collection[str], voters: Collection[str]) -> bool:
+    """Whether `nodes` include more than half of the `voters`."""
+    return 2 * sum(voter in nodes for voter in voters) > len(voters)

@@ -1,0 +1,82 @@
+"""Asks the nodes what they have and what they support, before they accept connections."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from pyesdb.cluster.nats.connection import API_S, NatsConnection
+from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.model.errors import Unavailable
+from pyesdb.node.directory import is_database
+from pyesdb.sqlite import files
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from nats.aio.msg import Msg
+
+    from pyesdb.cluster.members import Cluster
+
+_SUBJECT = "pyesdb.nodes"
+_ANSWER_S = 2.0
+
+
+class Presence(msgspec.Struct):
+    """What a node reports about itself."""
+
+    node: str
+    has_stores: bool
+    takes_over: bool
+    """True if a new cluster should start with this node's stores, even if they have been lost."""
+    machine: int = files.MACHINE
+    """The highest machine version that the node supports. Older releases omit it."""
+    reports_progress: bool = False
+    """Whether the node answers a `roll_call`. Older releases omit it."""
+
+
+def answer_others(connection: NatsConnection, cluster: Cluster, base: Path) -> None:
+    """Start answering other nodes that ask whether this node has, or should have, stores."""
+
+    async def answer(message: Msg) -> None:
+        presence = Presence(
+            cluster.node,
+            is_database(base),
+            cluster.take_over,
+            MACHINE_VERSION,
+            reports_progress=True,
+        )
+        await message.respond(msgspec.json.encode(presence))
+
+    connection.call(connection.subscribe(_SUBJECT, answer), API_S)
+
+
+def others_with_stores(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[str]:
+    """Return the other nodes that have stores. Raises Unavailable unless all answer in time."""
+    return [one.node for one in other_nodes(connection, cluster, timeout_s) if one.has_stores]
+
+
+def other_nodes(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[Presence]:
+    """Collect the reports of all other nodes, sorted by name."""
+    names = {member.name for member in cluster.members}
+    end = time.monotonic() + timeout_s
+    while True:
+        asked = ask_presence(connection, len(names), _ANSWER_S)
+        answers = connection.call(asked, len(names) * _ANSWER_S + API_S)
+        found = {presence.node: presence for presence in answers}
+        silent = names - found.keys()
+        if not silent:
+            return [found[member.name] for member in cluster.others]
+        if time.monotonic() >= end:
+            raise Unavailable(
+                f"no answer from {' and '.join(sorted(silent))}: see the log of each node that "
+                "does not answer"
+            )
+
+
+async def ask_presence(connection: NatsConnection, count: int, timeout_s: float) -> list[Presence]:
+    """Collect the reports of up to `count` nodes, including this one."""
+    answers = await connection.ask_all(_SUBJECT, count, timeout_s)
+    return [msgspec.json.decode(answer, type=Presence) for answer in answers if answer]

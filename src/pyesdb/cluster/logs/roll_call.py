@@ -1,0 +1,113 @@
+"""Asks the other nodes how far their replicas of a store are, and answers their questions.
+
+The questions travel through the log servers, because the catalog must be confirmed before a node
+accepts connections.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from pyesdb.cluster.logs.confirmation import is_majority
+from pyesdb.cluster.logs.presence import ask_presence
+from pyesdb.log.periods import Progress
+from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from nats.aio.msg import Msg
+
+    from pyesdb.cluster.nats.connection import NatsConnection
+    from pyesdb.cluster.placement import Placement
+
+_ANSWER_S = 2.0
+_STRAGGLER_S = 0.25
+"""How long to wait for the remaining nodes after a majority has answered."""
+UNKNOWN = Progress(-1)
+"""Stands for a node of an earlier release, which cannot answer. Every stream contains it."""
+
+
+class Question(msgspec.Struct, frozen=True):
+    """Asks for the progress of a node's replica."""
+
+    stream: str
+    store_id: str
+    incarnation: int
+    is_suspect: bool = False
+    """Whether the sender has found that the stream lacks entries. The receiver then checks, too."""
+
+
+class RollCall:
+    """Runs on the connection's thread. `describe` answers a question, or raises PyesdbError."""
+
+    def __init__(
+        self,
+        connection: NatsConnection,
+        placement: Placement,
+        prefix: str,
+        describe: Callable[[Question], Awaitable[Progress]],
+    ) -> None:
+        self._connection = connection
+        self._placement = placement
+        self._prefix = prefix
+        self._describe = describe
+        self._answering: set[asyncio.Task[None]] = set()
+
+    @property
+    def own(self) -> str:
+        """The name of this node."""
+        return self._placement.own
+
+    def voters(self, incarnation: int) -> Sequence[str]:
+        """The nodes of which a majority must confirm a log. Drained nodes may be switched off."""
+        return self._placement.hosts(incarnation) if incarnation else self._placement.taking
+
+    async def listen(self) -> None:
+        """Start answering."""
+        await self._connection.subscribe(self._subject(self.own), self._on_question)
+
+    def _subject(self, node: str) -> str:
+        return f"{self._prefix}.progress.{node.encode().hex()}"
+
+    async def ask(self, question: Question) -> dict[str, Progress]:
+        """Return the answers of the other nodes. A node that is not a voter may have a replica."""
+        nodes, voters = self._placement.nodes, self.voters(question.incarnation)
+        body, answers = msgspec.json.encode(question), dict[str, Progress]()
+
+        async def ask_node(node: str, deadline: asyncio.Timeout) -> None:
+            with suppress(Unavailable, msgspec.DecodeError):
+                answer = await self._connection.request(self._subject(node), body, _ANSWER_S)
+                answers[node] = msgspec.json.decode(answer, type=Progress)
+            is_enough = is_majority([self.own, *answers], voters) and not question.is_suspect
+            if is_enough and deadline.when() is None:
+                deadline.reschedule(asyncio.get_running_loop().time() + _STRAGGLER_S)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as deadline:
+                await asyncio.gather(*[ask_node(n, deadline) for n in nodes if n != self.own])
+        if not is_majority([self.own, *answers], voters):
+            for presence in await ask_presence(self._connection, len(nodes), _STRAGGLER_S):
+                if not presence.reports_progress:
+                    answers.setdefault(presence.node, UNKNOWN)
+        return answers
+
+    async def _on_question(self, message: Msg) -> None:
+        """Answer in a task, so that reading one file delays no other answer."""
+        task = asyncio.create_task(self._answer(message))
+        self._answering.add(task)
+        task.add_done_callback(self._answering.discard)
+
+    async def _answer(self, message: Msg) -> None:
+        try:
+            question = msgspec.json.decode(message.data, type=Question)
+            answer = msgspec.json.encode(await self._describe(question))
+        except (PyesdbError, msgspec.DecodeError) as error:
+            logger.debug("the progress of a replica is not known: %s", error)
+            answer = b""
+        with suppress(Unavailable):
+            await self._connection.publish(message.reply, answer, _ANSWER_S)

@@ -1,0 +1,82 @@
+"""Interprets the info that JetStream returns for a stream."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.connection import microseconds
+
+_ANSWERED_NS = 3 * 10**9
+"""A healthy replica has answered its leader within this time. Replicas answer once a second."""
+_LAG_MAX = 100
+"""A replica that lags by more entries than this is reported as late.
+
+In a busy log, a small lag is normal.
+"""
+_FIRST_ELECTION_US = 1_000_000
+"""Too short for a new stream to commit an entry, and for a server to restart and vote again."""
+
+
+def incarnation_of(stream: Mapping[str, Any]) -> int:
+    """Return the incarnation of the store that a stream belongs to (see `Replication.streams`)."""
+    if "incarnation" in stream:
+        return stream["incarnation"]
+    return int(stream["config"]["name"].rpartition("-")[2])
+
+
+def is_moving(stream: Mapping[str, Any]) -> bool:
+    """Whether JetStream is adding or removing replicas of a log."""
+    return "desired" in stream.get("cluster", {})
+
+
+def nodes_of(stream: Mapping[str, Any]) -> frozenset[str]:
+    """Return the nodes whose servers hold a replica of a log."""
+    group = stream.get("cluster", {})
+    others: list[dict[str, Any]] = group.get("replicas") or []
+    names = [group.get("leader"), *[each["name"] for each in others]]
+    return frozenset([node_of(name) for name in names if name])
+
+
+def late_nodes(stream: Mapping[str, Any]) -> frozenset[str]:
+    """Return the nodes whose log replica does not answer the leader, or lags far behind."""
+    replicas: list[dict[str, Any]] = stream.get("cluster", {}).get("replicas") or []
+    return frozenset(
+        node_of(each["name"])
+        for each in replicas
+        if each.get("offline") or not _is_heard(each) or each.get("lag", 0) > _LAG_MAX
+    )
+
+
+def _is_heard(replica: Mapping[str, Any]) -> bool:
+    return 0 < replica.get("active", 0) < _ANSWERED_NS
+
+
+def has_majority(stream: Mapping[str, Any]) -> bool:
+    """Whether a log has a leader that reaches most of its replicas.
+
+    A partitioned leader keeps reporting itself as the leader for up to 20 s.
+    """
+    group = stream.get("cluster")
+    if group is None:  # a single-node cluster
+        return True
+    replicas: list[dict[str, Any]] = group.get("replicas") or []
+    heard = sum(map(_is_heard, replicas))
+    return bool(group.get("leader")) and 2 * (1 + heard) > 1 + len(replicas)
+
+
+def leadership_of(stream: Mapping[str, Any]) -> tuple[str, str] | None:
+    """Return a value that changes with each election; None while the stream has no leader."""
+    group = stream.get("cluster")
+    if group is None:  # a single-node cluster
+        return "", ""
+    return (group["leader"], group.get("leader_since", "")) if group.get("leader") else None
+
+
+def has_first_leader(stream: Mapping[str, Any]) -> bool:
+    """Whether the same server has led a stream since its creation, without interruption."""
+    since = stream.get("cluster", {}).get("leader_since")
+    if not since:
+        return False
+    return abs(microseconds(since) - microseconds(stream["created"])) < _FIRST_ELECTION_US

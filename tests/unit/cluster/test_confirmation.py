@@ -1,0 +1,86 @@
+"""Which answers of the replicas confirm a stream."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from pyesdb import LeaderUnavailable
+from pyesdb.cluster.admin.short_logs import newest_node
+from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing, judge, within
+from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
+from pyesdb.cluster.placement import Placement
+from pyesdb.log.periods import Progress
+
+TIMES = {3: 30, 4: 40, 5: 35, 6: 60}
+"""Entry 5 is from a leader whose clock was behind."""
+
+
+@pytest.mark.parametrize(
+    ("replicas", "verdict"),
+    [
+        ({"a": (3, 30), "b": (6, 60)}, Verdict.CONFIRMED),
+        ({"a": (3, 30), "b": (5, 40)}, Verdict.CONFIRMED),
+        ({"a": (3, 30), "b": (1, 10)}, Verdict.CONFIRMED),
+        ({"a": (3, 30), "b": UNKNOWN}, Verdict.CONFIRMED),
+        ({"a": (6, 60), "b": (6, 60), "c": (7, 50)}, Verdict.CONFIRMED),
+        ({"a": (6, 60)}, Verdict.TOO_FEW),
+        ({"a": (6, 60), "no voter": (6, 60)}, Verdict.TOO_FEW),
+        ({"a": (6, 60), "b": (6, 50), "c": (6, 50)}, Verdict.TOO_FEW),
+        ({"a": (6, 60), "b": (6, 60), "c": (7, 70)}, Verdict.SHORT),
+        ({"a": (6, 60), "b": (6, 60), "no voter": (7, 70)}, Verdict.SHORT),
+        ({"a": (3, 30), "b": (6, 50)}, Verdict.SHORT),
+        ({"a": (3, 30), "b": (6, 65)}, Verdict.SHORT),
+        ({"a": (6, 50), "b": (6, 60)}, Verdict.DIVERGED),
+        ({"a": (6, 65), "b": (6, 60)}, Verdict.DIVERGED),
+        ({"a": (9, 50), "b": (6, 60)}, Verdict.DIVERGED),
+    ],
+)
+def test_the_verdict_on_node_a(replicas: dict[str, tuple[int, ...]], verdict: Verdict) -> None:
+    async def time_of(entry: int) -> int:
+        return TIMES[entry]
+
+    answers = {node: Progress(*progress) for node, progress in replicas.items()}
+    missing = asyncio.run(find_missing(Extent(3, 6, time_of), answers))
+    assert judge("a", ["a", "b", "c"], answers, missing) is verdict
+
+
+@pytest.mark.parametrize(
+    ("progress", "end", "limited"),
+    [
+        ((12, 99, 10), None, (12, 99, 0)),
+        ((15, 99, 15), None, (15, 99, 15)),
+        ((18, 99, 15), None, (15, 0, 15)),
+        ((28, 99, 25), 15, (15, 0, 15)),
+        ((12, 99, 10), 15, (12, 99, 0)),
+    ],
+)
+def test_entries_of_later_periods_are_not_expected_in_a_stream(
+    progress: tuple[int, ...], end: int | None, limited: tuple[int, ...]
+) -> None:
+    assert within(Progress(*progress), 10, end) == limited
+
+
+def test_only_a_running_node_of_an_earlier_release_counts_without_an_answer() -> None:
+    async def request(*_: object) -> bytes:
+        raise LeaderUnavailable("no responders")
+
+    async def ask_all(*_: object) -> list[bytes]:
+        older = {"node": "b", "has_stores": True, "takes_over": False}
+        starting = older | {"node": "c", "reports_progress": True}
+        return [msgspec.json.encode(older), msgspec.json.encode(starting)]
+
+    fake: Any = SimpleNamespace(request=request, ask_all=ask_all)
+    roll_call = RollCall(fake, Placement("abcde", "a", 5), "test", fake)
+    assert asyncio.run(roll_call.ask(Question("stream", "shop", 7))) == {"b": UNKNOWN}
+
+
+def test_a_stream_is_replaced_by_one_node_after_all_have_answered() -> None:
+    answers = {"c": Progress(7), "b": Progress(7)}
+    assert newest_node("abc", answers) is None
+    assert newest_node("abc", answers | {"a": UNKNOWN}) is None
+    assert newest_node("cba", answers | {"a": Progress()}) == "b"
