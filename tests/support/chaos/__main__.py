@@ -14,11 +14,13 @@ from pathlib import Path
 from random import SystemRandom
 from string import ascii_lowercase
 
+from tests.support.chaos.combined import COMBINED, stall_and_kill
 from tests.support.chaos.faults import APART, FAULTS, change_python
 from tests.support.chaos.history import Broken
 from tests.support.chaos.machines import Machines, missing
 from tests.support.chaos.run import run
 from tests.support.chaos.take_over import TAKE_OVER
+from tests.support.cluster.stalled_disk import can_stall_disks
 from tests.support.machine.plugin import other_pythons
 
 PYTHONS = "3.11", "3.12", "3.13", "3.14"
@@ -34,11 +36,11 @@ def _has_other_pythons() -> bool:
 
 def main() -> int:
     """Returns the exit code."""
-    parser = argparse.ArgumentParser(description="Runs a cluster under one fault after the other.")
+    parser = argparse.ArgumentParser(description="Runs a cluster under single and combined faults.")
     parser.add_argument("--minutes", type=float, default=2)
     parser.add_argument("--seed", type=int, default=SystemRandom().randrange(10**6))
     parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--faults", default=",".join([TAKE_OVER, *FAULTS]))
+    parser.add_argument("--faults", default=",".join([TAKE_OVER, *FAULTS, *COMBINED]))
     parser.add_argument(
         "--sleeping", action="store_true", help="stores sleep and wake all the time"
     )
@@ -53,6 +55,9 @@ def main() -> int:
     if change_python.__name__ in faults and not _has_other_pythons():
         faults.remove(change_python.__name__)
         print(f"all nodes have the same Python: this machine has no other of {', '.join(PYTHONS)}")
+    if stall_and_kill.__name__ in faults and not can_stall_disks():
+        faults.remove(stall_and_kill.__name__)
+        print("no disk stalls: that needs strace, and the right to attach it")
     folder = Path(tempfile.mkdtemp(prefix="pyesdb-chaos-"))
     began = time.monotonic()
 

@@ -27,6 +27,7 @@ from pyesdb.operations.cluster import describe
 from tests.support.chaos.history import Broken
 from tests.support.chaos.machines import Machines
 from tests.support.cluster.monitoring import monitor_of
+from tests.support.cluster.stalled_disk import stalled_disk
 
 T = TypeVar("T")
 START_S = 60.0
@@ -338,6 +339,23 @@ class Nodes:
         self.machines.make_room(name)
         self._changed(name, healthy=True)
 
+    @contextmanager
+    def stalling(self, name: str) -> Generator[None]:
+        """Let every sync of a node and its nats-server hang, for the duration of a block."""
+        pids = self._node(name).process.pid, process_of(self.data(name) / "log")
+        self._changed(name, healthy=False)
+        with stalled_disk(*filter(None, pids)):
+            yield
+        self._changed(name, healthy=True)
+
+    @contextmanager
+    def excusing_pauses(self) -> Generator[None]:
+        """Count no majority as healthy during a block, because two nodes have faults."""
+        majority = self._majority
+        self._require(len(self.names) + 1)
+        yield
+        self._require(majority)
+
     def recovered(self, name: str) -> None:
         """Note that a node can work again."""
         self._changed(name, healthy=True)
@@ -350,9 +368,19 @@ class Nodes:
             return self._with_majority + end
 
     def _changed(self, name: str, *, healthy: bool) -> None:
+        with self._recording():
+            (self._healthy.add if healthy else self._healthy.discard)(name)
+
+    def _require(self, count: int) -> None:
+        with self._recording():
+            self._majority = count
+
+    @contextmanager
+    def _recording(self) -> Generator[None]:
+        """Record whether a block gains or loses the healthy majority."""
         with self._mutex:
             before = len(self._healthy) >= self._majority
-            (self._healthy.add if healthy else self._healthy.discard)(name)
+            yield
             after = len(self._healthy) >= self._majority
             if after and not before:
                 self._begin = time.monotonic()

@@ -11,6 +11,7 @@ from random import Random
 import pyesdb
 from pyesdb.model.errors import Corrupt, Unavailable
 from pyesdb.model.results import CopyState
+from tests.support.chaos.combined import COMBINED
 from tests.support.chaos.faults import FAULTS
 from tests.support.chaos.history import (
     Broken,
@@ -95,7 +96,7 @@ def _inject(
         if not left:
             left = random.sample(faults, len(faults))
         nodes.wait_for_logs()
-        fault = FAULTS[left.pop()]
+        fault = (FAULTS | COMBINED)[left.pop()]
         at = time.monotonic()
         done = fault(nodes, random)
         say(f"{at - begin:5.1f} s: {done}; all nodes run after {time.monotonic() - at:.1f} s")

@@ -57,17 +57,19 @@ class ShortLogs:
         self._reported: set[StreamCheck] = set()
 
     def run(self) -> None:
-        """Take the next step for each short stream."""
+        """Take the next step for each short stream. Raises Unavailable without the catalog."""
         placement, checks = self._replication.placement, self._replication.short_logs()
         self._deleted = {check: facts for check, facts in self._deleted.items() if check in checks}
         self._reported.intersection_update(checks)
+        newest = {check: newest_node(placement.nodes, check.replicas) for check in checks}
         for check in checks:
-            newest = newest_node(placement.nodes, check.replicas)
-            if newest is None:
+            if newest[check] is None:
                 self._report(check, "it resumes when all nodes run this release, and answer")
-            elif newest == placement.own:
+        own = [check for check in checks if newest[check] == placement.own]
+        for check in sorted(own, key=lambda check: check.question.incarnation):  # the catalog first
+            if (period := self._open_period(check)) is not None:
                 try:
-                    self._replace(check)
+                    self._replace(check, period)
                 except DatabaseClosed:
                     raise
                 except PyesdbError as error:
@@ -83,11 +85,8 @@ class ShortLogs:
                 reason,
             )
 
-    def _replace(self, check: StreamCheck) -> None:
+    def _replace(self, check: StreamCheck, period: Period) -> None:
         logs, store = self._replication, check.question
-        period = self._open_period(check)
-        if period is None:
-            return
         if check not in self._deleted:
             last = self._last_entry(check)
             is_replaced = logs.begins_after(store.incarnation, period) >= last

@@ -1,0 +1,134 @@
+"""Two faults at once, on different nodes. Each function returns when all nodes run again."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+from random import Random
+from signal import SIGCONT, SIGKILL, SIGSTOP
+
+import pyesdb
+from pyesdb.operations.cluster import describe
+from pyesdb.sqlite.files import size_of
+from tests.support.chaos.faults import Fault, file_of, flip, having
+from tests.support.chaos.history import Broken
+from tests.support.chaos.load import SHARED
+from tests.support.chaos.nodes import START_S, Nodes
+
+
+def late_and_cut_logs(nodes: Nodes, random: Random) -> str:
+    """A node misses entries, and another node's logs lose them. The third node returns last."""
+    late, damaged, third = random.sample(having(nodes, SHARED[0]), 3)
+    done, bring_back = _fall_behind(nodes, random, late)
+    folder = nodes.data(damaged) / "log"
+    paths = [Path(place, name) for place, _, names in os.walk(folder) for name in names]
+    sizes = {path: size_of(path) for path in paths if path.suffix == ".blk"}
+    time.sleep(random.uniform(10, 15))
+    with nodes.excusing_pauses():
+        nodes.signal(third, SIGKILL, node=True, log=True)
+        time.sleep(random.choice([0.2, 3]))  # a server that is left alone saves its index
+        nodes.signal(damaged, SIGSTOP, node=False, log=True)
+        time.sleep(2)  # its node applies what the third one has acknowledged
+        nodes.signal(damaged, SIGKILL, node=True, log=True)
+        grown = [path for path in sorted(sizes) if size_of(path) > sizes[path]]
+        cut = random.sample(grown, random.randint(len(grown) // 2, len(grown)))
+        for path in cut:
+            os.truncate(path, random.randrange(sizes[path], size_of(path)))
+        nodes.launch(damaged)
+        bring_back()
+        nodes.gets_ready(damaged)
+        time.sleep(random.uniform(5, 15))
+        _start(nodes, third)
+        _wait_for_repair(nodes)
+    return f"{done}, cut {len(cut)} log files of {damaged}, and started {third} last"
+
+
+def late_and_damaged_store(nodes: Nodes, random: Random) -> str:
+    """Only one node has a current and whole replica."""
+    store = random.choice(SHARED)
+    late, damaged = random.sample(having(nodes, store), 2)
+    done, bring_back = _fall_behind(nodes, random, late)
+    time.sleep(random.uniform(5, 15))
+    with nodes.excusing_pauses():
+        nodes.end(damaged)
+        flipped = flip(file_of(nodes, damaged, store), random)
+        nodes.launch(damaged)
+        bring_back()
+        nodes.gets_ready(damaged)
+        _wait_for_repair(nodes)
+    return f"{done}, and {flipped} of store {store} of {damaged}"
+
+
+def stall_and_kill(nodes: Nodes, random: Random) -> str:
+    """While the disk of one node stalls, another node crashes and starts again."""
+    stalled, killed = random.sample(nodes.names, 2)
+    with nodes.excusing_pauses():
+        with nodes.stalling(stalled):
+            time.sleep(random.uniform(1, 15))
+            nodes.signal(killed, SIGKILL, node=True, log=True)
+            nodes.begin([killed])
+            time.sleep(random.uniform(1, 15))
+        _wait_for_repair(nodes)
+    return f"stalled the disk of {stalled}, and killed {killed} with its nats-server"
+
+
+def _fall_behind(nodes: Nodes, random: Random, name: str) -> tuple[str, Callable[[], object]]:
+    """Kill or pause a node. Returns what was done, and a function that ends it."""
+    if random.random() < 0.5:
+        nodes.signal(name, SIGKILL, node=True, log=True)
+        return f"killed {name}", lambda: _start(nodes, name)
+
+    def resume() -> None:
+        nodes.signal(name, SIGCONT, node=True, log=True)
+        nodes.recovered(name)
+
+    nodes.signal(name, SIGSTOP, node=True, log=True)
+    return f"paused {name}", resume
+
+
+def _start(nodes: Nodes, name: str) -> None:
+    """Start a node. If it exits, `_wait_for_repair` checks why."""
+    nodes.launch(name)
+    nodes.gets_ready(name)
+
+
+def _wait_for_repair(nodes: Nodes) -> None:
+    """Wait until all nodes answer, and no log or replica has a problem except for a lag.
+
+    A node that must copy the catalog exits. It is started again, as a service manager would do.
+    """
+    end = time.monotonic() + 3 * START_S
+    while problem := _problem(nodes):
+        for name in nodes.ended():
+            if "the catalog of this node is too old" not in nodes.last_words(name):
+                raise Broken(f"node {name} has ended: {nodes.last_words(name)}")
+            _start(nodes, name)
+        if time.monotonic() > end:
+            raise Broken(f"the nodes have not repaired themselves: {problem}")
+        time.sleep(1)
+
+
+def _problem(nodes: Nodes) -> str:
+    try:
+        for name in nodes.names:
+            with nodes.open(name) as db:
+                for store in SHARED:
+                    list(db.store(store).read_all(limit=1, consistency="linearizable"))
+        with pyesdb.open(nodes.address()) as db:
+            stores = describe(db).stores
+    except pyesdb.PyesdbError as error:
+        return str(error)
+    problems = [
+        f"{store.store_id} on {copy.node}: {store.problem or copy.problem}"
+        for store in stores
+        for copy in store.copies
+        if store.problem or copy.remedy
+    ]
+    return problems[0] if problems else str(nodes.ended() or "")
+
+
+COMBINED: dict[str, Fault] = {
+    fault.__name__: fault for fault in (late_and_cut_logs, late_and_damaged_store, stall_and_kill)
+}
