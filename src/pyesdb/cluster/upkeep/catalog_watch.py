@@ -27,6 +27,7 @@ from pyesdb.model.administration import ListTokens
 from pyesdb.model.errors import PyesdbError, StoreFailed, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.node.lifecycle.tokens import list_tokens
+from pyesdb.node.replicas.catalog import mark_outdated
 from pyesdb.store.reading import answers
 from pyesdb.telemetry.log import logger
 
@@ -105,6 +106,7 @@ class CatalogWatch:
         if newer := system.newer_entry:
             return newer
         if system.needs_copy or self._is_stream_deleted() or not node.layout.file(SYSTEM).exists():
+            mark_outdated(node)
             return Unavailable(
                 "the catalog of this node is too old: restart the node, and it will copy the "
                 "catalog from another node"

@@ -34,6 +34,14 @@ if TYPE_CHECKING:
     from pyesdb.node.replication import Replication
 
 _AGAIN_S = 0.5
+_OUTDATED = "outdated"
+"""An empty file beside the catalog, which disappears when the folder is replaced."""
+
+
+def mark_outdated(node: Context) -> None:
+    """Make the next start copy the catalog. It could not see a gap in the middle of the log."""
+    with suppress(OSError):
+        (node.layout.folder(SYSTEM) / _OUTDATED).touch(0o600)
 
 
 def renew_catalog(node: Context, timeout_s: float) -> bool:
@@ -49,7 +57,7 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
     if path.exists():
         whole = bool(repaired(path))
         try:
-            if whole and _copy_if_period_missed(node, replication, path):
+            if whole and _copy_if_outdated(node, replication, path):
                 return False
             first = _first_entry(replication, path) if whole else _first_to_replay(replication)
         except Unavailable as error:
@@ -66,8 +74,13 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
     return has_stores and has_log
 
 
-def _copy_if_period_missed(node: Context, replication: Replication, path: Path) -> bool:
-    """Copy the catalog if another node has ended the file's period. Raises Unavailable."""
+def _copy_if_outdated(node: Context, replication: Replication, path: Path) -> bool:
+    """Copy the catalog if it is marked, or its period has ended elsewhere. Raises Unavailable."""
+    if path.with_name(_OUTDATED).exists():
+        with suppress(Unavailable):  # another replica of the log may have the entry
+            _fetch(node, replication)
+            return True
+        path.with_name(_OUTDATED).unlink()
     closes = replication.catalog_closes(commit.last_end(path).entry)
     is_missed = has_missed_close(commit.last_entry(path, None), closes)
     if is_missed:
