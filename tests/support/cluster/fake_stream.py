@@ -31,6 +31,9 @@ class Server:
     async def ask(self, _: str) -> dict[str, Any]:
         return {"state": {"first_seq": 1, "last_seq": len(self.stored)}}
 
+    async def ask_all(self, *_: Any) -> list[bytes]:
+        return []
+
     async def read(self, _: str, first: int, **__: float) -> list[Stored]:
         return self.stored[first - 1 :]
 

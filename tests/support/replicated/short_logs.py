@@ -72,11 +72,10 @@ class Stream:
         return self.first + len(self.messages) - 1
 
     def info(self) -> dict[str, Any]:
-        state = {"first_seq": self.first, "last_seq": self.last, "messages": len(self.messages)}
-        last = {"last_ts": timestamp(self.messages[-1].time)} if self.messages else {}
+        state = {"first_seq": self.first, "last_seq": self.last}
         group = {"leader": "a-1", "leader_since": timestamp(self.elected)} if self.elected else {}
         created = timestamp(self.created)
-        return {"state": state | last, "cluster": group, "config": {}, "created": created}
+        return {"state": state, "cluster": group, "config": {}, "created": created}
 
 
 class Connection:

@@ -112,6 +112,7 @@ def test_one_file_is_enough_if_its_node_returns_before_the_next_write(run: Run, 
         late, second, third = await crash(cluster, is_damaged=False)
         assert cluster.stream is not None
         late.kill()
+        assert len(late.file) < len(third.file)
         del cluster.stream.messages[len(late.file) :], second.file[len(late.file) :]
         late.start()
         second.start()

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 
 from pyesdb import LeaderUnavailable, StoreFailed
@@ -263,8 +264,9 @@ def test_a_shorter_log_with_a_later_entry_has_another_history_at_once() -> None:
         server.store.log.start(2, 20, server.store.deliver)
         await until(lambda: bool(server.store.log.standing.error or server.store.numbers))
 
-    state = {"first_seq": 1, "last_seq": 1, "messages": 1, "last_ts": "1970-01-01T00:00:01Z"}
+    state = {"first_seq": 1, "last_seq": 1}
     server = Short([{"state": state}] * 2)
+    server.stored = [stored(1, 1_000_000)]
     server.store.others = {"b": Progress(1, 1_000_000)}
     run(test)
     assert (server.store.log.standing.state, server.store.numbers) == (State.DIVERGED, [])
@@ -298,6 +300,28 @@ def test_an_election_that_was_missed_is_found_before_entries_are_read() -> None:
         store.log.listed(await server.ask("") | {"cluster": {"leader": "a-1"}})
         await until(lambda: store.log.standing.state is State.UNCONFIRMED or 2 in store.numbers)
         assert store.numbers == [1]
+
+    run(test)
+
+
+def test_a_failed_replica_that_always_answers_first_does_not_stop_the_log() -> None:
+    def info(last: int, **group: str) -> dict[str, Any]:
+        state, created = {"first_seq": 1, "last_seq": last}, "2026-01-01T00:00:00Z"
+        return {"state": state, "cluster": group, "config": {"num_replicas": 3}, "created": created}
+
+    failed, leader = info(1, leader="a-1"), info(3, leader="b-1", leader_since="2026-02-01T00:00Z")
+
+    class Racing(Server):
+        async def ask(self, _: str) -> dict[str, Any]:
+            return failed
+
+        async def ask_all(self, *args: Any) -> list[bytes]:
+            return list(filter(args[-1], map(msgspec.json.encode, [failed, {"error": 1}, leader])))
+
+    async def test() -> None:
+        store = Store(Racing(10, 20, 30))
+        store.log.start(2, 20, store.deliver)
+        await until(lambda: store.numbers == [3])
 
     run(test)
 

@@ -79,4 +79,4 @@ def other_nodes(connection: NatsConnection, cluster: Cluster, timeout_s: float) 
 async def ask_presence(connection: NatsConnection, count: int, timeout_s: float) -> list[Presence]:
     """Collect the reports of up to `count` nodes, including this one."""
     answers = await connection.ask_all(_SUBJECT, count, timeout_s)
-    return [msgspec.json.decode(answer, type=Presence) for answer in answers if answer]
+    return [msgspec.json.decode(answer, type=Presence) for answer in answers]

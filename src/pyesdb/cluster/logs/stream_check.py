@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing, judge, within
-from pyesdb.cluster.logs.stream_info import has_first_leader
-from pyesdb.cluster.nats.connection import NO_MESSAGE, StreamError, microseconds
+from pyesdb.cluster.logs.stream_info import ask_leader, has_first_leader, leadership_of
+from pyesdb.cluster.nats.connection import NO_MESSAGE, StreamError
+from pyesdb.model.errors import LeaderUnavailable
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.roll_call import Question, RollCall
@@ -66,7 +66,10 @@ class StreamCheck:
         }
         known = {**self.missing, **self.replicas}  # a node that stops still has its entries
         if max(end or 0, *[progress.entry for progress in known.values()]) > extent.last:
-            extent = self._extent(await self._connection.ask(f"STREAM.INFO.{self.question.stream}"))
+            newer = await ask_leader(self._connection, self.question.stream)
+            if leadership_of(newer) != leadership_of(info):
+                raise LeaderUnavailable("the leader of the log has changed")
+            extent = self._extent(newer)
         missing = await find_missing(extent, known)
         voters = self._roll_call.voters(self.question.incarnation)
         verdict = judge(name, voters, self.replicas, missing)
@@ -78,12 +81,10 @@ class StreamCheck:
     def _extent(self, info: Mapping[str, Any]) -> Extent:
         state = info["state"]
         first, last = self.after + max(1, state["first_seq"]), self.after + state["last_seq"]
-        return Extent(first, last, partial(self._time_of, state))
+        return Extent(first, last, self._time_of)
 
-    async def _time_of(self, state: Mapping[str, Any], entry: int) -> int | None:
+    async def _time_of(self, entry: int) -> int | None:
         number = entry - self.after
-        if number == state["last_seq"] and state.get("messages"):
-            return microseconds(state["last_ts"])
         try:
             return (await self._connection.read_one(self.question.stream, number)).time
         except StreamError as error:

@@ -1,12 +1,14 @@
-"""Interprets the info that JetStream returns for a stream."""
+"""Fetches and interprets JetStream's info about a stream."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
 from pyesdb.cluster.nats.configuration import node_of
-from pyesdb.cluster.nats.connection import microseconds
+from pyesdb.cluster.nats.connection import NatsConnection, microseconds
 
 _ANSWERED_NS = 3 * 10**9
 """A healthy replica has answered its leader within this time. Replicas answer once a second."""
@@ -15,6 +17,7 @@ _LAG_MAX = 100
 
 In a busy log, a small lag is normal.
 """
+_LEADER_S = 1.0
 _FIRST_ELECTION_US = 1_000_000
 """Too short for a new stream to commit an entry, and for a server to restart and vote again."""
 
@@ -67,11 +70,31 @@ def has_majority(stream: Mapping[str, Any]) -> bool:
 
 
 def leadership_of(stream: Mapping[str, Any]) -> tuple[str, str] | None:
-    """Return a value that changes with each election; None while the stream has no leader."""
+    """Return a value that changes with each election; None unless the info is from the leader."""
     group = stream.get("cluster")
     if group is None:  # a single-node cluster
         return "", ""
-    return (group["leader"], group.get("leader_since", "")) if group.get("leader") else None
+    has_elections = stream.get("config", {}).get("num_replicas", 1) > 1
+    if not group.get("leader") or (has_elections and not group.get("leader_since")):
+        return None
+    return group["leader"], group.get("leader_since", "")
+
+
+async def ask_leader(connection: NatsConnection, name: str) -> dict[str, Any]:
+    """Return a stream's info from its leader, or else from another server. Raises Unavailable.
+
+    A server whose replica has just started, or has failed, also answers, and may always be first.
+    """
+
+    def is_from_leader(answer: bytes) -> bool:
+        info = msgspec.json.decode(answer or b"{}")
+        return "state" in info and leadership_of(info) is not None
+
+    first = await connection.ask(f"STREAM.INFO.{name}")
+    if leadership_of(first) is not None:
+        return first
+    answers = await connection.ask_all(f"$JS.API.STREAM.INFO.{name}", 1, _LEADER_S, is_from_leader)
+    return msgspec.json.decode(answers[0]) if answers else first
 
 
 def has_first_leader(stream: Mapping[str, Any]) -> bool:

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from pyesdb.cluster.logs.confirmation import Verdict
-from pyesdb.cluster.logs.stream_info import has_majority, leadership_of
+from pyesdb.cluster.logs.stream_info import ask_leader, has_majority, leadership_of
 from pyesdb.cluster.nats import connection as c
 from pyesdb.log.contract import Batch, Deliver, NotYetError, Standing, State
 from pyesdb.log.periods import Progress
@@ -238,19 +238,19 @@ class StreamLog:
 
     def listed(self, info: Mapping[str, Any]) -> None:
         """Use a periodic report of the stream, in case an election or an entry was missed."""
-        leadership = leadership_of(info)
-        if not self._confirmed.is_set() or leadership is None:
+        if not self._confirmed.is_set():
             return
+        leadership, last = leadership_of(info), self.after + info["state"]["last_seq"]
         if leadership == self._leadership:
-            self.seen(self.after + info["state"]["last_seq"])
-        else:
+            self.seen(last)
+        elif leadership is not None or last >= self._next:
             self.resend()
 
     # -- entries
 
     async def _info(self) -> dict[str, Any]:
         """Fetch JetStream's stream info; raises Unavailable."""
-        found = await self._connection.ask(f"STREAM.INFO.{self.stream}")
+        found = await ask_leader(self._connection, self.stream)
         is_changing = "desired" in found.get("cluster", {})
         self._may_be_alone = is_changing or found.get("config", {}).get("num_replicas") == _PAIR
         return found
@@ -332,7 +332,8 @@ class StreamLog:
         except c.StreamError as error:
             if error.number != c.NO_MESSAGE:
                 return True
-            logger.error("the log %s has lost entry %d", self.stream, self._next)
+            if self.standing.state is not State.BEHIND:
+                logger.error("the log %s has lost entry %d", self.stream, self._next)
             self._set_state(State.BEHIND)  # another node may have applied it
             return False
         except Unavailable:

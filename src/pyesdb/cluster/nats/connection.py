@@ -191,10 +191,12 @@ class NatsConnection:
             raise StreamError(f"the log server answered: {text} (error {number})", number=number)
         return answer
 
-    async def ask_all(self, subject: str, count: int, timeout_s: float) -> list[bytes]:
+    async def ask_all(
+        self, subject: str, count: int, timeout_s: float, is_wanted: Callable[[bytes], bool] = bool
+    ) -> list[bytes]:
         """Send a request to all subscribers of a subject.
 
-        Collect answers until `count` have arrived or the timeout expires.
+        Collect the wanted answers until `count` have arrived or the timeout expires.
         """
         inbox = self._client.new_inbox()
         answers = await self._client.subscribe(inbox)
@@ -202,7 +204,9 @@ class NatsConnection:
         try:
             await self._client.publish(subject, b"", reply=inbox)
             while len(found) < count:
-                found.append((await answers.next_msg(timeout=timeout_s)).data)
+                answer = (await answers.next_msg(timeout=timeout_s)).data
+                if is_wanted(answer):
+                    found.append(answer)
         except (nats.errors.Error, TimeoutError, OSError):
             pass
         finally:
