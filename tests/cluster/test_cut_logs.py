@@ -1,32 +1,48 @@
-"""Logs that have lost entries, which one node has applied."""
+"""Logs that have lost entries, which some nodes have applied."""
 
 from __future__ import annotations
 
+import os
+import signal
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from pyesdb import NewEvent, StoreFailed
+import pyesdb
+from pyesdb import NewEvent, OutcomeUnknown, StoreFailed, Unavailable
+from pyesdb.cluster.admin.short_logs import ShortLogs
 from pyesdb.cluster.logs import stream_log
+from pyesdb.cluster.members import Member
+from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.remedies import Remedy
 from pyesdb.embedded.database import node_of
-from tests.support.cluster.copies import fill
+from pyesdb.log.contract import State
+from pyesdb.node.replicas import reconciler
+from pyesdb.node.replicas.catalog import mark_outdated
+from pyesdb.node.replicas.progress import read_progress
+from tests.support.cluster.copies import are_equal, fill, last_entry
 from tests.support.cluster.cut_logs import cut
 from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.served import overview
+from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("goes_on", [False, True])
-def test_the_only_copy_of_an_event_that_the_log_has_lost_is_kept(
-    nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch, goes_on: bool
-) -> None:
+@pytest.fixture(autouse=True)
+def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", 0.0)
-    cut(nodes, data_dir)
+    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.1)
+
+
+@pytest.mark.parametrize("later", [0, 2])
+def test_the_only_copy_of_an_event_that_the_log_has_lost_is_kept(
+    nodes: Nodes, data_dir: Path, later: int
+) -> None:
+    cut(nodes, data_dir, later)
     nodes.open()
-    if goes_on:
-        fill(nodes, 2)
     third = nodes.databases[2]
     node: Any = node_of(third)
     until(lambda: node.runtime("shop").queue._log.standing.error is not None)
@@ -34,3 +50,82 @@ def test_the_only_copy_of_an_event_that_the_log_has_lost_is_kept(
         third.store("shop").append("s", NewEvent("E"))
     node.reconciler.reconcile_all()
     assert [event.version for event in third.store("shop").read("s")] == [0, 1, 2, 3]
+
+
+def test_a_copy_that_is_ahead_of_its_log_wins(nodes: Nodes, data_dir: Path) -> None:
+    cut(nodes, data_dir)
+    nodes.open()
+    stores = [node_of(database).runtime("shop") for database in nodes.databases]
+    until(lambda: [store.log_state for store in stores] == [*[State.UNCONFIRMED] * 2, State.SHORT])
+    (status,) = overview(nodes).describe("shop").stores
+    assert [copy.remedy for copy in status.copies if copy.remedy] == [Remedy.AWAIT_NEW_LOG]
+
+    peers: Any = nodes
+    others = [Member(name, "", 0, 0) for name in "ab"]
+    repair = ShortLogs(node_of(nodes.databases[2]), nodes.replications[2], peers, others)
+    until(lambda: repair.run() or are_equal(nodes, "shop"))
+    nodes.databases[0].store("shop").append("s", NewEvent("E"), expected=3, timeout=60)
+    until(lambda: are_equal(nodes, "shop"))
+
+
+def test_a_node_reports_a_copy_that_follows_no_log(nodes: Nodes) -> None:
+    nodes.raise_machine()
+    fill(nodes, 2)
+    database, last = nodes.databases[0], last_entry(nodes, "shop")
+    node, incarnation = node_of(database), database.store("shop").info().incarnation
+    assert read_progress(node, "a-later-id", incarnation).entry == last
+    assert read_progress(node, "shop", incarnation + 1000).entry == 0
+    database.remove_store("shop")
+    removed = read_progress(node, "shop", incarnation)
+    assert removed.entry == removed.closed > last
+
+
+def test_a_catalog_that_could_not_follow_its_log_is_copied_once(
+    nodes: Nodes, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "pyesdb")
+    mark_outdated(node_of(nodes.databases[2]))
+    for _ in range(2):
+        nodes.close()
+        nodes.open()
+    assert caplog.text.count("the catalog was copied from another node") == 1
+
+
+@pytest.mark.timeout(400)
+def test_a_late_node_and_a_damaged_log_lose_no_event_and_no_store(cluster: Cluster) -> None:
+    nodes = cluster.start()
+    with pyesdb.open(cluster.url("b")) as db:
+        shop = db.create_store("shop")
+        shop.append("seat", NewEvent("Offered"), timeout=60)
+        wait_until_healthy(cluster.url("b"))
+        nodes["a"].stop()
+        shop.append("seat", NewEvent("lost-sale"), expected=0, timeout=60)
+        db.create_store("lost-store")
+    for name in "bc":
+        nodes[name].stop(signal.SIGKILL)
+        if pid := process_of(cluster.folder / name / "log"):
+            os.kill(pid, signal.SIGKILL)
+    until(lambda: process_of(cluster.folder / "b" / "log") is None)
+    for block in (cluster.folder / "b" / "log").rglob("*.blk"):
+        if (place := block.read_bytes().find(b"lost-s")) >= 0:
+            os.truncate(block, place)
+            block.with_name("index.db").unlink(missing_ok=True)
+
+    nodes = {name: cluster.begin(name) for name in "ab"}
+    nodes["a"].wait_until_ready()
+    for store_id in "shop", "$system":
+        report = f"the log of store {store_id} has lost its newest entries"
+        until(lambda report=report: report in nodes["b"].said)
+    with pytest.raises((Unavailable, OutcomeUnknown)), pyesdb.open(cluster.url("a")) as db:
+        db.store("shop").append("seat", NewEvent("second-sale"), expected=0, timeout=1)
+
+    cluster.begin("c")
+    nodes["a"].process.wait()
+    assert "the catalog of this node is too old" in nodes["a"].said
+    cluster.begin("a").wait_until_ready()
+    wait_until_healthy(cluster.url("a"))
+    with pyesdb.open(cluster.url("a")) as db:
+        assert "lost-store" in db.list_stores()
+        db.store("shop").append("seat", NewEvent("Used"), expected=1, timeout=60)
+        types = [event.type for event in db.store("shop").read("seat")]
+    assert types == ["Offered", "lost-sale", "Used"]

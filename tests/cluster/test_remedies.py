@@ -76,6 +76,7 @@ FOLLOWED = {
     Remedy.SAVE_AND_REPLACE_COPY: "test_remedies::test_a_copy_is_saved_before_it_is_replaced",
     Remedy.SAVE_AND_REPLACE_ALL: "test_remedies::test_a_node_with_another_catalog_is_saved",
     Remedy.KEEP_COPY: "test_remedies::test_a_copy_is_saved_before_it_is_replaced",
+    Remedy.AWAIT_NEW_LOG: "test_cut_logs::test_a_copy_that_is_ahead_of_its_log_wins",
     Remedy.AWAIT_COPY: "test_remedies::test_a_damaged_copy_needs_no_backup_if_another_is_whole",
     Remedy.RESTORE_BACKUP: "test_remedies::test_a_backup_is_restored_beside_damaged_copies",
     Remedy.ADD_NODES: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
@@ -231,14 +232,13 @@ def data_in(backup: Path | str, folder: Path) -> list[Any]:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
-@pytest.mark.parametrize("later", [0, 1, 20])
+@pytest.mark.parametrize("later", [1, 20])
 def test_a_copy_is_saved_before_it_is_replaced(
     nodes: Nodes, data_dir: Path, tmp_path: Path, later: int
 ) -> None:
     """Only node c has the fourth event. The others have stored `later` events since."""
-    cut(nodes, data_dir)
+    cut(nodes, data_dir, later)
     nodes.open()
-    fill(nodes, later, size=1)
     advised(nodes, Remedy.SAVE_AND_REPLACE_COPY)
 
     def silent(*_: object) -> None:

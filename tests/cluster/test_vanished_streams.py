@@ -13,6 +13,7 @@ from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
+from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, Unavailable
@@ -53,6 +54,7 @@ def copy(entry: int, *, is_readable: bool = True, history: int = 0) -> CopyState
         ([copy(5), copy(5), copy(6, is_readable=False)], None),
         ([copy(6), copy(6), copy(6, history=1)], None),
         ([copy(4), copy(4), copy(4)], None),  # they still read the previous period
+        ([copy(5), copy(5), replace(copy(7), problem="short", cause=CopyState.AHEAD)], 7),
         ([], None),
     ],
 )

@@ -50,6 +50,10 @@ class Remedy(StrEnum):
         "again"
     )
     KEEP_COPY = "keep this copy, start the other nodes of the store, and check again"
+    AWAIT_NEW_LOG = (
+        "keep this copy, and run all nodes with this release: the log then begins again after the "
+        "newest copy"
+    )
     AWAIT_COPY = "nothing: node {node} replaces it with the copy of another node"
     RESTORE_BACKUP = (
         "no copy is whole, so keep them, and restore the newest backup beside them: `pyesdb store "

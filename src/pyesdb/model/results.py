@@ -220,7 +220,7 @@ class CopyState(msgspec.Struct, frozen=True):
     kept: bool = True
     """Whether the node is to have it. Else it is deleted when all others have it that are."""
     cause: str = ""
-    """The kind of the problem: the code of its error, or MISFIT."""
+    """The kind of the problem: the code of its error, MISFIT or AHEAD."""
     closed: int = 0
     """For the catalog: the entry that ended the last period of its log; 0 if none has ended."""
     is_clean: bool = True
@@ -228,6 +228,8 @@ class CopyState(msgspec.Struct, frozen=True):
 
     MISFIT: ClassVar[str] = "misfit"
     """The copy has entries that its log does not have."""
+    AHEAD: ClassVar[str] = "ahead"
+    """Its log has lost its end, and will begin again after the newest copy."""
 
 
 class NewLog(msgspec.Struct, frozen=True):

@@ -28,14 +28,16 @@ def late_and_cut_logs(nodes: Nodes, random: Random) -> str:
     time.sleep(random.uniform(10, 15))
     with nodes.excusing_pauses():
         nodes.signal(third, SIGKILL, node=True, log=True)
-        time.sleep(random.choice([0.2, 3]))  # a server that is left alone saves its index
+        time.sleep(0.2)
         nodes.signal(damaged, SIGSTOP, node=False, log=True)
         time.sleep(2)  # its node applies what the third one has acknowledged
         nodes.signal(damaged, SIGKILL, node=True, log=True)
         grown = [path for path in sorted(sizes) if size_of(path) > sizes[path]]
-        cut = random.sample(grown, random.randint(len(grown) // 2, len(grown)))
+        cut = random.sample(grown, random.randint(3 * len(grown) // 4, len(grown)))
         for path in cut:
             os.truncate(path, random.randrange(sizes[path], size_of(path)))
+            if random.random() < 0.8:  # otherwise the server may notice the loss
+                path.with_name("index.db").unlink(missing_ok=True)
         nodes.launch(damaged)
         bring_back()
         nodes.gets_ready(damaged)

@@ -10,8 +10,11 @@ from tests.support.cluster.nodes import Nodes
 from tests.support.waiting import until
 
 
-def cut(nodes: Nodes, data_dir: Path) -> int:
-    """Let the log and two nodes lose the last event; returns the number of the last entry left."""
+def cut(nodes: Nodes, data_dir: Path, later: int = 0) -> int:
+    """Let the log and two nodes lose the last event; returns the number of the last entry left.
+
+    They then store `later` other events, while the copy of node c is out of reach.
+    """
     fill(nodes, 3)
     last = last_entry(nodes, "shop")
     nodes.close()
@@ -28,4 +31,13 @@ def cut(nodes: Nodes, data_dir: Path) -> int:
     for name in "ab":
         shutil.rmtree(data_dir / name / "stores" / "shop")
         (data_dir / f"{name}-old").rename(data_dir / name / "stores" / "shop")
+    if later:
+        folder = data_dir / "c" / "stores" / "shop"
+        folder.rename(data_dir / "c-newer")
+        nodes.open()
+        fill(nodes, later, size=1)
+        last_entry(nodes, "shop")
+        nodes.close()
+        shutil.rmtree(folder)
+        (data_dir / "c-newer").rename(folder)
     return last

@@ -346,7 +346,11 @@ def chosen(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> 
     readable = {node: copy for node, copy in copies.items() if copy.chain}
     if not readable:
         return NewLog(store_id, incarnation, "", 0)
-    whole = {node: copy for node, copy in readable.items() if not copy.problem} or readable
+    whole = {
+        node: copy
+        for node, copy in readable.items()
+        if not copy.problem or copy.cause == copy.AHEAD
+    } or readable
 
     def rank(node: str) -> tuple[int, int]:
         """Rank a replica by how many replicas have a prefix of its history, then by its length."""

@@ -118,6 +118,8 @@ def _remedy_for(
     may_have_whole = any(other.entry and not other.cause for other in copies.values())
     if cause == NewerFormat.code:
         remedy = Remedy.UPGRADE_NODE
+    elif cause == CopyState.AHEAD and one.equal is not False:
+        remedy = Remedy.AWAIT_NEW_LOG
     elif cause not in (Corrupt.code, CopyState.MISFIT) and one.equal is not False:
         remedy = Remedy.RESTART_NODE if cause == StoreFailed.code else ""
     elif not has_whole and not is_complete:

@@ -444,6 +444,8 @@ def _cause(runtime: StoreRuntime) -> str:
     """The kind of a replica's current failure."""
     if runtime.damaged:
         return Corrupt.code
-    if runtime.log_state in (State.SHORT, State.DIVERGED):
+    if runtime.log_state is State.SHORT:
+        return CopyState.AHEAD
+    if runtime.log_state is State.DIVERGED:
         return CopyState.MISFIT
     return problem.code if (problem := runtime.problem) else ""
