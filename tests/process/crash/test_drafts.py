@@ -138,6 +138,7 @@ def test_killed_at_every_seventh_step(
     data_dir: Path, operation: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     died = killed_everywhere(data_dir, operation, 7)
+    assert died >= 3 * STRIDES[operation] // 7  # the span of the four kills of the shorter test
     with capsys.disabled():
         print(f"\n{operation}: killed at {died} places, always done or undone")
 

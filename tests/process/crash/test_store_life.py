@@ -93,5 +93,6 @@ def test_killed_at_every_third_step(
     data_dir: Path, operation: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     died = killed_everywhere(data_dir, operation, 1, 3)
+    assert died >= 97  # the span of the four kills of the shorter test
     with capsys.disabled():
         print(f"\n{operation}: killed at {died} places, always done or undone")

@@ -106,11 +106,18 @@ def test_an_upcaster_must_be_a_function_and_stays_one() -> None:
 
 
 def test_the_same_again_changes_nothing(db: pyesdb.Database) -> None:
-    types = EventTypes()
+    def to_cents(data: dict[str, Any]) -> dict[str, Any]:
+        return {"total": data["total"] * 100}
+
+    previous, types = EventTypes(), EventTypes()
+    previous.add(Placed)
+    db.store(types=previous).append("again", Placed(1))
     for _ in range(2):
         types.add(Placed, version=2)
-        types.upcast("Placed", from_version=1)(same)
-    db.store(types=types)
+        types.upcast("Placed", from_version=1)(to_cents)
+    store = db.store(types=types)
+    store.append("again", Placed(2))
+    assert [event.body for event in store.read("again")] == [Placed(100), Placed(2)]
 
 
 def test_nothing_registered_is_no_error(db: pyesdb.Database) -> None:
