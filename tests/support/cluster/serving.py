@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -16,12 +15,27 @@ from pyesdb.cluster.nats.supervisor import end_left_server
 from tests.support.cluster.fixtures import SECRET, three
 from tests.support.cluster.ports import free_ports
 
+# One process repeats the command, because starting Python for each poll would occupy half a core.
+_POLL_STATUS = """
+import os, sys, time
+from pyesdb.cli.app import main
+
+parent = os.getppid()
+while os.getppid() == parent:
+    try:
+        main(["cluster", "status", "--url", sys.argv[1]])
+    except SystemExit as end:
+        if not end.code:
+            raise
+    time.sleep(0.5)
+"""
+
 
 def wait_until_healthy(url: str) -> None:
     """Wait until `cluster status` says that all is well: then any one node may be stopped."""
-    command = [sys.executable, "-m", "pyesdb.cli", "cluster", "status", "--url", url]
-    while subprocess.run(command, check=False, capture_output=True).returncode:
-        time.sleep(0.5)
+    command = [sys.executable, "-c", _POLL_STATUS, url]
+    poll = subprocess.run(command, check=False, capture_output=True, text=True)
+    assert poll.returncode == 0, poll.stderr
 
 
 class Node:
