@@ -7,12 +7,8 @@ JOBS    ?= 3
 MINUTES ?= 10
 PYTHONS ?= 3.12 3.13 3.14
 CONTRACT ?= tests/contract tests/process/contract
-# The contract tests that cover the most kinds of commands, queries and answers.
-AS_BYTES ?= $(patsubst %,tests/contract/test_%.py,append audit conditions consuming copy data_kinds delete events \
-        expected_version read read_all retention selectors snapshots streams subscriptions templates tokens tracking)
-# A short run on real nodes: the log, the lifecycle of stores, and nodes killed under load.
-ON_NODES ?= tests/cluster/test_lives.py tests/cluster/test_local_cluster.py \
-        tests/cluster/test_chaos.py
+# A short run on real nodes: the log, forwarding, the lifecycle of stores, and nodes killed under load.
+ON_NODES ?= $(patsubst %,tests/cluster/test_%.py,chaos forwarding lives local_cluster)
 # A short run of the console in Chromium, of clients in other languages, and of a worker.
 ON_WEB ?= tests/process/console/test_browser.py::test_a_visit_by_keyboard_alone \
         tests/process/console/test_browser.py::test_a_page_of_another_origin_changes_nothing \
@@ -33,11 +29,39 @@ PROJECTIONS = tests/unit/projections tests/process/projections
 VENV    := .venv
 BIN     := $(VENV)/bin
 PIP     := $(BIN)/python -m pip --disable-pip-version-check --no-input
-TESTS    = -m pytest -p tests.support.second_try -n $(JOBS) --dist loadgroup $(REQUIRE:%=--require=%)
+TESTS    = -m pytest -p tests.support.second_try -n $(JOBS) --dist loadgroup --durations=25 $(REQUIRE:%=--require=%)
+STAGE    = $(TESTS) -q -m '$(MARKS)' $(REPLAY:%=--replay=%)
 BOTH_HALVES = --target=sync --target=async
 QUICK    = tests/unit tests/contract tests/repo
+# `make test` leaves these folders to CI.
+NOT_QUICK = $(addprefix tests/unit/,crash encryption eventsourcing lessons operations projections transfer) \
+        tests/repo/benchmarks tests/repo/runners
 OTHERS   = $(PYTHONS:%=.venv-%/.made)
 EDITABLE = -m pip --disable-pip-version-check install --quiet --no-deps --no-build-isolation --editable .
+
+# FULL=1 gives a target the extent that it has in `make release-check`.
+ifdef FULL
+MARKS   ?= not stress
+REPLAY  ?= 1
+ON_REPLICATED = $(CONTRACT)
+ON_LOWEST = tests/unit/cli tests/process/cli tests/unit/eventsourcing tests/process/eventsourcing \
+        $(patsubst %,tests/unit/projections/test_%.py,calls contract locked) \
+        tests/unit/transfer tests/process/console/test_events.py tests/process/console/test_login.py \
+        $(patsubst %,tests/process/http/test_%.py,appending following mcp requests site stores) \
+        tests/unit/server/test_frames.py tests/unit/server/test_blocking_connection.py tests/process/server/test_lost_connections.py \
+        tests/process/server/test_serve.py tests/cluster/test_log_server.py tests/cluster/test_replication.py \
+        tests/unit/cluster/test_stream_log.py $(ON_KURRENT)
+else
+MARKS   ?= not stress and not release
+# The modules that change the catalog. `make contract` tests appends and consumers on replicated stores.
+ON_REPLICATED = $(patsubst %,tests/contract/test_%.py,copy recovery restore store_removal stores templates tokens)
+# A module for each group of libraries.
+ON_LOWEST = tests/unit/cli/test_exits.py tests/unit/eventsourcing/test_applications.py tests/unit/projections/test_calls.py \
+        tests/process/console/test_login.py tests/process/http/test_appending.py tests/process/http/test_mcp.py \
+        tests/unit/server/test_frames.py tests/cluster/test_replication.py tests/process/kurrent/test_multi_stream.py
+endif
+# How many of the mutants that changed last `make check` runs.
+LATEST  ?= 60
 
 # Container images often set this variable. With it, every test process would recompile the package.
 unexport PYTHONDONTWRITEBYTECODE
@@ -46,7 +70,8 @@ export PATH := $(PATH):$(CURDIR)/$(BIN)
 
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-cluster nats test nodes web postgres versions slow contract-cluster stress chaos check lint format \
-        types imports surface generated mutants docs coverage bench wheel encryption pythons lowest lock clean
+        types imports surface generated mutants docs coverage bench wheel encryption pythons lowest lock clean \
+        install ci release-check unit contract replicated soak mutants-changed cluster-appends
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -70,7 +95,7 @@ $(VENV)/.test: $(VENV)/.run requirements/test.txt
 	@touch $@
 
 $(VENV)/.check: $(VENV)/.test requirements/check.txt
-	$(PIP) install --quiet --no-deps --require-hashes -r requirements/check.txt
+	$(PIP) install --quiet --no-compile --no-deps --require-hashes -r requirements/check.txt
 	@touch $@
 
 $(VENV)/.demo: $(VENV)/.run requirements/demo.txt
@@ -97,22 +122,22 @@ $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 # that it overwrites plain apsw.
 .venv-encryption/.made: requirements/test.txt requirements/encryption.txt pyproject.toml
 	tools/make-venv.sh "$(PYTHON)" .venv-encryption
-	.venv-encryption/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --require-hashes -r requirements/test.txt
+	.venv-encryption/bin/python -m pip --disable-pip-version-check install --quiet --no-compile --no-deps --require-hashes -r requirements/test.txt
 	.venv-encryption/bin/python -m pip --disable-pip-version-check install --quiet --force-reinstall --no-deps --require-hashes -r requirements/encryption.txt
 	.venv-encryption/bin/python $(EDITABLE)
 	@touch $@
 
 .venv-lowest/.made: requirements/test.txt requirements/lowest.txt pyproject.toml
 	tools/make-venv.sh "$(PYTHON)" .venv-lowest
-	.venv-lowest/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --require-hashes -r requirements/test.txt
-	.venv-lowest/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --require-hashes -r requirements/lowest.txt
+	.venv-lowest/bin/python -m pip --disable-pip-version-check install --quiet --no-compile --no-deps --require-hashes -r requirements/test.txt
+	.venv-lowest/bin/python -m pip --disable-pip-version-check install --quiet --no-compile --no-deps --require-hashes -r requirements/lowest.txt
 	.venv-lowest/bin/python $(EDITABLE)
 	@touch $@
 
 .PRECIOUS: .venv-3.%/.made
 .venv-3.%/.made: requirements/test.txt requirements/kurrent.txt pyproject.toml
 	python=$$(tools/other-python.sh 3.$*) && tools/make-venv.sh "$$python" $(@D)
-	$(@D)/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --require-hashes -r requirements/test.txt -r requirements/kurrent.txt
+	$(@D)/bin/python -m pip --disable-pip-version-check install --quiet --no-compile --no-deps --require-hashes -r requirements/test.txt -r requirements/kurrent.txt
 	$(@D)/bin/python $(EDITABLE)
 	@touch $@
 
@@ -128,11 +153,11 @@ demo: $(VENV)/.demo ## run the demo on a whole year of New York flights
 demo-cluster: nats $(VENV)/.test $(VENV)/.demo ## run the demo on three nodes, and kill one node
 	$(BIN)/pyesdb demo --year --cluster
 
-test: $(VENV)/.test ## run the quick tests; at most 3 minutes on 2 cores
-	$(BIN)/python $(TESTS) tests/cluster/test_forwarding.py $(QUICK) $(REPLAY:%=--replay=%)
+test: $(VENV)/.test ## run the quick tests; at most 2 minutes on 2 cores
+	$(BIN)/python $(filter-out --durations=%,$(TESTS)) --replay=0 --target=sync --kind=default $(QUICK) $(NOT_QUICK:%=--ignore=%)
 
 nodes: $(VENV)/.test nats ## run a few tests on real cluster nodes
-	$(BIN)/python $(TESTS) -q -m 'not stress' $(ON_NODES)
+	$(BIN)/python $(STAGE) -m 'not stress and not release' $(ON_NODES)
 	$(MAKE) contract-cluster CONTRACT=tests/contract/test_idempotence.py
 
 web: $(VENV)/.check $(VENV)/.node ## run a few tests of the console, the HTTP API, KurrentDB's protocol and the booking example
@@ -143,12 +168,6 @@ postgres: $(VENV)/.test ## test read models in PostgreSQL
 
 versions: $(VENV)/.test nats ## test compatibility with the programs, clients, servers and files of earlier releases
 	$(BIN)/python $(TESTS) -q tests/process/versions
-
-slow: $(VENV)/.check $(VENV)/.node $(OTHERS) nats ## run the tests that `make test` omits: rarer kinds of stores, real processes, crashes
-	$(BIN)/python $(TESTS) -q --replay=1 --durations=10 -m 'slow and not stress' $(QUICK)
-	$(BIN)/python $(TESTS) -q --replay=1 --durations=10 -m 'not stress' tests/cluster tests/process tests/soak --ignore tests/process/docs
-	$(BIN)/python $(TESTS) -q --replicated --kind=default $(CONTRACT)
-	$(BIN)/python $(TESTS) -q --target=bytes --kind=default $(AS_BYTES)
 
 contract-cluster: $(VENV)/.test nats ## run the contract tests on three nodes (ten minutes); CONTRACT=files, SLEEPING=1
 	$(BIN)/python $(TESTS) -q --target=cluster --kind=default -m 'not stress' -k cluster $(SLEEPING:%=--sleeping) $(CONTRACT)
@@ -165,7 +184,7 @@ bench: .venv-bench/.made ## benchmark against similar products; fails if a ratio
 encryption: .venv-encryption/.made $(VENV)/.check ## test encrypted stores, in an environment whose apsw can encrypt
 	.venv-encryption/bin/python $(TESTS) --require=encryption -m encryption tests/unit/encryption tests/process/docs tests/process/versions
 	.venv-encryption/bin/python $(TESTS) -q $(BOTH_HALVES) tests/unit/golden tests/unit/crash/test_faults.py tests/contract/test_stores.py
-	.venv-encryption/bin/python tests/mutants/run.py --encryption
+	.venv-encryption/bin/python tests/mutants/run.py --encryption $(if $(FULL),,--latest 2)
 	$(BIN)/python tools/try_encryption.py
 
 lint: $(VENV)/.check ## check lint rules and formatting with ruff
@@ -189,12 +208,18 @@ generated: $(VENV)/.check $(VENV)/.demo ## check that the generated files are up
 	$(BIN)/python tools/generated.py --check
 	$(BIN)/python tools/make_flights.py --check
 
-mutants: $(VENV)/.check $(VENV)/.node nats ## check that each mutant in tests/mutants makes its test fail; PART=1 to 10 runs a tenth
-	$(BIN)/python tests/mutants/run.py $(if $(PART),--part $(PART))
+mutants: $(VENV)/.check $(VENV)/.node nats ## check that each mutant makes its test fail; `make mutants-1` to `mutants-10` run a tenth
+	$(BIN)/python tests/mutants/run.py
+
+mutants-changed: $(VENV)/.check $(VENV)/.node nats ## run the LATEST=60 mutants that changed last, or all that changed SINCE=commit
+	$(BIN)/python tests/mutants/run.py $(if $(SINCE),--since $(SINCE),--latest $(LATEST))
+
+mutants-%: $(VENV)/.check $(VENV)/.node nats
+	$(BIN)/python tests/mutants/run.py --part $* --jobs 6
 
 docs: $(VENV)/.check $(VENV)/.node nats ## build the docs with warnings as errors and run every example
 	$(BIN)/python -m sphinx -W --keep-going -q -b html docs build/docs
-	$(BIN)/python $(TESTS) -q -m 'not stress' tests/process/docs
+	$(BIN)/python $(STAGE) tests/process/docs
 	@echo "build/docs/index.html"
 
 coverage: $(VENV)/.check ## measure the branch coverage of the quick tests
@@ -206,44 +231,84 @@ wheel: $(VENV)/.check ## build the wheel and test it in an empty environment out
 # Only the async target runs: it also calls the synchronous code, and depends more on the Python version.
 # These environments lack the tools for browsers, so those tests are skipped.
 python-3.%: .venv-3.%/.made
-	$(<D)/bin/python $(filter-out --require=web,$(TESTS)) -q --target=async --kind=default $(ON_PYTHONS)
+	$(<D)/bin/python $(filter-out --require=web,$(TESTS)) -q --target=async --kind=default $(ON_PYTHONS) $(if $(FULL),$(PROJECTIONS))
 
-# Some tests of real nodes are omitted, because they mostly wait for nats-server. `make chaos` runs
-# nodes on each version.
-pythons: $(OTHERS) nats ## run the contract tests on the other Python versions, and more tests on the newest; `make python-3.14` runs one version
-	$(MAKE) $(PYTHONS:%=python-%) ON_PYTHONS="$(ON_PYTHONS) $(PROJECTIONS)"
-	$(MAKE) python-$(lastword $(PYTHONS)) ON_PYTHONS="tests/unit tests/process tests/soak tests/cluster \
-		$(addprefix --ignore=,$(ON_PYTHONS) $(PROJECTIONS) tests/process/docs tests/process/versions tests/process/kurrent) \
-		$(patsubst %,--ignore=tests/cluster/test_%.py,changing_nodes kurrent kurrent_groups log_server misfits recovery take_over upgrade)"
+pythons: $(PYTHONS:%=python-%) ## run the contract tests on the other Python versions; `make python-3.14` runs one version
 
 lowest: .venv-lowest/.made nats ## test with the oldest release of each library that pyproject.toml allows
 	.venv-lowest/bin/python -m pip --disable-pip-version-check check
-	.venv-lowest/bin/python $(TESTS) -q tests/unit/cli tests/process/cli tests/unit/eventsourcing tests/process/eventsourcing \
-		tests/unit/projections/test_calls.py tests/unit/projections/test_contract.py tests/unit/projections/test_locked.py \
-		tests/unit/transfer tests/process/console/test_events.py tests/process/console/test_login.py \
-		$(patsubst %,tests/process/http/test_%.py,appending following mcp requests site stores) \
-		tests/unit/server/test_frames.py tests/unit/server/test_blocking_connection.py tests/process/server/test_lost_connections.py \
-		tests/process/server/test_serve.py tests/cluster/test_log_server.py tests/cluster/test_replication.py \
-		tests/unit/cluster/test_stream_log.py $(ON_KURRENT)
+	.venv-lowest/bin/python $(TESTS) -q $(ON_LOWEST)
 	.venv-lowest/bin/python $(TESTS) -q $(BOTH_HALVES) tests/contract/test_data_kinds.py tests/contract/test_types.py
-
-# Many long tests mostly wait for other processes and use little CPU, so they run with more jobs.
-check: export REQUIRE = nats postgresql history web
-check: ## run everything except stress, chaos and bench; use it before a release or to finish a feature
-	tools/install-system.sh
-	$(MAKE) -j2 --output-sync=target $(VENV)/.check $(OTHERS) .venv-lowest/.made .venv-encryption/.made
-	$(MAKE) $(VENV)/.demo nats
-	$(MAKE) -j2 --output-sync=target lint types imports generated
-	$(MAKE) test REPLAY=4
-	$(MAKE) slow JOBS=4
-	$(MAKE) contract-cluster JOBS=4 CONTRACT="tests/contract/test_append.py tests/contract/test_idempotence.py"
-	$(MAKE) -j2 --output-sync=target docs wheel
-	$(MAKE) -j2 --output-sync=target mutants encryption
-	$(MAKE) pythons lowest JOBS=4
-	@echo "check: all of it passed"
 
 lock: $(VENV)/.lock ## regenerate requirements/*.txt; UPGRADE=--upgrade selects newer releases
 	UV=$(BIN)/uv UPGRADE=$(UPGRADE) tools/lock.sh
 
 clean: ## remove environments and build output
 	rm -rf .venv .venv-bench .venv-encryption .venv-lowest .venv-pythons .venv-3.* build dist
+
+# --- long checks and their stages --------------------------------------------------------------
+
+# Together with `docs`, these stages run every test file once.
+CLUSTER_STAGES = cluster-1 cluster-2 cluster-3 cluster-4
+PROCESS_FOLDERS = crash http kurrent console versions
+TEST_STAGES = unit contract $(PROCESS_FOLDERS:%=process-%) process-rest soak
+
+FILES_unit      = tests/unit tests/repo
+FILES_contract  = tests/contract
+FILES_soak      = tests/soak
+FILES_cluster-1 = $(wildcard tests/cluster/test_[a-e]*.py)
+FILES_cluster-2 = $(wildcard tests/cluster/test_[f-o]*.py)
+FILES_cluster-3 = $(wildcard tests/cluster/test_[p-r]*.py)
+FILES_cluster-4 = $(wildcard tests/cluster/test_[s-z]*.py)
+FILES_process-rest = tests/process $(addprefix --ignore=tests/process/,$(PROCESS_FOLDERS) docs)
+$(foreach folder,$(PROCESS_FOLDERS),$(eval FILES_process-$(folder) = tests/process/$(folder)))
+
+CHECK_STAGES = lint types imports generated $(TEST_STAGES) docs python-$(NEWEST) replicated encryption lowest wheel
+# The newest Python's environment lacks the tools for browsers and for the manual.
+RELEASE_STAGES = $(filter-out python-$(NEWEST),$(PYTHONS:%=python-%)) $(addprefix matrix-,sync async remote remote-async) \
+        $(addprefix newest-,unit soak process-crash process-http process-console process-rest)
+NEWEST = $(lastword $(PYTHONS))
+RUN_STAGES = $(PYTHON) tools/stages.py $(if $(RESUME),--resume) $(STAGES:%=--only=%) build/$@ install
+
+# No test may be skipped because one of these is missing.
+ci check release-check: export REQUIRE = nats postgresql history web
+check release-check: export DEMO = 1
+# Two stages run at a time. Stages whose tests often wait for other processes get a third worker.
+ci slow check release-check: export JOBS = 2
+nodes $(CLUSTER_STAGES) process-kurrent process-rest: JOBS = 3
+
+ci: export MARKS = not stress and not release and not slow
+ci: ## what .ci/run runs; at most 15 minutes on 2 cores
+	@$(RUN_STAGES) lint types imports unit contract python-$(NEWEST) postgres wheel --waiting nodes versions web
+
+slow: ## run only the stages of `make check` that test with this Python
+	@$(RUN_STAGES) $(TEST_STAGES) replicated --waiting $(CLUSTER_STAGES)
+
+check: ## run every kind of test once; at most 40 minutes on 2 cores; RESUME=1 or STAGES="a b" runs a part
+	@$(RUN_STAGES) $(CHECK_STAGES) --waiting $(CLUSTER_STAGES) mutants-changed cluster-appends
+
+release-check: export FULL = 1
+release-check: ## as `make check`, with all mutants, Python versions, kinds of stores and long waits; takes hours
+	@$(RUN_STAGES) $(CHECK_STAGES) $(RELEASE_STAGES) --limit 7200 \
+		--waiting $(CLUSTER_STAGES) contract-cluster $(CLUSTER_STAGES:%=newest-%) $(addprefix mutants-,1 2 3 4 5 6 7 8 9 10)
+
+# Everything that several stages use, so that no two stages install it at the same time.
+install:
+	$(if $(REQUIRE),tools/install-system.sh)
+	$(MAKE) -j3 --output-sync=target $(VENV)/.check $(if $(FULL),$(OTHERS),.venv-$(NEWEST)/.made) $(VENV)/.node nats
+	$(if $(DEMO),$(MAKE) $(VENV)/.demo)
+
+$(TEST_STAGES) $(CLUSTER_STAGES): $(VENV)/.check $(VENV)/.node nats
+	$(BIN)/python $(STAGE) $(FILES_$@)
+
+replicated: $(VENV)/.test
+	$(BIN)/python $(TESTS) -q --replicated --kind=default $(ON_REPLICATED)
+
+cluster-appends:
+	$(MAKE) contract-cluster CONTRACT="tests/contract/test_append.py tests/contract/test_idempotence.py"
+
+matrix-%: $(VENV)/.test
+	$(BIN)/python $(STAGE) --target=$* $(CONTRACT)
+
+newest-%: .venv-$(NEWEST)/.made nats
+	$(<D)/bin/python $(filter-out --require=web,$(TESTS)) -q --target=async --kind=default $(filter-out tests/repo tests/cluster/test_kurrent%,$(FILES_$*))

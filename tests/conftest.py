@@ -122,7 +122,6 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def face_named(name: str, request: pytest.FixtureRequest) -> Any:
-    from tests.support.contract.bytes import BytesFace
     from tests.support.contract.faces import AsyncFace, SyncFace
 
     if name == "async":
@@ -137,7 +136,7 @@ def face_named(name: str, request: pytest.FixtureRequest) -> Any:
 
         local = "async" if name == "remote-async" else "sync"
         return RemoteFace(face_named(local, request))
-    return BytesFace() if name == "bytes" else SyncFace()
+    return SyncFace()
 
 
 @pytest.fixture(params=FACES)

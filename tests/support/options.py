@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 import pytest
 
 TARGETS = (
-    *("sync", "async", "remote", "remote-async", "bytes"),
+    *("sync", "async", "remote", "remote-async"),
     *("cluster", "cluster-async", "cluster-elsewhere"),
 )
 KINDS = "default", "created", "recovered", "restored", "copied", "idle", "replicated"

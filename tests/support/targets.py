@@ -1,4 +1,4 @@
-"""On which faces and kinds of stores each test runs, and which of these `make slow` runs."""
+"""On which faces and kinds of stores each test runs, and which command runs it there."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ CLUSTER = "cluster", "cluster-async", "cluster-elsewhere"
 stores. They run when `--target` names them."""
 
 FACES = tuple(chosen.target) or ("sync", "async", *REMOTE)
-"""`--target` may also name "bytes" (contract/bytes.py), as `make slow` does for a part."""
 
 LOCAL = tuple(face for face in FACES if face not in REMOTE + CLUSTER)
 KINDS: dict[str, tuple[str, ...]] = {
@@ -40,8 +39,19 @@ if chosen.kind:
     KINDS = {kind: KINDS[kind] for kind in chosen.kind}
 
 OFTEN = "default"
-"""The kind that every run tests; `make slow` runs the tests on the others. What does not depend on
+"""The kind that every run tests; `make check` runs the tests on the others. What does not depend on
 the kind is tested on a created store, `own_store`."""
+
+RARE_KINDS = "recovered", "restored", "copied", "idle"
+ON_RARE_KINDS = (
+    "test_append",
+    "test_consuming",
+    "test_delete",
+    "test_follow",
+    "test_idempotence",
+    "test_read_all",
+)
+"""The contract's modules that `make check` tests on RARE_KINDS. `make release-check` tests all."""
 
 QUICKLY = (
     "test_append",
@@ -51,14 +61,14 @@ QUICKLY = (
     "test_idempotence",
     "test_tracking",
 )
-"""Modules that every run tests on replicated stores as well."""
+"""Modules that CI tests on replicated stores as well."""
 
 QUICKLY_REMOTE = (
     "test_append",
     "test_backup",
     "test_consuming",
 )
-"""Modules that every run tests through a server as well, on both halves of the client."""
+"""Modules that CI tests through a server as well, on both halves of the client."""
 
 QUICKLY_ASYNC = (
     "test_append",
@@ -68,14 +78,14 @@ QUICKLY_ASYNC = (
     "test_opening",
     "test_read_all",
 )
-"""Beginnings of the names of the contract's modules that `make test` runs on the asynchronous half
-as well. CI runs the whole contract on that half with the newest Python."""
+"""Beginnings of the names of the contract's modules that CI runs on the asynchronous half
+as well. It runs the whole contract on that half with the newest Python."""
 
 REPLICATED = chosen.replicated
-"""Whether all databases of this run are replicated, `$system` included (`make slow`)."""
+"""Whether all databases of this run are replicated, `$system` included (`make check`)."""
 
 EVERYWHERE = bool(chosen.target)
-"""Whether each test runs on all of its targets. Otherwise `make slow` runs it on one of each group
+"""Whether each test runs on all of its targets. Otherwise `make check` runs it on one of each group
 in ALIKE, because they share nearly all code, and everything takes half an hour more."""
 
 ALIKE = [REMOTE, ("recovered", "restored"), ("copied", "idle")]
@@ -101,10 +111,12 @@ def is_wanted(item: pytest.Item) -> bool:
 
 
 def mark(item: pytest.Item) -> None:
-    """Mark a test that is left to `make slow`, or that says nothing about its target."""
+    """Mark a test that is left to a longer check, or that says nothing about its target."""
     face, kind, module = _face_of(item), _kind_of(item), item.path.stem
     if _is_rare(item.path, face, kind):
         item.add_marker("slow")
+    if kind in RARE_KINDS and item.path.parent.name == "contract" and module not in ON_RARE_KINDS:
+        item.add_marker("release")
     target = "replicated" if REPLICATED else face
     stopped = "clock" in getattr(item, "fixturenames", ())
     if reason := inapplicable(target, module, getattr(item, "originalname", ""), stopped=stopped):

@@ -369,8 +369,15 @@ def test_every_page_shows_markup_as_text(user: Tab, addresses: list[str]) -> Non
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-@pytest.mark.parametrize("viewport", [DESKTOP, PHONE], ids=["desktop", "phone"])
+@pytest.mark.parametrize(
+    ("viewport", "scheme"),
+    [
+        pytest.param(DESKTOP, "light", id="desktop-light"),
+        pytest.param(PHONE, "dark", id="phone-dark"),
+        pytest.param(DESKTOP, "dark", id="desktop-dark", marks=pytest.mark.release),
+        pytest.param(PHONE, "light", id="phone-light", marks=pytest.mark.release),
+    ],
+)
 def test_every_page_is_accessible_and_fits_the_window(
     user: Tab, addresses: list[str], scheme: Any, viewport: Any
 ) -> None:

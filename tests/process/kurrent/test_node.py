@@ -38,7 +38,7 @@ def test_the_node_client_reads_and_writes_one_store(
     assert (second.data, second.content_type) == (b"\xff\0", "application/octet-stream")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(300)
 def test_subscriptions_that_are_idle_for_two_minutes_stay_alive(
     open_server: KurrentServer, native: pyesdb.Store, client: Any

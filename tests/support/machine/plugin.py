@@ -7,8 +7,8 @@ once per worker, in another process (tests/support/machine/replay.py): other ver
 seed, page size, cache size, batch size, and no caches kept between entries. Chains and digests must
 be equal.
 
---replay=N: of N files that end one is replayed, another choice in each run (`make slow`: 1, all
-of them; `make test` in `make check`: 4); 0: none.
+--replay=N: of N files that end one is replayed, another choice in each run (16 by default;
+1 in `make release-check`); 0: none, as in `make test`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ BYTES_MAX = 256 << 20
 
 LONGEST_REPLAY_S = 600
 OF = chosen.replay
-"""Of so many files one is replayed: all of them took a fifth of `make test`."""
+"""Of so many files one is replayed: all of them took a fifth of the quick tests."""
 _LAST_TEST = pytest.StashKey[pytest.Item]()
 
 
@@ -133,7 +133,7 @@ class Recorder:
 
 
 def other_pythons() -> list[str]:
-    """Interpreters of other versions, with an environment that `make slow` has made."""
+    """Interpreters of other versions, with an environment that `make check` has made."""
     own = "{}.{}".format(*sys.version_info)
     found = sorted(ROOT_FOLDER.glob(".venv-3.*/.made"))
     return [str(made.parent / "bin" / "python") for made in found if own not in made.parent.name]

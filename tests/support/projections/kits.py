@@ -40,7 +40,7 @@ ASYNC = ("async-sqlite", "async-alchemy-sqlite", "async-alchemy-sqlite-connectio
          "async-alchemy-postgres")  # fmt: skip
 KINDS = SYNC + ASYNC
 OFTEN = {"sqlite", "alchemy-sqlite", "async-sqlite"}
-"""The kinds of every run; `make postgres` and `make slow` have the others."""
+"""The kinds of a plain run; `make postgres` and `make check` have the others."""
 
 
 def needs_postgres(kind: str) -> bool:

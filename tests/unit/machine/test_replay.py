@@ -46,7 +46,7 @@ def test_what_is_equal_passes(recorded: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not other_pythons(), reason="`make slow` prepares them")
+@pytest.mark.skipif(not other_pythons(), reason="`make check` installs another Python")
 def test_chains_are_equal_on_other_versions_of_python(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
