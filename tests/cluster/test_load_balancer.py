@@ -109,7 +109,7 @@ class Deployment:
 
     def wait_for_node_a(self, *, is_up: bool) -> None:
         while any(balancer.is_up("a") != is_up for balancer in self.balancers.values()):
-            time.sleep(c.PAUSE_S)
+            time.sleep(0.2)
 
 
 @pytest.fixture

@@ -100,7 +100,7 @@ class Moving:
             await asyncio.sleep(pause)
             pause = min(OUTAGE_PAUSE_MAX_S if self.outage else PAUSE_MAX_S, 2 * pause)
             for place in others:
-                other = await self._welcome_of(place)
+                other = await self._welcome_of(place, pause if self.outage else 0.0)
                 if other and other.unheard < unreachable and self._go_to(place):
                     return
 
@@ -113,9 +113,12 @@ class Moving:
         )
         return self._reconnector.switch_to(place, cause)
 
-    async def _welcome_of(self, place: Place) -> Welcome | None:
-        """Probe another node over a new connection. Return its greeting, or None on failure."""
-        limit = reconnecting.FIRST_CONNECT_S
+    async def _welcome_of(self, place: Place, patience_s: float = 0.0) -> Welcome | None:
+        """Probe another node over a new connection. Return its greeting, or None on failure.
+
+        `patience_s` extends the timeout, because even a busy node is better than an outage.
+        """
+        limit = max(reconnecting.FIRST_CONNECT_S, patience_s)
         try:
             socket = await self._reconnector.dialer.connect(*place, limit)
             try:

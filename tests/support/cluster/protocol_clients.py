@@ -20,7 +20,7 @@ import pyesdb
 from tests.support.kurrent.server import event, official
 from tests.support.server.api import messages
 
-PAUSE_S = 0.2
+PAUSE_S = 1.0
 Times = Generator[float]
 
 
