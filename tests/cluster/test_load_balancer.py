@@ -148,6 +148,8 @@ def test_clients_are_served_again(deployment: Deployment, fault: str) -> None:
     deployment.stop_clients()
     assert max(seconds.values()) < SERVED_AGAIN_S
     assert [deployment.balancers["manual"].times_down(name) for name in "bc"] == [0, 0]
+    for node in deployment.nodes.values():
+        assert "Traceback" not in node.said, node.said
 
 
 @pytest.mark.timeout(240)

@@ -115,7 +115,8 @@ class Health:
             self._began = loop.time()
             self._check = asyncio.wrap_future(self._begin())
         done, _ = await asyncio.wait([self._check], timeout=PATIENCE_S)
-        found = self._check.result() if done else f"no query was answered for {PATIENCE_S:.0f} s"
+        # Another request may have begun the next check meanwhile.
+        found = done.pop().result() if done else f"no query was answered for {PATIENCE_S:.0f} s"
         if found != self._reported:
             logger.warning("the server is %s", f"not ready: {found}" if found else "ready again")
             self._reported = found

@@ -153,3 +153,19 @@ def test_many_questions_about_health_cost_one_check(
 
     asyncio.run(ask())
     assert len(checks) == 1
+
+
+def test_a_slow_check_is_answered_although_the_next_has_begun(
+    db: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(health, "FRESH_S", -1.0)
+    monkeypatch.setattr(health, "PATIENCE_S", 3600.0)
+    state = app(db, lambda _: None).service.shared.health
+
+    async def ask_twice() -> list[str]:
+        return [await state.problem(), await state.problem()]
+
+    async def ask() -> None:
+        assert await asyncio.gather(ask_twice(), ask_twice()) == [["", ""]] * 2
+
+    asyncio.run(ask())

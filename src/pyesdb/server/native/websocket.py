@@ -54,7 +54,8 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
 
     def send_now(self, data: bytes) -> bool:
         """See `sending.Direct`."""
-        if self.conn.state is not State.OPEN or self.transport.get_write_buffer_size():
+        is_open = self.conn.state is State.OPEN and not self.transport.is_closing()
+        if not is_open or self.transport.get_write_buffer_size():
             return False
         self.transport.write(binary(data, masked=False))
         return True
