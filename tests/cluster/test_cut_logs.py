@@ -46,7 +46,7 @@ def test_the_only_copy_of_an_event_that_the_log_has_lost_is_kept(
     third = nodes.databases[2]
     node: Any = node_of(third)
     until(lambda: node.runtime("shop").queue._log.standing.error is not None)
-    with pytest.raises(StoreFailed, match="log"):
+    with pytest.raises(StoreFailed if later else Unavailable, match="log"):
         third.store("shop").append("s", NewEvent("E"))
     node.reconciler.reconcile_all()
     assert [event.version for event in third.store("shop").read("s")] == [0, 1, 2, 3]

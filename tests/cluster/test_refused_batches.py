@@ -102,7 +102,8 @@ def info(count: int, *active: int, **group: Any) -> dict[str, Any]:
     others = [{"active": nanoseconds} for nanoseconds in active]
     return {
         "config": {"num_replicas": count},
-        "cluster": {"leader": "a", "replicas": others} | group,
+        "cluster": {"leader": "a", "leader_since": "2026-02-01T00:00Z", "replicas": others} | group,
+        "created": "2026-01-01T00:00Z",
     }
 
 
@@ -112,8 +113,9 @@ def info(count: int, *active: int, **group: Any) -> dict[str, Any]:
 def test_no_batch_is_sent_to_a_leader_that_is_the_only_replica(alone: dict[str, Any]) -> None:
     async def test() -> None:
         server = Scripted([STORED])
-        server.info = alone
+        server.info = alone | {"cluster": alone["cluster"] | {"leader": "a"}}
         log, _ = await proposing(server)
+        server.info = alone
         await until(lambda: server.asked > 5 or server.sent > 0)
         assert (server.sent, log.standing.state) == (0, State.NO_LEADER)
         server.info = info(2, 5)
@@ -126,7 +128,7 @@ def test_no_batch_is_sent_to_a_leader_that_is_the_only_replica(alone: dict[str, 
 @pytest.mark.parametrize("whole", [info(3, 5, 5), info(1)])
 def test_a_log_with_all_its_replicas_is_not_checked_for_each_batch(whole: dict[str, Any]) -> None:
     async def test() -> None:
-        server = Scripted([NO_LEADER, STORED])
+        server = Scripted([TOO_MANY_REQUESTS, STORED])
         server.info = whole
         await proposing(server)
         await until(lambda: server.sent == 2)

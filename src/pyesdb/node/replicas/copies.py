@@ -261,7 +261,8 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
         is_moved = runtime.ended is not None or not runtime.path.exists()
         if is_moved and isinstance(error, (OutcomeUnknown, Unavailable)):
             return  # another thread moved it while this call was in flight or opening the file
-        if not (isinstance(error, Corrupt) or runtime.halted):
+        is_stuck = runtime.halted and runtime.log_state is not State.SHORT  # that gets repaired
+        if not (isinstance(error, Corrupt) or is_stuck):
             raise
         # the other nodes seal it, too, and this replica would never apply the seal
         logger.warning("store %s is moved to the trash without a seal: %s", record.store_id, error)

@@ -79,6 +79,10 @@ _RETRY_MAX_S = 1.0
 """How long to wait before a file that failed is opened again: doubles up to the second value."""
 
 
+def _is_long(outage_since: float) -> bool:
+    return time.monotonic() - outage_since > _LEADER_PATIENCE_S
+
+
 def _as_duplicate(outcome: Outcome) -> Outcome:
     if isinstance(outcome, Appended):
         return Appended(outcome.results, outcome.many, duplicate=True)
@@ -294,6 +298,11 @@ class Proposer(WaitingCalls):
         if error := self._closed or self.stopped or self._trouble:
             return error
         state, since, error = self._log.standing
+        if state is State.SHORT or (state is State.UNCONFIRMED and _is_long(since)):
+            return LeaderUnavailable(
+                "The store's log may lack entries that a node has applied. Nothing was stored. "
+                "Start the nodes that are down, and try again."
+            )
         if error is not None:
             return error
         if state is State.FULL:
@@ -308,15 +317,10 @@ class Proposer(WaitingCalls):
                 "This node is copying the store from another node. Nothing was stored. Try "
                 "again, or use another node."
             )
-        if state is State.NO_LEADER and time.monotonic() - since > _LEADER_PATIENCE_S:
+        if state is State.NO_LEADER and _is_long(since):
             return LeaderUnavailable(
                 "The store's log has no leader, because a majority of the nodes cannot be reached. "
                 "Nothing was stored. Try again later."
-            )
-        if state is State.UNCONFIRMED and time.monotonic() - since > _LEADER_PATIENCE_S:
-            return LeaderUnavailable(
-                "The store's log may lack entries that another node has. Nothing was stored. "
-                "Start the nodes that are down, and try again."
             )
         return None
 
