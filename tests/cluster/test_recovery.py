@@ -11,11 +11,13 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
+from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.admin import lost_logs
-from pyesdb.cluster.admin.lost_logs import Recovery, chosen
+from pyesdb.cluster.admin.lost_logs import Recovery
+from pyesdb.cluster.logs.comparison import chosen
 from pyesdb.cluster.logs.replication import LogSize, Replication
 from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.nats.connection import NatsConnection
@@ -64,6 +66,14 @@ def test_the_newest_copy_of_the_history_that_most_have(
     found = chosen("shop", 3, {name: copy(marks) for name, marks in copies.items()})
     assert (found.node, found.entry) == (node, entry)
     assert (dict(found.late), found.differing) == (late, differing)
+
+
+@pytest.mark.parametrize("cause", [CopyState.MISFIT, CopyState.AHEAD, "store_failed", "disk_full"])
+@pytest.mark.parametrize("third", ["ab", "abX", "abXYZ"])
+def test_stopped_copies_outvote_the_copy_that_follows_the_log(cause: str, third: str) -> None:
+    stopped = replace(copy("abc", "it has stopped"), cause=cause)
+    choice = chosen("shop", 3, {"a": copy(third), "b": stopped, "c": stopped})
+    assert (choice.node, choice.differing) == ("b", ("a",) if "X" in third else ())
 
 
 def test_a_copy_that_fails_is_followed_only_if_there_is_no_other() -> None:

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from signal import SIGCONT, SIGSTOP
-from typing import Any
+from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
@@ -58,6 +58,11 @@ FOLLOWED = {
         "test_missing_node::test_logs_that_a_node_has_never_had_wait_for_the_node_that_is_down"
     ),
     Remedy.START_NODE: "test_remedies::test_a_node_is_started_and_one_is_restarted",
+    Remedy.START_ALL: (
+        "test_vanished_streams::test_the_period_ends_only_when_all_nodes_have_answered"
+    ),
+    Remedy.KEEP_MAJORITY: "test_remedies::test_two_copies_outvote_their_log_and_the_third",
+    Remedy.ACCEPT_LOSS: "test_remedies::test_a_recovery_names_the_store_that_it_sets_back",
     Remedy.START_MAJORITY: "test_without_majority::test_two_of_three_nodes_are_down",
     Remedy.RESTART_NODE: "test_remedies::test_a_node_is_started_and_one_is_restarted",
     Remedy.SYNCHRONIZE_CLOCKS: (
@@ -90,7 +95,7 @@ FOLLOWED = {
 WRITERS = {
     "cli/commands/cluster_state.py": "_print _status _releases _problems _notes _verdict",
     "cluster/admin/status.py": "describe _short_of_nodes _stores _node",
-    "cluster/logs/comparison.py": "compared _problem_of _compared _remedy_for",
+    "cluster/logs/comparison.py": "compared _problem_of _compared _remedy_for _remedy_for_history",
     "cluster/placement.py": "warnings _weakness",
     "cluster/logs/stream_log.py": "_lost _other",
     "cluster/upkeep/duplicates.py": "find_duplicates",
@@ -148,16 +153,24 @@ def test_all_is_not_well_while_a_replica_cannot_stand_in(
     assert problem.endswith("restart node c") if is_late else not problem
 
 
-WHOLE = CopyState("shop", 3, 4, "", marks={4: b"whole"})
+WHOLE = CopyState("shop", 3, 4, "00", marks={4: b"whole"})
 MISFIT = replace(WHOLE, problem="other entries", marks={4: b"other"}, cause=CopyState.MISFIT)
+FAR_AHEAD = replace(WHOLE, entry=900, marks={900: b"whole"})
+OUTVOTE_A = Remedy.KEEP_MAJORITY.format(node="node a", store="shop")
 DAMAGED = CopyState("shop", 3, 0, "", "store.db is damaged: restore a backup", cause="corrupt")
 
 
 @pytest.mark.parametrize(
     ("copies", "remedies"),
     [
-        ((WHOLE, MISFIT), ("", Remedy.SAVE_AND_REPLACE_COPY)),
-        ((WHOLE, MISFIT, MISFIT), ("", *[Remedy.SAVE_AND_REPLACE_COPY] * 2)),
+        ((WHOLE, MISFIT), ("", Remedy.KEEP_COPY)),
+        ((WHOLE, WHOLE, MISFIT), ("", "", Remedy.SAVE_AND_REPLACE_COPY)),
+        ((WHOLE, MISFIT, MISFIT), ("", OUTVOTE_A, OUTVOTE_A)),
+        ((FAR_AHEAD, MISFIT, MISFIT), ("", OUTVOTE_A, OUTVOTE_A)),
+        (
+            (WHOLE, replace(WHOLE, marks={4: b"other"}), DAMAGED),
+            ("", Remedy.SAVE_AND_REPLACE_COPY, Remedy.AWAIT_COPY),
+        ),
         ((MISFIT, MISFIT), [Remedy.KEEP_COPY] * 2),
         ((MISFIT, MISFIT, MISFIT), [Remedy.NEW_LOGS] * 3),
         ((MISFIT, MISFIT, DAMAGED), (Remedy.NEW_LOGS, Remedy.NEW_LOGS, Remedy.AWAIT_COPY)),
@@ -277,15 +290,30 @@ def test_a_problem_that_has_passed_goes_away(nodes: Nodes) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
-def test_a_copy_whose_file_is_gone_needs_no_backup(nodes: Nodes, data_dir: Path) -> None:
+@pytest.mark.parametrize("lost", ["folder", "file"])
+@pytest.mark.parametrize("state", ["written", "idle", "asleep"])
+def test_a_copy_whose_file_is_gone_is_replaced(
+    nodes: Nodes, data_dir: Path, state: str, lost: str
+) -> None:
+    nodes.raise_machine()
     fill(nodes, 2)
     last_entry(nodes, "shop")
-    shutil.rmtree(data_dir / "c" / "stores" / "shop")
-    fill(nodes, 1)
-    assert "backup" not in advised(nodes, Remedy.RESTART_NODE)
-    nodes.close()
-    nodes.open()
-    check_well(nodes, 3)
+    if state == "asleep":
+        for database in nodes.databases:
+            cast("Any", node_of(database)).periods.awake_max = 0
+        until(lambda: overview(nodes).describe("shop").stores[0].asleep)
+        last_entry(nodes, "shop")
+        nodes.close()  # so that the store has no runtime
+        nodes.open()
+    until(lambda: "shop" in cast("Any", node_of(nodes.databases[2])).reconciler._known)
+    file = data_dir / "c" / "stores" / "shop" / "store.db"
+    (file if lost == "file" else file.parent).rename(data_dir / "lost")
+    if state == "written":
+        fill(nodes, 1)
+    else:
+        overview(nodes).describe("shop")
+    until(file.exists)
+    check_well(nodes, 3 if state == "written" else 2)
 
 
 def damage_copies(nodes: Nodes, names: str) -> None:
@@ -528,3 +556,59 @@ def test_nodes_whose_catalogs_are_all_newer_than_the_log_get_new_logs(cluster: C
     with pyesdb.open(cluster.url("b"), timeout=60) as db:
         assert len(list(db.store("acme").read("s", consistency="linearizable", timeout=60))) == 1
     shop.check([*range(5), "not in the log"])
+
+
+def put_to_sleep(shop: Shop) -> None:
+    with pyesdb.open(shop.cluster.url("a"), timeout=60) as db:
+        until(lambda: db.store("shop").scavenge(rewrite=True).erased)
+
+
+def replace_copies(shop: Shop, names: str, source: Path) -> None:
+    for name in names:
+        shutil.rmtree(shop.cluster.folder / name / "stores" / "shop")
+        shutil.copytree(source, shop.cluster.folder / name / "stores" / "shop")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_two_copies_outvote_their_log_and_the_third(cluster: Cluster, tmp_path: Path) -> None:
+    shop, folder = Shop(cluster), cluster.folder
+    shop.nodes["b"].stop()
+    most = shutil.copytree(folder / "b" / "stores" / "shop", tmp_path / "most")
+    part = stream_append("s", 4, new_events([NewEvent("E", "on a and b")]))
+    commit_into(most / "store.db", [append_events(uuid7_bytes(), [part], None, many=False)], None)
+    for _ in range(2):
+        shop.append("c", "only on c")
+    stop(shop, "ac")
+    replace_copies(shop, "ab", most)
+    restart(shop, "abc")
+    said = status_when(cluster.url("a"), Remedy.KEEP_MAJORITY.format(node="node c", store="shop"))
+
+    stop(shop, "abc")
+    run_printed(said, "store backup", FILE=tmp_path / "saved", DIRECTORY=folder / "c")
+    shutil.rmtree(folder / "c" / "stores" / "shop")
+    follow_new_logs(shop)
+    shop.check([*range(5), "on a and b"])
+    status_when(cluster.url("a"), "all is well")
+    assert data_in(tmp_path / "saved", tmp_path / "restored") == [*range(5), *["only on c"] * 2]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_a_recovery_names_the_store_that_it_sets_back(cluster: Cluster, tmp_path: Path) -> None:
+    """All nodes have an old file of a sleeping store."""
+    shop, url = Shop(cluster), cluster.url("a")
+    shop.nodes["c"].stop()
+    old = shutil.copytree(cluster.folder / "c" / "stores" / "shop", tmp_path / "old")
+    restart(shop, "c")
+    shop.append("a", "lost")
+    put_to_sleep(shop)
+    stop(shop, "abc")
+    replace_copies(shop, "abc", old)
+    restart(shop, "abc")
+    status_when(url, Remedy.ACCEPT_LOSS)
+    assert recover(url)[1]["shop"]["lost"] > 0
+    for options, code in ((), 1), (("--yes",), 0):
+        answer = run_here("cluster", "recover", "--url", url, *options)
+        assert (answer.code, "store shop is set back to entry" in answer.out) == (code, True)
+    shop.check([*range(5)])

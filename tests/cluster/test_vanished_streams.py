@@ -22,6 +22,7 @@ from pyesdb.cluster.admin.vanished_streams import VanishedStreams, ended_record
 from pyesdb.cluster.join import join
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.remedies import Remedy
 from pyesdb.embedded.database import node_of
 from pyesdb.log.periods import LogRecord, Period
 from pyesdb.model.administration import AbandonStream
@@ -34,6 +35,7 @@ from pyesdb.node.replicas.copies import check_copy, make_copy
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.served import overview
 from tests.support.cluster.serving import Cluster
 from tests.support.waiting import until
 
@@ -155,8 +157,9 @@ def test_the_period_ends_only_when_all_nodes_have_answered(
     before, ask, refused = shop.record(), nodes.ask, list[str]()
 
     def without_c(member: Member, request: Any, timeout_s: float) -> Any:
-        if member.name == "c" and isinstance(request, AbandonStream):
-            refused.append(request.stream)
+        if member.name == "c":
+            if isinstance(request, AbandonStream):
+                refused.append(request.stream)
             raise Unavailable("c is down")
         return ask(member, request, timeout_s)
 
@@ -165,6 +168,7 @@ def test_the_period_ends_only_when_all_nodes_have_answered(
             patch.setattr(nodes, "ask", without_c)
             until(lambda: len(refused) > 1 or shop.record() != before)
             assert shop.record() == before
+            assert overview(nodes).describe("shop").stores[0].problem.endswith(Remedy.START_ALL)
         append(shop.store, 2)
     until(lambda: are_equal(nodes, "shop"))
     assert [data(one) for one in nodes.databases] == [[0, 1, 2]] * 3

@@ -42,6 +42,7 @@ from pyesdb.cluster.private_files import write_private
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.cluster.upkeep.checks import CLOCK_EVERY_S, EVERY_S, Checks
 from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
+from pyesdb.cluster.upkeep.damaged_server import check_others_have_logs
 from pyesdb.cluster.upkeep.duplicates import check_only_one
 from pyesdb.cluster.upkeep.health_watch import HealthWatch
 from pyesdb.cluster.upkeep.leadership import Leadership
@@ -251,11 +252,13 @@ def _take_over(
 
 def _start(server: LogServer, peers: Peers, base: Path, stack: ExitStack) -> None:
     """Start the log server. Without --take-over, undo an unfinished take-over (`give_back`)."""
+    server.check_replaceable = partial(check_others_have_logs, server.cluster, peers)
     # start the server first: its lock prevents another process from creating the logs
     server.start(partial(check_only_one, server.cluster, peers))
     stack.callback(server.stop)
     if not server.cluster.take_over:
         give_back(base)
+    server.wait_until_started()
 
 
 def _connect(server: LogServer, stack: ExitStack) -> NatsConnection:
@@ -312,7 +315,10 @@ def _identify(cluster: Cluster, base: Path) -> None:
         try:
             found = msgspec.json.decode(path.read_bytes(), type=DirectoryOwner)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise Corrupt(f"{path} is damaged ({error}): restore it from a backup") from None
+            raise Corrupt(
+                f"{path} is damaged ({error}): if this is the directory of node {cluster.node}, "
+                "delete the file, and the node will create it again at its next start"
+            ) from None
     if found != wanted:
         raise InvalidConfig(
             f"{base} belongs to node {found.node!r} of cluster {found.cluster!r}, not to node "

@@ -1,7 +1,8 @@
 """All advice that `pyesdb cluster status` prints for an operator.
 
-Invariant: no remedy loses an event that exists on any node. A test carries out each remedy. The
-advice to renew a certificate is in `wire.certificates`, because a single server also prints it.
+Invariant: no remedy loses an event that exists on any node, or replaces the history that most
+replicas have. A test carries out each remedy. The advice to renew a certificate is in
+`wire.certificates`, because a single server also prints it.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import re
 from enum import StrEnum
 
 from pyesdb.model.names import SYSTEM
+from pyesdb.sqlite.advice import FOR_REPLICA
 
 
 class Remedy(StrEnum):
@@ -18,6 +20,7 @@ class Remedy(StrEnum):
     # -- nodes
     START_NODE = "see its log, and start it if it does not run"
     START_OTHERS = "start the nodes that are down"
+    START_ALL = "start all nodes, with an empty directory where a disk is lost, and check again"
     START_MAJORITY = "more than half of the nodes must run"
     RESTART_NODE = "if that lasts, restart node {node}"
     SYNCHRONIZE_CLOCKS = "synchronize the clocks of all nodes (NTP)"
@@ -36,6 +39,16 @@ class Remedy(StrEnum):
     NEW_LOGS = (
         "keep all copies, because they are newer than the log. Stop all nodes, move `log` out of "
         "the directory of each, start them, and run `pyesdb cluster recover`"
+    )
+    KEEP_MAJORITY = (
+        "keep the history that most copies have. Stop all nodes. On {node}, save the other "
+        "history: `pyesdb store backup {store} FILE --data DIRECTORY`, then remove stores/{store} "
+        "there. Move `log` out of the directory of each node, start them, and run `pyesdb cluster "
+        "recover`"
+    )
+    ACCEPT_LOSS = (
+        "no node has the newest entries. If that lasts, put this store's backups in a safe place, "
+        "and run `pyesdb cluster recover`, which resumes from the newest copy"
     )
 
     # -- replicas
@@ -75,8 +88,9 @@ def replacing(store_id: str, node: str) -> str:
 
 
 def without_advice(error: str) -> str:
-    """Remove the advice from a replica's error message, because it is wrong for a cluster.
+    """Remove the advice from a replica's error message, because the status has its own.
 
-    Restoring a backup over a cluster's store would discard the newer events on all nodes.
+    Nodes of earlier releases advise a restore, which would discard the newer events on all nodes.
     """
+    error = error.removesuffix(f": {FOR_REPLICA}")
     return re.sub(r": (restore|put its own file back|upgrade pyesdb)\b.*", "", error)

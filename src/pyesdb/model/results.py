@@ -245,6 +245,8 @@ class NewLog(msgspec.Struct, frozen=True):
     """The nodes that lack some of these entries, and how many. They copy the store."""
     differing: tuple[str, ...] = ()
     """The nodes with another history. They keep that in their trash, and copy the store."""
+    lost: int = 0
+    """How many entries after `entry` the catalog knows of. Further entries may be lost, too."""
 
 
 class LogRecovery(msgspec.Struct, frozen=True):

@@ -29,6 +29,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.node.strict_path import StrictPath
 from pyesdb.sqlite import files
+from pyesdb.sqlite.advice import NODE_FILE
 from pyesdb.sqlite.errors import translate, typed_errors
 from pyesdb.sqlite.flushing import write_synced
 from pyesdb.sqlite.locks import LockFile, command_of
@@ -41,7 +42,7 @@ refuse it: their writes would bypass the replicated logs.
 
 It does not change with `FORMAT`, so that a node can return to the previous release. After `pyesdb
 cluster upgrade`, the catalog's machine version keeps that release out."""
-CLUSTER_FILES = "cluster.json", "log"
+CLUSTER_FILES = NODE_FILE, "log"
 """What a cluster keeps in the directory of its node, besides the stores."""
 REBUILD = (
     "close the database in all processes, then rebuild the catalog from the stores in the "

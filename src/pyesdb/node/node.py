@@ -52,6 +52,7 @@ from pyesdb.node.upkeep.file_states import SAVE_EVERY_S
 from pyesdb.node.upkeep.poller import Poller
 from pyesdb.node.watching.store_watch import StoreWatch
 from pyesdb.sqlite import replace_directory
+from pyesdb.sqlite.advice import advice_for
 from pyesdb.sqlite.forking import detect_fork
 from pyesdb.store import damage
 from pyesdb.store.copied_directory import CopyCheck
@@ -416,8 +417,8 @@ class Node(Context):
         if record:
             return StoreFailed(
                 f"store {runtime.store_id!r}: {runtime.path} is missing or was replaced, or does "
-                f"not belong to the database of {MARKER}: put its own file back, or restore it "
-                "from a backup"
+                f"not belong to the database of {MARKER}: "
+                + advice_for(runtime.path, "put its own file back, or restore it from a backup")
             )
         error = StoreRemoved(f"store {runtime.store_id!r} was removed")
         with self._mutex:

@@ -17,6 +17,7 @@ from pyesdb.model.errors import (
     PyesdbError,
     Unavailable,
 )
+from pyesdb.sqlite.advice import advice_for
 from pyesdb.sqlite.forking import inherited
 
 FAILURES = (apsw.Error, OSError, MemoryError)
@@ -68,9 +69,11 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
             what, remedy = _FULL[full]
             return DiskFull(f"{what} at {path}: nothing was stored; {remedy}")
         case apsw.CorruptError() | apsw.NotADBError():
-            return Corrupt(f"{path} is damaged ({error}): restore a backup of this store")
+            advice = advice_for(path, "restore a backup of this store")
+            return Corrupt(f"{path} is damaged ({error}): {advice}")
         case apsw.IOError() if getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_DATA:
-            return Corrupt(f"{path}: a page does not match its checksum: restore a backup")
+            advice = advice_for(path, "restore a backup")
+            return Corrupt(f"{path}: a page does not match its checksum: {advice}")
         case apsw.ReadOnlyError() if index_is_not_ready(error):
             return Unavailable(
                 f"{path} is being opened for writing by another process: try again. If the error "

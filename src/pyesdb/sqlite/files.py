@@ -29,6 +29,7 @@ from pyesdb.model.errors import (
 from pyesdb.model.keys import Key
 from pyesdb.model.mutexes import new_lock
 from pyesdb.sqlite import cipher, formats
+from pyesdb.sqlite.advice import advice_for
 from pyesdb.sqlite.connection import BUSY_MS, Connection
 from pyesdb.sqlite.errors import index_is_not_ready, typed_errors
 from pyesdb.sqlite.flushing import flush
@@ -268,7 +269,8 @@ def check_format(connection: Connection, path: Path) -> None:
         raise NewerFormat(
             f"{path} has format {found}, but this pyesdb supports format {FORMAT}: upgrade pyesdb"
         )
-    raise Corrupt(f"{path} is not a pyesdb store (format {found}): restore a backup")
+    advice = advice_for(path, "restore a backup")
+    raise Corrupt(f"{path} is not a pyesdb store (format {found}): {advice}")
 
 
 def _require_checksums(connection: Connection, path: Path) -> None:
@@ -276,7 +278,7 @@ def _require_checksums(connection: Connection, path: Path) -> None:
     if connection.execute("PRAGMA checksum_verification").get != "1":
         raise Corrupt(
             f"{path} has no page checksums, because its header is damaged or another program has "
-            "rebuilt it: restore a backup"
+            f"rebuilt it: {advice_for(path, 'restore a backup')}"
         )
 
 

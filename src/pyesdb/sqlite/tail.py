@@ -23,6 +23,7 @@ from typing import NamedTuple
 import apsw
 
 from pyesdb.model.errors import Corrupt
+from pyesdb.sqlite.advice import advice_for
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.sqlite.flushing import flush
 from pyesdb.sqlite.forking import yield_to_fork
@@ -96,7 +97,7 @@ def _check(path: Path, log: Path, end_of_log: Callable[[], int]) -> None:
         if seen == (_header(log), end):  # the log was not written or restarted meanwhile
             raise Corrupt(
                 f"{path}-wal is damaged in frame {end + 1}, and commits follow it: "
-                "restore a backup of this store"
+                + advice_for(path, "restore a backup of this store")
             )
 
 

@@ -66,6 +66,7 @@ def _explain(found: "LogRecovery") -> None:
         [(log.store_id, log.node or "none", log.entry, _others(log)) for log in found.logs],
     )
     click.echo()
+    _name_losses(found)
     if found.all_anew:
         click.echo("The log servers have no majority, so all of them restart empty.")
     if found.empty_nodes:
@@ -75,6 +76,17 @@ def _explain(found: "LogRecovery") -> None:
     click.echo(
         "New logs begin after the newest copies. Events that none of these copies has are lost."
     )
+
+
+def _name_losses(recovery: "LogRecovery") -> None:
+    """Name the stores that are known to have had more entries than their newest copies."""
+    for log in recovery.logs:
+        if log.lost and log.node:
+            click.echo(
+                f"store {log.store_id} is set back to entry {log.entry:,} of at least "
+                f"{log.entry + log.lost:,}. A backup may have the lost events. Restore it beside "
+                "the store before newer backups replace it: `pyesdb store restore FILE --as NEW_ID`"
+            )
 
 
 def _others(log: "NewLog") -> str:
@@ -94,6 +106,9 @@ def _report(found: "LogRecovery") -> None:
                 f"store {log.store_id} has no log, because no copy of it can be read: remove it, "
                 "then restore a backup"
             )
+        elif log.differing:
+            click.echo(f"store {log.store_id} follows the copy of {log.node}: {_others(log)}")
+    _name_losses(found)
     made = sum(1 for log in found.logs if log.node)
     click.echo(
         f"{text.counted(made, 'store')} with a new log. `pyesdb cluster status` says when all "

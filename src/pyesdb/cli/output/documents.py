@@ -428,6 +428,7 @@ class LostLog(Document):
     late: dict[str, int]
     differing: list[str]
     made: bool
+    lost: int
 
 
 class VerifiedCopy(Document):

@@ -7,7 +7,7 @@ and the other nodes fetch what they lack. If the log servers have no majority, t
 without data (`log_generation`).
 
 Since machine version 3, only the catalog gets a new stream. Each other store is recorded as asleep
-at the chosen entry, so its next write begins a period. A store that slept has lost nothing.
+at the chosen entry, so its next write begins a period. A sleeping store needs only its files.
 
 All nodes must be running, because a node that is down may hold the logs or a newer replica.
 Recovery can safely be interrupted at any point. A second run leaves existing logs unchanged.
@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from pyesdb.cluster.logs.catalog_log import DATABASE
-from pyesdb.cluster.logs.comparison import same_history
+from pyesdb.cluster.logs.comparison import chosen
 from pyesdb.cluster.logs.presence import others_with_stores
 from pyesdb.cluster.peers import ask_each
 from pyesdb.embedded.database import node_of
@@ -206,6 +206,8 @@ class Recovery:
                     "before it are recovered. Try again."
                 )
             logger.warning("store %s has a new log, after entry %d", log.store_id, log.entry)
+            if log.lost:
+                logger.error("store %s has lost at least %d entries", log.store_id, log.lost)
         return plan
 
     def _wait_for_catalog(self) -> None:
@@ -268,12 +270,19 @@ class Recovery:
                 return None
             time.sleep(_AGAIN_S)
 
-    def _is_lost(self, log: NewLog, record: LogRecord | None, *, all_anew: bool) -> bool:
-        """Whether a store without an open stream needs a new log. `record` is from `_records`."""
+    def _is_lost(
+        self, log: NewLog, chain: bytes, record: LogRecord | None, *, all_anew: bool
+    ) -> bool:
+        """Whether a store without an open stream needs a new log.
+
+        `chain` belongs to the chosen replica, and `record` is from `_records`.
+        """
         if record is None:  # it is new, or only the catalog of another node has it
             return not self._has_periods
-        if record != self._replication.record_of(log.incarnation) or record.last == log.entry:
+        if record != self._replication.record_of(log.incarnation):
             return False
+        if record.last == log.entry:
+            return record.contradicts(log.entry, chain)
         if record.last is None or record.last < log.entry or all_anew:
             return True
         return self._replication.first_entry(log.incarnation) > log.entry + 1
@@ -297,10 +306,10 @@ class Recovery:
         lost: dict[int, _Records] = {}
         for key in sorted(copies):
             log, record = chosen(*key, copies[key]), records.get(key[1])
-            if self._is_lost(log, record, all_anew=all_anew):
-                logs.append(log)
+            chain = bytes.fromhex(copies[key][log.node].chain) if log.node else b""
+            if self._is_lost(log, chain, record, all_anew=all_anew):
+                logs.append(replace(log, lost=max(0, record.closed - log.entry) if record else 0))
                 if record is not None and log.node:
-                    chain = bytes.fromhex(copies[key][log.node].chain)
                     lost[log.incarnation] = record, LogRecord(record.version, (), log.entry, chain)
         return LogRecovery(tuple(logs), tuple(sorted(empty)), all_anew), lost
 
@@ -339,34 +348,3 @@ def _catalog_last(log: NewLog) -> tuple[bool, str]:
     New nodes wait for the catalog's log, and then expect all other logs to exist.
     """
     return log.store_id == SYSTEM, log.store_id
-
-
-def chosen(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> NewLog:
-    """Choose where a store's new log begins. `copies` contains the store's replicas, by node."""
-    readable = {node: copy for node, copy in copies.items() if copy.chain}
-    if not readable:
-        return NewLog(store_id, incarnation, "", 0)
-    whole = {
-        node: copy
-        for node, copy in readable.items()
-        if not copy.problem or copy.cause == copy.AHEAD
-    } or readable
-
-    def rank(node: str) -> tuple[int, int]:
-        """Rank a replica by how many replicas have a prefix of its history, then by its length."""
-        return sum(_leads_to(copy, whole[node]) for copy in whole.values()), whole[node].entry
-
-    best = max(sorted(whole), key=rank)
-    newest = whole[best]
-    late = {
-        node: newest.entry - copy.entry
-        for node, copy in readable.items()
-        if _leads_to(copy, newest) and copy.entry < newest.entry
-    }
-    differing = [node for node, copy in readable.items() if not _leads_to(copy, newest)]
-    return NewLog(store_id, incarnation, best, newest.entry, late, tuple(differing))
-
-
-def _leads_to(copy: CopyState, other: CopyState) -> bool:
-    """True if the history of `copy` may be a prefix of the history of `other`, or equal to it."""
-    return copy.entry <= other.entry and same_history(copy, other) is not False

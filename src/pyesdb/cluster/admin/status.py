@@ -166,7 +166,8 @@ class Overview:
         seen = ask_each(self._cluster.others, self._see, ASK_S)
         running = [one for one in self._cluster.others if isinstance(seen[one.name], _Seen)]
         logs: dict[int, LogSize] = {}
-        problem, missing = "", f"it has no log. If that lasts, {Remedy.RECOVER}"
+        remedy = Remedy.RECOVER if len(running) == len(seen) else Remedy.START_ALL
+        problem, missing = "", f"it has no log. If that lasts, {remedy}"
         before = self._ready()
         periods = {one: self._replication.record_of(one).current for one in before}
         try:  # query the logs first, so that each replica should contain at least these entries
@@ -175,7 +176,7 @@ class Overview:
             missing = ""
             problem = (
                 f"the logs do not answer, so nothing can be stored: {Remedy.START_MAJORITY}. If "
-                f"they do, and this lasts for a minute, the logs are lost: {Remedy.RECOVER}"
+                f"they do, and this lasts for a minute, the logs are lost: {remedy}"
             )
         copies = self._copies(running)
         logs |= self._sleeping(periods, logs)

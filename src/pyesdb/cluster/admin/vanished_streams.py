@@ -14,8 +14,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
-from pyesdb.cluster.admin.lost_logs import chosen
 from pyesdb.cluster.admin.short_logs import ShortLogs
+from pyesdb.cluster.logs.comparison import chosen
 from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
 from pyesdb.cluster.peers import answers_of
 from pyesdb.concurrency.background import repeating

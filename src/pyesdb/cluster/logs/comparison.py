@@ -14,7 +14,8 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.remedies import Remedy, replacing, without_advice
 from pyesdb.model.errors import Corrupt, NewerFormat, StoreFailed
-from pyesdb.model.results import CopyState, NodeCopy, ReplicatedStore
+from pyesdb.model.names import SYSTEM
+from pyesdb.model.results import CopyState, NewLog, NodeCopy, ReplicatedStore
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import LogSize
@@ -36,9 +37,12 @@ def compared(
     last = log.last if log else max([copy.entry for copy in copies.values()], default=0)
     found = [_compared(node, copies, last) for node in nodes]
     is_complete = {one.node for one in found}.issuperset(hosts)
+    is_set_back = is_complete and log is not None and _is_set_back(copies.values(), log)
     for place, one in enumerate(found):
         if one.problem and one.node in copies:
-            remedy = _remedy_for(one, found, copies, is_complete=is_complete)
+            remedy = _remedy_for(one, found, copies, hosts)
+            if is_set_back and remedy in ("", Remedy.RESTART_NODE.format(node=one.node)):
+                remedy = Remedy.ACCEPT_LOSS.value
             found[place] = replace(one, remedy=remedy)
     return ReplicatedStore(
         *store,
@@ -51,6 +55,11 @@ def compared(
         hosts,
         asleep=log is not None and log.is_asleep,
     )
+
+
+def _is_set_back(copies: Iterable[CopyState], log: LogSize) -> bool:
+    """Whether all replicas of a sleeping store can be read, and end before its log begins."""
+    return log.is_asleep and all(copy.chain and copy.entry + 1 < log.first for copy in copies)
 
 
 def _problem_of(log: LogSize) -> str:
@@ -106,32 +115,92 @@ def _remedy_for(
     one: NodeCopy,
     found: Collection[NodeCopy],
     copies: Mapping[str, CopyState],
-    *,
-    is_complete: bool,
+    hosts: Collection[str],
 ) -> str:
-    """Choose the remedy for a replica.
-
-    `is_complete` is true if `found` covers all nodes of the store.
-    """
+    """Choose the remedy for a replica. `found` covers the nodes that answer."""
+    silent = len(set(hosts) - {other.node for other in found})
     cause = copies[one.node].cause
     has_whole = any(not other.problem for other in found)
-    may_have_whole = any(other.entry and not other.cause for other in copies.values())
     if cause == NewerFormat.code:
         remedy = Remedy.UPGRADE_NODE
     elif cause == CopyState.AHEAD and one.equal is not False:
         remedy = Remedy.AWAIT_NEW_LOG
     elif cause not in (Corrupt.code, CopyState.MISFIT) and one.equal is not False:
         remedy = Remedy.RESTART_NODE if cause == StoreFailed.code else ""
-    elif not has_whole and not is_complete:
+    elif not has_whole and silent:
         remedy = Remedy.KEEP_COPY
     elif cause == Corrupt.code:
         is_lost = all(other.cause == Corrupt.code for other in copies.values())
         remedy = Remedy.RESTORE_BACKUP if is_lost else Remedy.AWAIT_COPY
-    elif has_whole or may_have_whole:
-        return replacing(copies[one.node].store_id, one.node)
     else:
-        remedy = Remedy.NEW_LOGS
+        return _remedy_for_history(one.node, copies, silent)
     return remedy.format(node=one.node)
+
+
+def _remedy_for_history(node: str, copies: Mapping[str, CopyState], silent: int) -> str:
+    """Choose the remedy for a replica that differs from its log or from other replicas.
+
+    The remedy keeps the history that a recovery would choose. `silent` is the number of the store's
+    nodes that do not answer. Their replicas may have the history of this one.
+    """
+    own = copies[node]
+    choice = chosen(own.store_id, own.incarnation, copies)
+    best = copies.get(choice.node, own)
+    if silent and _votes(own, copies) + silent > _votes(best, copies):
+        return Remedy.KEEP_COPY.value
+    if best.cause != CopyState.MISFIT:
+        is_kept = own.cause != CopyState.MISFIT and node not in choice.differing
+        return "" if is_kept else replacing(own.store_id, node)
+    if not choice.differing or own.store_id == SYSTEM:  # a node cannot start without its catalog
+        return Remedy.NEW_LOGS.value
+    nodes = " and ".join([f"node {name}" for name in sorted(choice.differing)])
+    return Remedy.KEEP_MAJORITY.format(node=nodes, store=own.store_id)
+
+
+def chosen(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> NewLog:
+    """Choose where a store's new log begins. `copies` contains the store's replicas, by node.
+
+    A replica that does not fit its log counts like any other, because the log may be wrong.
+    """
+    readable = {node: copy for node, copy in copies.items() if copy.chain}
+    if not readable:
+        return NewLog(store_id, incarnation, "", 0)
+    whole = {node: copy for node, copy in readable.items() if not _is_damaged(copy)} or readable
+
+    def rank(node: str) -> tuple[int, bool, int]:
+        copy = whole[node]
+        return _votes(copy, readable), not copy.problem, copy.entry
+
+    best = max(sorted(whole), key=rank)
+    newest = whole[best]
+    late = {
+        node: newest.entry - copy.entry
+        for node, copy in readable.items()
+        if _leads_to(copy, newest) and copy.entry < newest.entry
+    }
+    differing = [node for node, copy in readable.items() if not _leads_to(copy, newest)]
+    return NewLog(store_id, incarnation, best, newest.entry, late, tuple(differing))
+
+
+def _is_damaged(copy: CopyState) -> bool:
+    """Whether a replica's file may be damaged. Early releases report a problem without a cause."""
+    return bool(copy.problem) and copy.cause in ("", Corrupt.code)
+
+
+def _votes(candidate: CopyState, copies: Mapping[str, CopyState]) -> int:
+    """Count the replicas that have a prefix of the candidate's history, or all of it."""
+    return sum(_leads_to(copy, candidate) for copy in copies.values() if copy.chain)
+
+
+def _leads_to(copy: CopyState, other: CopyState) -> bool:
+    """True if the history of `copy` may be a prefix of the history of `other`, or equal to it.
+
+    If only one of the two fits the log, their histories count as different without a proof.
+    """
+    needs_proof = (copy.cause == CopyState.MISFIT) != (other.cause == CopyState.MISFIT)
+    if needs_proof and copy.entry and copy.entry not in other.marks:
+        return False
+    return copy.entry <= other.entry and same_history(copy, other) is not False
 
 
 def has_all(one: CopyState, other: CopyState) -> bool:

@@ -34,6 +34,8 @@ MAX_FILE_MIN = 16 << 30
 
 On a smaller disk, the disk fills up before this limit is reached.
 """
+_DAMAGE = re.compile(r"(?:\[FTL\] |\[WRN\] (?=Stream create failed))(.*: raft: .*corrupt.*)")
+_DISCARDED = "discarded"
 _GENERATION = re.compile(r"streams-([0-9]{1,4})")
 
 
@@ -137,9 +139,17 @@ class ServerData:
     def _streams(self, generation: int) -> Path:
         return self._folder / ("streams" if generation == 1 else f"streams-{generation}")
 
+    def find_damage(self, start: int) -> str:
+        """Return the damage that stopped the server or a replica after offset `start`, or ""."""
+        return next(reversed(_DAMAGE.findall(self.logged(start))), "")
+
+    def discard_streams(self) -> None:
+        """Give up all streams in one step. The server must have stopped; `load` then renames it."""
+        (self.streams / "jetstream").rename(self.streams / _DISCARDED)
+
     def make_room(self, kept: Kept) -> None:
-        """Delete the streams of earlier generations, and raise the size limit if space allows."""
-        for former in map(self._streams, range(1, self.generation)):
+        """Delete the streams that were given up, and raise the size limit if space allows."""
+        for former in *map(self._streams, range(1, self.generation)), self.streams / _DISCARDED:
             # delete only these folders: an operator's copies may be beside them
             if former.exists():
                 shutil.rmtree(former.resolve())

@@ -50,8 +50,12 @@ class ServerGroup:
         size = len(self._cluster.members)
         if size > 1 and not (group.get("leader") and group.get("cluster_size") == size):
             return False
+        return self.accepts_clients()
+
+    def accepts_clients(self) -> bool:
+        """True if this node's server accepts clients, which it does after opening all streams."""
         with suppress(OSError), socket.create_connection((LOOPBACK, self._kept.port), 1):
-            return True  # the server accepts clients only after it has opened all streams
+            return True
         return False
 
     def tidy(self) -> bool:

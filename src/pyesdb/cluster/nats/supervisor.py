@@ -59,6 +59,10 @@ ROOM_BYTES = 64 << 20
 """The free disk space required to restart a server that a full disk has disabled."""
 CATCH_UP_S = 15.0
 """The time allowed for restarting a disabled server, and for catching up with the logs."""
+REPAIR_S = 3.0
+"""The pause before a damaged server that could not be repaired is started again."""
+SETTLE_S = 20.0
+"""How long a leader may keep its role after it has lost its majority."""
 ATTEMPTS = 5
 _ENVIRONMENT = {"GOGC": "50"}
 """Defaults for the server's environment. By its own default, Go lets garbage double the heap, which
@@ -99,6 +103,12 @@ class LogServer:
         """When a server that was disabled counts as working again (monotonic seconds)."""
         self._had_others = False
         """True if the running server process was connected to another server at the last check."""
+        self.check_replaceable: Callable[[], None] | None = None
+        """Raises PyesdbError unless other nodes have all logs. If None, damaged data is kept."""
+        self._launch_offset = 0
+        """The size of the server's log file when its process was started."""
+        self._damage = ""
+        """The message about damage that could not be repaired."""
 
     def start(self, check: Callable[[], None] = lambda: None) -> None:
         """Start the server, or adopt a server that an earlier process of this node left running.
@@ -123,7 +133,7 @@ class LogServer:
 
     def _adopt_or_launch(self, program: Path, version: str, check: Callable[[], None]) -> Kept:
         kept = self.data.load()
-        self.data.began = size_of(self.data.log)
+        self._launch_offset = self.data.began = size_of(self.data.log)
         if self.data.certificate is not None:
             self.data.certificate.make()
         self.adopted = False
@@ -168,6 +178,15 @@ class LogServer:
             self.data.began = size_of(self.data.log)
             self._start_again()
             return True
+
+    def wait_until_started(self) -> None:
+        """Wait until the server accepts clients, which may need a repair. Raises Fault."""
+        end = time.monotonic() + START_S
+        while not self.group.accepts_clients():
+            if time.monotonic() >= end or (self._damage and not self.cluster.others):
+                reason = self.data.reason(self.data.began)
+                raise Fault(self._damage or f"nats-server did not start: {reason}")
+            time.sleep(POLL_S)
 
     def check_sync(self) -> None:
         """Raise InvalidConfig unless the server syncs each entry.
@@ -252,7 +271,7 @@ class LogServer:
                 raise Fault(in_use(LOOPBACK, taken))
             kept.port, kept.monitor_port = ports
             digest = self.data.configure(program, kept)
-            logged = size_of(self.data.log)
+            logged = self._launch_offset = size_of(self.data.log)
             with open(self.data.out, "wb") as out:
                 process = self._process = subprocess.Popen(
                     [program, "-c", self.data.file],
@@ -274,6 +293,8 @@ class LogServer:
                         f"{self.data.log}"
                     )
                 time.sleep(POLL_S)
+            if self.data.find_damage(logged):
+                return  # `_watch` repairs it, as if the server had answered before it ended
             reason = self.data.reason(logged)
             if not _PORT_TAKEN.search(reason):  # another program may have just taken the port
                 break
@@ -292,8 +313,11 @@ class LogServer:
                     self._start_again_if_alone()
                     asked = time.monotonic()
                 if replicas.needs_restart(self.monitor):
-                    with self._changing:
-                        self._start_again()
+                    self._restart_replicas()
+                if not self._repair():
+                    self._stopping.wait(REPAIR_S)
+                if self._stopping.is_set():
+                    return
                 with self._changing:
                     if self._pid() is None:
                         code = self._process.returncode if self._process else None
@@ -309,6 +333,55 @@ class LogServer:
                 logger.warning("watching nats-server: %s", error)
             except Exception:  # noqa: BLE001  (this thread must keep running)
                 logger.exception("watching nats-server")
+
+    def _restart_replicas(self) -> None:
+        """Restart the server. If a restart cannot help, only stop it, and leave it to `_repair`."""
+        with self._changing:
+            if self.data.find_damage(self._launch_offset):
+                self._end()
+            else:
+                self._start_again()
+
+    def _repair(self) -> bool:
+        """Discard the data of a damaged server that has ended. Return False if that is not safe.
+
+        The server rejoins under a new name. Deleting only the damaged file would let it vote under
+        its old name, without entries that it has acknowledged.
+        """
+        with self._changing:
+            process = self._process
+            damage = self.data.find_damage(self._launch_offset) if self._pid() is None else ""
+        if not damage or self.check_replaceable is None:
+            return not damage
+        if self._had_others and self._stopping.wait(SETTLE_S):  # leaders may have depended on it
+            return False
+        with self._changing:
+            if process is not self._process:  # `begin_again` has replaced the data
+                return True
+            try:
+                self.check_replaceable()
+            except PyesdbError as error:
+                self._report_damage(damage, error)
+                return False
+            logger.warning(
+                "The logs of this node are damaged (%s), so it deletes them and copies them from "
+                "the other nodes. Check its disk.",
+                damage,
+            )
+            self.data.discard_streams()
+            self._launch_offset, self._damage = size_of(self.data.log), ""
+            return True
+
+    def _report_damage(self, damage: str, obstacle: PyesdbError) -> None:
+        message = (
+            f"The logs of this node are damaged ({damage}), and it cannot copy them from other "
+            f"nodes: {obstacle}. Nothing was deleted. Start all nodes. If this error remains, stop "
+            f"this node, move {self.folder} out of its directory, start it, and follow "
+            "`pyesdb cluster status`. Keep its stores."
+        )
+        if message != self._damage:
+            self._damage = message
+            logger.error("%s", message)
 
     def _note_if_full(self, state: dict[str, Any]) -> None:
         settings: dict[str, Any] = state.get("config") or {}

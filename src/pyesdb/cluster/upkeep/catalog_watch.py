@@ -115,9 +115,9 @@ class CatalogWatch:
             directory = shlex.quote(str(node.base))
             return StoreFailed(
                 "The catalog of this node has another history than its log, so the node may have "
-                "stores and events that no other node has. Nothing was deleted. Save the stores "
-                f"with `pyesdb store backup --all --dir BACKUPS --data {directory}`, then start "
-                "the node with an empty directory. If the other nodes do not serve either, keep "
+                "stores and events that no other node has. Nothing was deleted. If most nodes "
+                "serve clients, save the stores with `pyesdb store backup --all --dir BACKUPS "
+                f"--data {directory}`, then start the node with an empty directory. Otherwise keep "
                 "all directories: stop all nodes, move `log` out of each node's directory, start "
                 "the nodes, and run `pyesdb cluster recover`."
             )

@@ -44,6 +44,7 @@ from pyesdb.node.directory import Layout
 from pyesdb.node.full_disk import append_event
 from pyesdb.node.locking import locked
 from pyesdb.sqlite import files, replace_directory
+from pyesdb.sqlite.advice import advice_for
 from pyesdb.sqlite.cipher import Keys
 from pyesdb.sqlite.errors import FAILURES, MovedError, translate, typed_errors
 from pyesdb.store.offline import commit
@@ -468,7 +469,7 @@ def check_present(node: Context, record: c.Record) -> None:
     with typed_errors(path):
         there = path.exists() or replace_directory.wait(path)
     if not there:
+        advice = "restore it from a backup (the file of an existing store is never recreated)"
         raise StoreFailed(
-            f"store {record.store_id!r}: {path} is missing: restore it from a backup "
-            "(the file of an existing store is never recreated)"
+            f"store {record.store_id!r}: {path} is missing: {advice_for(path, advice)}"
         )

@@ -296,7 +296,7 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
 
 
 def list_copies(node: Context, wanted: ListCopies) -> list[CopyState]:
-    """List this node's replicas, of some stores or of all. Missing replicas are not created."""
+    """List this node's replicas, of some stores or of all. The reconciler fetches missing ones."""
     ids = wanted.store_ids if wanted.store_id is None else (wanted.store_id,)
     found = [running_state(node, node.system, wanted)] if ids is None or SYSTEM in ids else []
     records = node.catalog.records().values() if ids is None else map(node.catalog.get, ids)
@@ -315,6 +315,8 @@ def _copy(node: Context, record: c.Record, wanted: ListCopies) -> CopyState | No
         found = resting_state(node, record, durable=wanted.durable)
         if found is not None:
             return replace(found, kept=_is_kept(node, record.incarnation))
+    if node.reconciler is not None and not node.layout.file(record.store_id).exists():
+        node.reconciler.on_missing(record)
     if not is_here(node, record):
         return None
     try:

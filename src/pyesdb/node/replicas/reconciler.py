@@ -14,6 +14,7 @@ from pyesdb.node.catalog import catalog as c
 from pyesdb.node.locking import locked
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import copies
+from pyesdb.sqlite import replace_directory
 from pyesdb.store import leftovers
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
@@ -88,6 +89,15 @@ class Reconciler:
         self._asked.put(store_id)
         self._waiter.wake()
 
+    def on_missing(self, record: c.Record) -> None:
+        """Replace a replica whose file has disappeared. Any thread may call this.
+
+        A failed attempt is left to its retry. Otherwise two nodes that lack the same store would
+        trigger each other without a pause, because each attempt lists the other node's replicas.
+        """
+        if record.store_id in self._known and self._keeps(record):
+            self.check_again(record.store_id)
+
     def _logs_changed(self, incarnations: set[int]) -> None:
         self._node.catalog.count()  # reads the ids of new stores
         for incarnation in incarnations:
@@ -152,7 +162,9 @@ class Reconciler:
             if runtime.ended is None and runtime.problem and not runtime.halted:
                 runtime.follow()  # its file could not be opened
             record = self._known.get(store_id)
-            if runtime.needs_copy and record and record.ready and not self._stopped:
+            if record and runtime.problem and self._has_lost_file(record):
+                self.on_missing(record)
+            elif runtime.needs_copy and record and record.ready and not self._stopped:
                 try:
                     copies.renew(self._node, record, time.monotonic() + copies.STEP_S)
                     self._kept[store_id] = self._node.runtime(store_id, copies.STEP_S)
@@ -196,6 +208,13 @@ class Reconciler:
         if runtime and self._node.opened.close(runtime, was_used=runtime.was_used):
             copies.remember_state(self._node, runtime)
 
+    def _has_lost_file(self, record: c.Record) -> bool:
+        """Whether the file of a store has disappeared while the store has a runtime."""
+        running = self._node.running(record.store_id)
+        if running is None or running.incarnation != record.incarnation or not record.ready:
+            return False
+        return not running.path.exists() and not replace_directory.wait(running.path)
+
     def _keeps(self, record: c.Record) -> bool:
         replication = self._node.replication
         return replication is None or replication.keeps(record.incarnation)
@@ -209,6 +228,8 @@ class Reconciler:
                     deadline = time.monotonic() + copies.STEP_S
                     locked(node, record.store_id, deadline, lambda: copies.make_room(node, record))
                 return
+            if settled and self._has_lost_file(record):
+                copies.renew(node, record, time.monotonic() + copies.STEP_S)
             if settled and not record.recovered:  # a recovered store may still be sealed
                 is_new = copies.is_empty(node, record) and not copies.is_here(node, record)
                 if is_new:

@@ -19,6 +19,7 @@ from pyesdb.machine.state import State
 from pyesdb.model.errors import Corrupt, DiskFull, StoreFailed
 from pyesdb.model.results import VerifyResult
 from pyesdb.sqlite import formats, pages, tail
+from pyesdb.sqlite.advice import advice_for
 from pyesdb.sqlite.cipher import Keys
 from pyesdb.sqlite.errors import FAILURES, translate
 from pyesdb.sqlite.files import closed_on_error
@@ -46,7 +47,7 @@ def verify_file(
     Raises StoreFailed if there is no file, NewerFormat, and AccessDenied. The result has all else.
     """
     if not path.exists():
-        raise StoreFailed(f"{path} is missing: restore it from a backup")
+        raise StoreFailed(f"{path} is missing: {advice_for(path, 'restore it from a backup')}")
     try:
         repaired(path)
         reader = _open_checked(path, keys)

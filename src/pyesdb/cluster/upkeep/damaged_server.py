@@ -1,0 +1,41 @@
+"""Decides whether a node may delete the data of its nats-server, whose Raft state is damaged.
+
+Invariant: the data is deleted only while the servers of all other nodes are connected, and one of
+them leads each log. A leader has every committed entry, and the complete group can remove the
+former server. The node's store replicas are not touched.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.peers import answers_of
+from pyesdb.model.administration import DescribeCluster, ListLogServers
+from pyesdb.model.errors import Unavailable
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.members import Cluster
+    from pyesdb.cluster.peers import Peers
+
+_ASK_S = 3.0
+_STATUS_S = 30.0
+
+
+def check_others_have_logs(cluster: Cluster, peers: Peers) -> None:
+    """Raise PyesdbError unless the other nodes can rebuild all log replicas of this node."""
+    others = {member.name for member in cluster.others}
+    if not others:
+        raise Unavailable("there is no other node")
+    answers = answers_of(peers, cluster.others, ListLogServers(), _ASK_S)
+    if silent := others - answers.keys():
+        raise Unavailable(f"node {min(silent)} does not answer")
+    for name, servers in sorted(answers.items()):
+        if missing := others - {name, *[node_of(server.name) for server in servers]}:
+            raise Unavailable(f"the log servers of {name} and {min(missing)} are not connected")
+    state = peers.ask(cluster.others[0], DescribeCluster(), _STATUS_S)
+    if state.problem:
+        raise Unavailable("the logs of the other nodes do not answer")
+    for store in state.stores:
+        if not store.asleep and store.leader not in others:
+            raise Unavailable(f"no other node leads the log of store {store.store_id}")
