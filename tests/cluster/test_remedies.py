@@ -36,7 +36,7 @@ from pyesdb.node.replicas import copies, reconciler
 from pyesdb.operations import backups_in
 from pyesdb.store.offline.commit import commit_into
 from tests.support.cli.fixtures import run_here
-from tests.support.cluster.copies import damage, fill, last_entry
+from tests.support.cluster.copies import are_equal, damage, fill, last_entry
 from tests.support.cluster.cut_logs import cut
 from tests.support.cluster.later_node import LATER, know_later
 from tests.support.cluster.lost_logs import Shop, recover
@@ -302,7 +302,7 @@ def test_a_copy_whose_file_is_gone_is_replaced(
         for database in nodes.databases:
             cast("Any", node_of(database)).periods.awake_max = 0
         until(lambda: overview(nodes).describe("shop").stores[0].asleep)
-        last_entry(nodes, "shop")
+        until(lambda: are_equal(nodes, "shop"))
         nodes.close()  # so that the store has no runtime
         nodes.open()
     until(lambda: "shop" in cast("Any", node_of(nodes.databases[2])).reconciler._known)

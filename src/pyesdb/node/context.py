@@ -4,6 +4,7 @@
 """
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
@@ -47,6 +48,8 @@ class Context(ABC):
         self.periods: Periods | None = None
         """Set with `replication`, once the catalog is open."""
         self.file_states = FileStates(base)
+        self.on_missing_file: Callable[[Record], None] = lambda _: None
+        """Called for a store whose file is not here. A cluster node then fetches its replica."""
         self.leaving: set[int] = set()
         """The incarnations whose copies this node may be about to delete."""
         self.opened = OpenStores(read_only=read_only)

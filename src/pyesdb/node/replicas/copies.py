@@ -315,8 +315,8 @@ def _copy(node: Context, record: c.Record, wanted: ListCopies) -> CopyState | No
         found = resting_state(node, record, durable=wanted.durable)
         if found is not None:
             return replace(found, kept=_is_kept(node, record.incarnation))
-    if node.reconciler is not None and not node.layout.file(record.store_id).exists():
-        node.reconciler.on_missing(record)
+    if not node.layout.file(record.store_id).exists():
+        node.on_missing_file(record)
     if not is_here(node, record):
         return None
     try:

@@ -59,6 +59,7 @@ class Reconciler:
         self._stopped = False
         self._thread = threading.Thread(target=self._run, name="pyesdb-reconciler", daemon=True)
         self._records.listeners.append(self._logs_changed)
+        node.on_missing_file = self._on_missing
 
     def start(self) -> None:
         """Start the thread."""
@@ -89,7 +90,7 @@ class Reconciler:
         self._asked.put(store_id)
         self._waiter.wake()
 
-    def on_missing(self, record: c.Record) -> None:
+    def _on_missing(self, record: c.Record) -> None:
         """Replace a replica whose file has disappeared. Any thread may call this.
 
         A failed attempt is left to its retry. Otherwise two nodes that lack the same store would
@@ -163,7 +164,7 @@ class Reconciler:
                 runtime.follow()  # its file could not be opened
             record = self._known.get(store_id)
             if record and runtime.problem and self._has_lost_file(record):
-                self.on_missing(record)
+                self._on_missing(record)
             elif runtime.needs_copy and record and record.ready and not self._stopped:
                 try:
                     copies.renew(self._node, record, time.monotonic() + copies.STEP_S)
