@@ -53,7 +53,9 @@ class Fold(Generic[S]):
         """The types of all folded events; None: the snapshot does not have them."""
         self.fresh = 0
         """How many of the events this call has stored."""
-        self._count = self._position = 0
+        self.selected: tuple[int, int] = 0, 0
+        """For a selector: the number of loaded events, and the position of the last one."""
+        self._first: int | None = None
         self._next: int | None = None
         self._torn = False
 
@@ -113,18 +115,19 @@ class Fold(Generic[S]):
         """Fold another event."""
         if self.types is not None:
             self.types.add(event.type)
-        self._count += 1
-        self._position = event.position
         self.state = self._decider.evolve(self.state, seen(event))
 
     @property
-    def extent(self) -> tuple[int, int, int]:
+    def extent(self) -> tuple[int | None, ...]:
         """Identifies what was folded. A version would not, because a deletion keeps it."""
-        return self.base, self._count, self._position
+        return self.base, self._first, self._next, *self.selected
 
     def add_next(self, event: RecordedEvent) -> None:
         """Fold the next event of a stream."""
-        self._torn = self._torn or self._next not in (None, event.version)
+        if self._next is None:
+            self._first = event.version
+        elif self._next != event.version:
+            self._torn = True
         self._next = event.version + 1
         if not self._torn:
             self.add(event)

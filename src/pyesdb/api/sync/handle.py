@@ -98,8 +98,11 @@ def _loaded(store: Any, order: "Order[Any]", step: "Load") -> Any:
     fold = step.fold
     if not isinstance(order.target, str):
         events = store.read_all(select=order.target)
+        count, event = 0, None
         for event in events:
             fold.add(event)
+            count += 1
+        fold.selected = count, 0 if event is None else event.position
         return events.head
     loaded = store.load(order.target, source=step.source)
     if step.source and loaded.snapshot is None and isinstance(loaded.version, int):
