@@ -95,7 +95,7 @@ $(VENV)/.test: $(VENV)/.run requirements/test.txt
 	@touch $@
 
 $(VENV)/.check: $(VENV)/.test requirements/check.txt
-	$(PIP) install --quiet --no-compile --no-deps --require-hashes -r requirements/check.txt
+	$(PIP) install --quiet --no-deps --require-hashes -r requirements/check.txt
 	@touch $@
 
 $(VENV)/.demo: $(VENV)/.run requirements/demo.txt
@@ -122,22 +122,22 @@ $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 # that it overwrites plain apsw.
 .venv-encryption/.made: requirements/test.txt requirements/encryption.txt pyproject.toml
 	tools/make-venv.sh "$(PYTHON)" .venv-encryption
-	.venv-encryption/bin/python -m pip --disable-pip-version-check install --quiet --no-compile --no-deps --require-hashes -r requirements/test.txt
+	.venv-encryption/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --require-hashes -r requirements/test.txt
 	.venv-encryption/bin/python -m pip --disable-pip-version-check install --quiet --force-reinstall --no-deps --require-hashes -r requirements/encryption.txt
 	.venv-encryption/bin/python $(EDITABLE)
 	@touch $@
 
 .venv-lowest/.made: requirements/test.txt requirements/lowest.txt pyproject.toml
 	tools/make-venv.sh "$(PYTHON)" .venv-lowest
-	.venv-lowest/bin/python -m pip --disable-pip-version-check install --quiet --no-compile --no-deps --require-hashes -r requirements/test.txt
-	.venv-lowest/bin/python -m pip --disable-pip-version-check install --quiet --no-compile --no-deps --require-hashes -r requirements/lowest.txt
+	.venv-lowest/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --require-hashes -r requirements/test.txt
+	.venv-lowest/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --require-hashes -r requirements/lowest.txt
 	.venv-lowest/bin/python $(EDITABLE)
 	@touch $@
 
 .PRECIOUS: .venv-3.%/.made
 .venv-3.%/.made: requirements/test.txt requirements/kurrent.txt pyproject.toml
 	python=$$(tools/other-python.sh 3.$*) && tools/make-venv.sh "$$python" $(@D)
-	$(@D)/bin/python -m pip --disable-pip-version-check install --quiet --no-compile --no-deps --require-hashes -r requirements/test.txt -r requirements/kurrent.txt
+	$(@D)/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --require-hashes -r requirements/test.txt -r requirements/kurrent.txt
 	$(@D)/bin/python $(EDITABLE)
 	@touch $@
 
@@ -184,7 +184,7 @@ bench: .venv-bench/.made ## benchmark against similar products; fails if a ratio
 encryption: .venv-encryption/.made $(VENV)/.check ## test encrypted stores, in an environment whose apsw can encrypt
 	.venv-encryption/bin/python $(TESTS) --require=encryption -m encryption tests/unit/encryption tests/process/docs tests/process/versions
 	.venv-encryption/bin/python $(TESTS) -q $(BOTH_HALVES) tests/unit/golden tests/unit/crash/test_faults.py tests/contract/test_stores.py
-	.venv-encryption/bin/python tests/mutants/run.py --encryption $(if $(FULL),,--latest 2)
+	.venv-encryption/bin/python tests/mutants/run.py --encryption
 	$(BIN)/python tools/try_encryption.py
 
 lint: $(VENV)/.check ## check lint rules and formatting with ruff
