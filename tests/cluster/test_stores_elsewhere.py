@@ -105,7 +105,7 @@ def test_forwarded_calls_avoid_a_node_with_an_outage(
         callers = set(service.callers)
         service.report_health(NodeHealth(is_disk_stalled=True))
         until(lambda: not callers & service.callers)
-        assert append() != first
+        assert first not in [append() for _ in range(10)]  # also after the reconnect
         for node in keeping:
             served.servers[node].app.service.report_health(NodeHealth(is_cut_off=True))
         assert store.version("s") == 2
