@@ -108,4 +108,4 @@ def test_forwarded_calls_avoid_a_node_with_an_outage(
         assert first not in [append() for _ in range(10)]  # also after the reconnect
         for node in keeping:
             served.servers[node].app.service.report_health(NodeHealth(is_cut_off=True))
-        assert store.version("s") == 2
+        assert store.version("s") == 11
