@@ -18,6 +18,7 @@ from pyesdb import NewEvent, operations
 from pyesdb.model import limits
 from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.server.web import bodies, connection, exchange
+from pyesdb.server.web.traffic import Traffic
 from tests.support.server.fixtures import database, own_state
 from tests.support.server.http import head, http_client, raw_request, read_to_end
 from tests.support.server.small_site import SmallSite
@@ -248,11 +249,21 @@ def test_stalled_clients_of_a_token_hold_a_bounded_amount_of_memory(
     monkeypatch.setattr(exchange, "STALLED_S", 0.1)
     shop.fill()
     unsent, check = list[int](), exchange.Exchange._check_stalled
+    held_back, is_full = threading.Event(), vars(Traffic)["is_full"].fget
+
+    def note_full(self: Traffic) -> bool:
+        if is_full(self):
+            held_back.set()
+        return is_full(self)
 
     def checked(self: Any, since: float) -> None:
         unsent.append(shop.traffic.unsent)
-        check(self, since)
+        if held_back.is_set() or max(unsent) >= 6 * MIB:
+            check(self, since)
+        else:  # on a busy machine, disconnecting clients alone would keep the memory low
+            self._stalled = self._loop.call_later(0.1, checked, self, since)
 
+    monkeypatch.setattr(Traffic, "is_full", property(note_full))
     monkeypatch.setattr(exchange.Exchange, "_check_stalled", checked)
     with ExitStack() as stack:
         for _ in range(12):
