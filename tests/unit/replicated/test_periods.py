@@ -122,7 +122,9 @@ def check(cluster: SimulatedCluster, appends: list[Call]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("part", range(10))
+@pytest.mark.parametrize(
+    "part", [0, 1, *(pytest.param(part, marks=pytest.mark.release) for part in range(2, 10))]
+)
 @pytest.mark.parametrize("waiting", [0, 200], ids=["majority", "all"])
 def test_no_schedule_loses_or_forks_an_entry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, waiting: int, part: int
