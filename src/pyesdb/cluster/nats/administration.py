@@ -10,6 +10,7 @@ from nats.errors import Error
 from pyesdb.cluster.nats.configuration import SYSTEM_USER, Kept
 from pyesdb.cluster.nats.connection import microseconds
 from pyesdb.telemetry.clock import now_us
+from pyesdb.telemetry.log import logger
 
 TIMEOUT_S = 5.0
 
@@ -66,9 +67,17 @@ async def _clocks(kept: Kept, count: int) -> dict[str, float]:
 
 
 async def _connect(kept: Kept) -> Any:
-    password = kept.system_password
+    async def on_error(error: Exception) -> None:
+        """Replace the library's default, which logs a traceback for each attempt."""
+        logger.debug("the system user's connection to the log's server: %r", error)
+
     return await nats.connect(  # pyright: ignore[reportUnknownMemberType]
-        kept.url, user=SYSTEM_USER, password=password, allow_reconnect=False, connect_timeout=2
+        kept.url,
+        user=SYSTEM_USER,
+        password=kept.system_password,
+        allow_reconnect=False,
+        connect_timeout=2,
+        error_cb=on_error,
     )
 
 
