@@ -13,7 +13,6 @@ import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, StoreFailed, Unavailable
 from pyesdb.cluster.admin.short_logs import ShortLogs
 from pyesdb.cluster.logs import stream_log
-from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.process import process_of
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.embedded.database import node_of
@@ -60,9 +59,7 @@ def test_a_copy_that_is_ahead_of_its_log_wins(nodes: Nodes, data_dir: Path) -> N
     (status,) = overview(nodes).describe("shop").stores
     assert [copy.remedy for copy in status.copies if copy.remedy] == [Remedy.AWAIT_NEW_LOG]
 
-    peers: Any = nodes
-    others = [Member(name, "", 0, 0) for name in "ab"]
-    repair = ShortLogs(node_of(nodes.databases[2]), nodes.replications[2], peers, others)
+    repair = ShortLogs(node_of(nodes.databases[2]), nodes.replications[2])
     until(lambda: repair.run() or are_equal(nodes, "shop"))
     nodes.databases[0].store("shop").append("s", NewEvent("E"), expected=3, timeout=60)
     until(lambda: are_equal(nodes, "shop"))

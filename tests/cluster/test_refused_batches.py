@@ -89,9 +89,11 @@ def test_a_log_is_full_when_its_leaders_keep_saying_so(codes: Iterable[int], sta
 
 def test_a_log_that_has_taken_an_entry_is_no_longer_full() -> None:
     async def test() -> None:
-        log, _ = await proposing(Scripted(chain([LOG_FULL] * 3, repeat(NO_LEADER))))
+        server = Scripted(chain([LOG_FULL] * 3, repeat(NO_LEADER)))
+        log, _ = await proposing(server)
         await until(lambda: log.standing.state is State.FULL)
-        log.arrived(stored(2, 20))
+        server.stored.append(stored(2, 20))
+        log.arrived(server.stored[-1])
         await until(lambda: log.standing.state is State.NO_LEADER)
 
     run(test)
@@ -103,7 +105,7 @@ def info(count: int, *active: int, **group: Any) -> dict[str, Any]:
     return {
         "config": {"num_replicas": count},
         "cluster": {"leader": "a", "leader_since": "2026-02-01T00:00Z", "replicas": others} | group,
-        "created": "2026-01-01T00:00Z",
+        "created": "1970-01-01T00:00Z",
     }
 
 

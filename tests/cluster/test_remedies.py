@@ -34,6 +34,7 @@ from pyesdb.model.results import CopyState
 from pyesdb.node.lifecycle.nodes import set_drained, set_zone
 from pyesdb.node.replicas import copies, reconciler
 from pyesdb.operations import backups_in
+from pyesdb.store.offline import commit
 from pyesdb.store.offline.commit import commit_into
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.copies import are_equal, damage, fill, last_entry
@@ -77,7 +78,7 @@ FOLLOWED = {
     Remedy.MAKE_ROOM: (
         "test_refused_batches::test_full_logs_are_reported_and_take_events_after_a_restart"
     ),
-    Remedy.NEW_LOGS: "test_remedies::test_copies_that_are_all_newer_than_their_log_get_new_logs",
+    Remedy.NEW_LOGS: "test_remedies::test_copies_that_all_contradict_their_log_get_new_logs",
     Remedy.SAVE_AND_REPLACE_COPY: "test_remedies::test_a_copy_is_saved_before_it_is_replaced",
     Remedy.SAVE_AND_REPLACE_ALL: "test_remedies::test_a_node_with_another_catalog_is_saved",
     Remedy.KEEP_COPY: "test_remedies::test_a_copy_is_saved_before_it_is_replaced",
@@ -513,16 +514,19 @@ def follow_new_logs(shop: Shop) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
-def test_copies_that_are_all_newer_than_their_log_get_new_logs(cluster: Cluster) -> None:
+def test_copies_that_all_contradict_their_log_get_new_logs(cluster: Cluster) -> None:
+    """The store sleeps, so no stream is left that the nodes could replace by themselves."""
     shop, folder = Shop(cluster), cluster.folder
-    status_when(cluster.url("a"), "all is well")
+    shop.nodes["c"].stop()
+    other = shutil.copytree(folder / "c" / "stores" / "shop", folder / "other") / "store.db"
+    restart(shop, "c")
+    put_to_sleep(shop)
     stop(shop, "abc")
-    newest = folder / "a" / "stores" / "shop"
     part = stream_append("s", 4, new_events([NewEvent("E", "not in the log")]))
-    commit_into(newest / "store.db", [append_events(uuid7_bytes(), [part], None, many=False)], None)
-    for name in "bc":
-        shutil.rmtree(folder / name / "stores" / "shop")
-        shutil.copytree(newest, folder / name / "stores" / "shop")
+    last = commit.last_entry(folder / "a" / "stores" / "shop" / "store.db", None)
+    while commit.last_entry(other, None) < last:  # only the first append is accepted
+        commit_into(other, [append_events(uuid7_bytes(), [part], None, many=False)], None)
+    replace_copies(shop, "abc", other.parent)
     restart(shop, "abc")
     assert "remove stores/" not in status_when(cluster.url("a"), Remedy.NEW_LOGS)
     follow_new_logs(shop)
@@ -548,11 +552,12 @@ def test_nodes_whose_catalogs_are_all_newer_than_the_log_get_new_logs(cluster: C
         shutil.rmtree(folder / name / "log")
         (folder / f"old-log-of-{name}").rename(folder / name / "log")
     shop.start("abc")
-    # a node ends if the log has got a new entry; until then it only refuses clients
-    words = "move `log` out of", "refuses clients"
-    while not any(word in node.said for node in shop.nodes.values() for word in words):
-        time.sleep(0.1)
-    follow_new_logs(shop)
+    while run_here("cluster", "status", "--url", cluster.url("a")).code:
+        for name, node in list(shop.nodes.items()):
+            if node.process.poll() is not None:  # it had stopped before the last entry
+                assert "the catalog of this node is too old" in node.said
+                shop.start(name)
+        time.sleep(0.5)
     with pyesdb.open(cluster.url("b"), timeout=60) as db:
         assert len(list(db.store("acme").read("s", consistency="linearizable", timeout=60))) == 1
     shop.check([*range(5), "not in the log"])

@@ -37,7 +37,7 @@ class Remedy(StrEnum):
         "logs"
     )
     NEW_LOGS = (
-        "keep all copies, because they are newer than the log. Stop all nodes, move `log` out of "
+        "keep all copies, because the log lacks their entries. Stop all nodes, move `log` out of "
         "the directory of each, start them, and run `pyesdb cluster recover`"
     )
     KEEP_MAJORITY = (

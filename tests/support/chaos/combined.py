@@ -12,7 +12,7 @@ from signal import SIGCONT, SIGKILL, SIGSTOP
 import pyesdb
 from pyesdb.operations.cluster import describe
 from pyesdb.sqlite.files import size_of
-from tests.support.chaos.faults import Fault, file_of, flip, having
+from tests.support.chaos.faults import Fault, delete_log, file_of, flip, having
 from tests.support.chaos.history import Broken
 from tests.support.chaos.load import SHARED
 from tests.support.chaos.nodes import START_S, Nodes
@@ -43,6 +43,9 @@ def late_and_cut_logs(nodes: Nodes, random: Random) -> str:
         nodes.gets_ready(damaged)
         time.sleep(random.uniform(5, 15))
         _start(nodes, third)
+        if any("_meta_" in path.parts for path in cut):
+            _wait_for_repair(nodes, of_logs=False)
+            delete_log(nodes, random, third)  # as the manual advises; it may list other streams
         _wait_for_repair(nodes)
     return f"{done}, cut {len(cut)} log files of {damaged}, and started {third} last"
 
@@ -96,13 +99,13 @@ def _start(nodes: Nodes, name: str) -> None:
     nodes.gets_ready(name)
 
 
-def _wait_for_repair(nodes: Nodes) -> None:
+def _wait_for_repair(nodes: Nodes, *, of_logs: bool = True) -> None:
     """Wait until all nodes answer, and no log or replica has a problem except for a lag.
 
     A node that must copy the catalog exits. It is started again, as a service manager would do.
     """
     end = time.monotonic() + 3 * START_S
-    while problem := _problem(nodes):
+    while problem := _problem(nodes, of_logs=of_logs):
         for name in nodes.ended():
             if "the catalog of this node is too old" not in nodes.last_words(name):
                 raise Broken(f"node {name} has ended: {nodes.last_words(name)}")
@@ -112,7 +115,7 @@ def _wait_for_repair(nodes: Nodes) -> None:
         time.sleep(1)
 
 
-def _problem(nodes: Nodes) -> str:
+def _problem(nodes: Nodes, *, of_logs: bool) -> str:
     try:
         for name in nodes.names:
             with nodes.open(name) as db:
@@ -126,7 +129,7 @@ def _problem(nodes: Nodes) -> str:
         f"{store.store_id} on {copy.node}: {store.problem or copy.problem}"
         for store in stores
         for copy in store.copies
-        if store.problem or copy.remedy
+        if (of_logs and store.problem) or copy.remedy
     ]
     return problems[0] if problems else str(nodes.ended() or "")
 

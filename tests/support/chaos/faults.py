@@ -224,9 +224,9 @@ def flip(path: Path, random: Random) -> str:
     return f"flipped bit {bit} of byte {place}"
 
 
-def delete_log(nodes: Nodes, random: Random) -> str:
+def delete_log(nodes: Nodes, random: Random, name: str = "") -> str:
     """The node joins the others with an empty log server."""
-    name = random.choice(nodes.names)
+    name = name or random.choice(nodes.names)
     nodes.end(name)
     shutil.rmtree(nodes.data(name) / "log")
     nodes.begin([name])

@@ -10,21 +10,18 @@ import asyncio
 import selectors
 from collections.abc import Callable, Coroutine, Sequence
 from datetime import UTC, datetime, timedelta
-from hashlib import blake2b
 from random import Random
 from types import SimpleNamespace
 from typing import Any
 
 from pyesdb.cluster.admin.short_logs import ShortLogs
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NO_STREAM, Stored, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.log.contract import Batch, State
 from pyesdb.model.commands import Barrier, Entry, with_digest
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.model.limits import POSITION_MAX
-from pyesdb.model.results import CopyState
 from tests.support.cluster.fake_stream import Pool
 
 NAMES = "abc"
@@ -64,7 +61,7 @@ class Stream:
 
     def __init__(self, first: int = 1) -> None:
         self.first, self.messages = first, list[Stored]()
-        self.created = now_us()
+        self.created, self.leader = now_us(), "a-1"
         self.elected: int | None = self.created
 
     @property
@@ -73,7 +70,9 @@ class Stream:
 
     def info(self) -> dict[str, Any]:
         state = {"first_seq": self.first, "last_seq": self.last}
-        group = {"leader": "a-1", "leader_since": timestamp(self.elected)} if self.elected else {}
+        group = (
+            {"leader": self.leader, "leader_since": timestamp(self.elected)} if self.elected else {}
+        )
         created = timestamp(self.created)
         return {"state": state, "cluster": group, "config": {}, "created": created}
 
@@ -172,8 +171,7 @@ class Node:
         logs: Any = Replication(this.connection, Placement(NAMES, self.name, 3), this.cluster)
         logs._pool = Pool()
         self.connection.call(logs._roll_call.listen(), 0)
-        others = [Member(name, "", 0, 0) for name in NAMES if name != self.name]
-        self.short_logs = ShortLogs(this, logs, this.cluster, others)
+        self.short_logs = ShortLogs(this, logs)
         self.log = logs.log("shop", STORE)
         clock = max([entry.time for entry in self.file], default=0)
         self.log.start(len(self.file), clock, self._apply)
@@ -194,10 +192,8 @@ class Node:
             if batch := self.calls.pop(entry.commands[0].id, None):
                 self.log.settled(batch)
 
-    def copies(self) -> list[CopyState]:
-        chain = blake2b(repr(self.file).encode()).digest()
-        last = len(self.file)
-        return [CopyState("shop", STORE, last, chain.hex(), marks={last: chain})]
+    def running(self, _: str) -> Any:
+        return SimpleNamespace(applier=SimpleNamespace(newest=len(self.file)), sync=lambda: None)
 
 
 class Cluster:
@@ -225,9 +221,10 @@ class Cluster:
                 node.connection.soon(node.log.arrived, message)
         return message.number
 
-    def elect(self) -> None:
+    def elect(self, leader: Node | None = None) -> None:
         assert self.stream is not None
         self.stream.elected = now_us()
+        self.stream.leader = f"{(leader or self.running()[0]).name}-1"
         for node in self.running():
             node.connection.soon(node.log.resend)
 

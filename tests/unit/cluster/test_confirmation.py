@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from pyesdb import LeaderUnavailable
+from pyesdb import LeaderUnavailable, Unavailable
 from pyesdb.cluster.admin.short_logs import newest_node
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing, judge, within
 from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
@@ -80,7 +80,8 @@ def test_only_a_running_node_of_an_earlier_release_counts_without_an_answer() ->
 
 
 def test_a_stream_is_replaced_by_one_node_after_all_have_answered() -> None:
-    answers = {"c": Progress(7), "b": Progress(7)}
-    assert newest_node("abc", answers) is None
-    assert newest_node("abc", answers | {"a": UNKNOWN}) is None
-    assert newest_node("cba", answers | {"a": Progress()}) == "b"
+    answers = {"c": Progress(7, 70), "b": Progress(7, 70)}
+    assert newest_node("cba", answers | {"a": Progress(5, 50)}) == "b"
+    for third in {}, {"a": UNKNOWN}, {"a": Progress(5, 80)}, {"a": Progress(7, 60)}:
+        with pytest.raises(Unavailable):
+            newest_node("abc", answers | third)

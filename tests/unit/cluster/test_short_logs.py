@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from pyesdb.cluster.admin import short_logs
 from pyesdb.cluster.logs import stream_log
 from pyesdb.log.contract import State
 from tests.support.cluster.fake_stream import stored
@@ -21,13 +20,8 @@ SEEDS = range(20)
 
 @pytest.fixture
 def run(monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
-    def answers_of(cluster: Cluster, *_: Any) -> dict[str, Any]:
-        return {node.name: node.copies() for node in cluster.running()}
-
     with asyncio.Runner(loop_factory=SimulatedLoop) as runner:
         monkeypatch.setattr(stream_log, "time", SimpleNamespace(monotonic=runner.get_loop().time))
-        monkeypatch.setattr(short_logs, "answers_of", answers_of)
-        monkeypatch.setattr(short_logs, "list_copies", lambda node, _: node.copies())
         yield runner.run
 
 
@@ -124,6 +118,26 @@ def test_one_file_is_enough_if_its_node_returns_before_the_next_write(run: Run, 
             assert cluster.replaced == 0
             await cluster.pass_time(1)
         late.append()
+        await cluster.settle()
+        assert late.file == second.file == third.file
+
+    run(test())
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_late_server_that_leads_before_its_node_runs_changes_no_entry(
+    run: Run, seed: int
+) -> None:
+    async def test() -> None:
+        cluster = Cluster(seed)
+        late, second, third = await crash(cluster, is_damaged=True)
+        late.kill()
+        second.start()
+        third.start()
+        cluster.elect(late)
+        second.append()
+        await cluster.pass_time(10)
+        late.start()
         await cluster.settle()
         assert late.file == second.file == third.file
 

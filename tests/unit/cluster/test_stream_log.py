@@ -306,7 +306,7 @@ def test_an_election_that_was_missed_is_found_before_entries_are_read() -> None:
 
 def test_a_failed_replica_that_always_answers_first_does_not_stop_the_log() -> None:
     def info(last: int, **group: str) -> dict[str, Any]:
-        state, created = {"first_seq": 1, "last_seq": last}, "2026-01-01T00:00:00Z"
+        state, created = {"first_seq": 1, "last_seq": last}, "1970-01-01T00:00Z"
         return {"state": state, "cluster": group, "config": {"num_replicas": 3}, "created": created}
 
     failed, leader = info(1, leader="a-1"), info(3, leader="b-1", leader_since="2026-02-01T00:00Z")
@@ -323,6 +323,26 @@ def test_a_failed_replica_that_always_answers_first_does_not_stop_the_log() -> N
         store.log.start(2, 20, store.deliver)
         await until(lambda: store.numbers == [3])
 
+    run(test)
+
+
+def test_an_entry_of_a_replaced_stream_is_read_from_the_leader_instead(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class Replaced(Server):
+        async def ask(self, _: str) -> dict[str, Any]:
+            return await super().ask(_) | {"created": "1970-01-01T00:01Z"}
+
+        async def read(self, *_: Any, **__: float) -> Any:
+            return [stored(1, 10)]
+
+    async def test() -> None:
+        entries = list[Entry]()
+        Store(Replaced(70_000_000)).log.start(0, 0, entries.extend)
+        await until(lambda: bool(entries))
+        assert entries[0].time == 70_000_000
+
+    monkeypatch.setattr(stream_log, "_AGAIN_MAX_S", 0.0)
     run(test)
 
 

@@ -5,96 +5,108 @@ newest replica replaces it, and the nodes that lack entries then copy the store.
 between the two steps, the stream counts as vanished or lost.
 
 Invariants:
-- A stream is deleted only if all nodes have reported their replicas, and each replica has the
-  beginning of one history.
-- The new stream begins after the last entry of that history, which is synced to disk.
+- A stream is deleted only if all nodes have reported their replicas after they learned that it is
+  short, and no replica is longer or newer than the one on this node.
+- The new stream begins after the last entry of that replica, which is synced to disk.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 
-from pyesdb.cluster.logs.comparison import same_history
 from pyesdb.cluster.logs.roll_call import UNKNOWN
-from pyesdb.cluster.peers import answers_of
-from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
-from pyesdb.node.replicas.copies import list_copies
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import Replication
     from pyesdb.cluster.logs.stream_check import StreamCheck
-    from pyesdb.cluster.members import Member
-    from pyesdb.cluster.peers import Peers
     from pyesdb.log.periods import Period, Progress
-    from pyesdb.model.results import CopyState
     from pyesdb.node.context import Context
 
-_ASK_S = 5.0
+_CATALOG_S = 5.0
 
 
-def newest_node(nodes: Collection[str], replicas: Mapping[str, Progress]) -> str | None:
-    """Return the node that replaces a short stream; None unless all `nodes` have answered."""
-    if any(replicas.get(node, UNKNOWN) == UNKNOWN for node in nodes):
-        return None
-    return max(sorted(nodes), key=lambda node: replicas[node].entry)
+def newest_node(nodes: Collection[str], replicas: Mapping[str, Progress]) -> str:
+    """Return the node that replaces a short stream. Raises Unavailable if no node may do that."""
+    if silent := [node for node in nodes if replicas.get(node, UNKNOWN) == UNKNOWN]:
+        raise Unavailable(f"it waits for node {min(silent)}, which must run this release")
+    node = max(sorted(nodes), key=lambda node: replicas[node].entry)
+    newest = replicas[node]
+    for other in replicas.values():
+        if other.clock > newest.clock or (other.entry == newest.entry and other != newest):
+            raise Unavailable("its copies differ. If that lasts, run `pyesdb cluster status`")
+    return node
 
 
 class ShortLogs:
     """Replaces the short streams of which this node has the newest replica."""
 
-    def __init__(
-        self, node: Context, replication: Replication, peers: Peers, others: Sequence[Member]
-    ) -> None:
+    def __init__(self, node: Context, replication: Replication) -> None:
         self._node = node
         self._replication = replication
-        self._peers = peers
-        self._others = others
         self._deleted: dict[StreamCheck, dict[str, str]] = {}
         """The metadata of the streams that this node may have deleted, and must create again."""
-        self._reported: set[StreamCheck] = set()
+        self._reported: dict[StreamCheck, str] = {}
 
     def run(self) -> None:
         """Take the next step for each short stream. Raises Unavailable without the catalog."""
         placement, checks = self._replication.placement, self._replication.short_logs()
         self._deleted = {check: facts for check, facts in self._deleted.items() if check in checks}
-        self._reported.intersection_update(checks)
-        newest = {check: newest_node(placement.nodes, check.replicas) for check in checks}
-        for check in checks:
-            if newest[check] is None:
-                self._report(check, "it resumes when all nodes run this release, and answer")
-        own = [check for check in checks if newest[check] == placement.own]
-        for check in sorted(own, key=lambda check: check.question.incarnation):  # the catalog first
-            if (period := self._open_period(check)) is not None:
+        self._reported = {check: text for check, text in self._reported.items() if check in checks}
+        for check in sorted(checks, key=lambda check: check.question.incarnation):
+            if self._is_mine(check) and (period := self._open_period(check)):
                 try:
-                    self._replace(check, period)
+                    self._replace(check, period, check.replicas[placement.own].entry)
                 except DatabaseClosed:
                     raise
                 except PyesdbError as error:
-                    self._report(check, str(error))
+                    self._report(check, error)
 
-    def _report(self, check: StreamCheck, reason: str) -> None:
-        if check not in self._reported:
-            self._reported.add(check)
+    def _is_mine(self, check: StreamCheck) -> bool:
+        placement = self._replication.placement
+        try:
+            is_newest = newest_node(placement.nodes, check.replicas) == placement.own
+        except Unavailable as error:
+            self._report(check, error)
+            return False
+        return is_newest and check.lacks_own_entries
+
+    def _report(self, check: StreamCheck, obstacle: PyesdbError) -> None:
+        if self._reported.get(check) != str(obstacle):
+            self._reported[check] = str(obstacle)
             logger.error(
                 "the log of store %s has lost its newest entries, which this node has applied. "
                 "Keep this node's directory. The store takes no writes: %s",
                 check.question.store_id,
-                reason,
+                obstacle,
             )
 
-    def _replace(self, check: StreamCheck, period: Period) -> None:
+    def _open_period(self, check: StreamCheck) -> Period | None:
+        """Return the period of a stream, unless it has ended. Raises Unavailable."""
+        incarnation = check.question.incarnation
+        if incarnation:
+            self._node.system.catch_up(_CATALOG_S)
+        period = self._replication.record_of(incarnation).current
+        if period is None or any(replica.closed for replica in check.replicas.values()):
+            return None
+        is_same = self._replication.stream_of(incarnation, period) == check.question.stream
+        return period if is_same else None
+
+    def _replace(self, check: StreamCheck, period: Period, last: int) -> None:
         logs, store = self._replication, check.question
         if check not in self._deleted:
-            last = self._last_entry(check)
+            replica = self._node.running(store.store_id) if store.incarnation else self._node.system
+            if replica is None or replica.applier.newest != last:
+                raise Unavailable("this node cannot write its copy")
+            replica.sync()
+            facts = logs.facts(store.incarnation, period)
             is_replaced = logs.begins_after(store.incarnation, period) >= last
-            if is_replaced or not check.lacks_own_entries:  # it may have been confirmed meanwhile
+            if is_replaced or not self._is_mine(check):  # it may have been confirmed meanwhile
                 return
-            self._deleted[check] = logs.facts(store.incarnation, period)
+            self._deleted[check] = facts
             logs.delete_stream(period.stream or str(store.incarnation))
-        last = self._last_entry(check)  # again, now that no further entry can arrive
         logs.create(store.store_id, store.incarnation, last, self._deleted[check], period)
         del self._deleted[check]
         logger.warning(
@@ -103,40 +115,3 @@ class ShortLogs:
             store.store_id,
             last,
         )
-
-    def _open_period(self, check: StreamCheck) -> Period | None:
-        """Return the period of a stream, unless it has ended. Raises Unavailable."""
-        incarnation = check.question.incarnation
-        if incarnation:
-            self._node.system.catch_up(_ASK_S)
-        period = self._replication.record_of(incarnation).current
-        if period is None or any(replica.closed for replica in check.replicas.values()):
-            return None
-        is_same = self._replication.stream_of(incarnation, period) == check.question.stream
-        return period if is_same else None
-
-    def _last_entry(self, check: StreamCheck) -> int:
-        """Sync all replicas, and return the last entry of this node's replica.
-
-        Raises Unavailable if another node may have an entry that this replica lacks.
-        """
-        store, own = check.question, self._replication.placement.own
-        wanted = ListCopies(durable=True, marks=True, removed=True, store_ids=(store.store_id,))
-        answers = answers_of(self._peers, self._others, wanted, _ASK_S)
-        if silent := [member.name for member in self._others if member.name not in answers]:
-            raise Unavailable(f"it resumes when {' and '.join(silent)} can report on its copy")
-        answers[own] = list_copies(self._node, wanted)
-        copies = {
-            node: copy
-            for node, listed in answers.items()
-            for copy in listed
-            if copy.incarnation == store.incarnation
-        }
-        if own not in copies or not all(_is_prefix(copy, copies[own]) for copy in copies.values()):
-            raise Unavailable("its copies differ. If that lasts, run `pyesdb cluster status`")
-        return copies[own].entry
-
-
-def _is_prefix(copy: CopyState, newest: CopyState) -> bool:
-    is_readable = bool(copy.chain)
-    return is_readable and copy.entry <= newest.entry and same_history(copy, newest) is not False

@@ -65,7 +65,7 @@ class VanishedStreams:
         self._replication = replication
         self._peers = peers
         self._others = others
-        self._short_logs = ShortLogs(node, replication, peers, others)
+        self._short_logs = ShortLogs(node, replication)
         self._missed: set[Period] = set()
         """The periods whose streams were missing in the previous round."""
         self._reported: set[Period] = set()

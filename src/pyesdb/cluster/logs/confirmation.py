@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from pyesdb.log.periods import Progress
 
-_SEARCH_MAX = 64
-"""How many entries are searched for a replica's time. A former leader leaves fewer uncommitted."""
+_SEARCH_MAX = 256
+"""How many entries are searched for a replica's time. It covers what a late server has kept."""
 
 
 class Extent(NamedTuple):
@@ -74,12 +74,14 @@ async def _contains(extent: Extent, replica: Progress, replicas: Collection[Prog
     earlier = [
         other.entry
         for other in replicas
-        if 0 < other.clock < replica.clock and 0 <= replica.entry - other.entry <= _SEARCH_MAX
+        if other.clock < replica.clock and other.entry <= replica.entry and not other.closed
     ]
-    if not earlier or max(earlier) + 1 < extent.first:
-        return True
-    times = [await extent.time_of(number) for number in range(max(earlier) + 1, replica.entry)]
-    return replica.clock in times or None in times
+    first = max(earlier, default=-1) + 1
+    searched = max(first, extent.first, replica.entry - _SEARCH_MAX)
+    for number in reversed(range(searched, replica.entry)):
+        if await extent.time_of(number) in (replica.clock, None):
+            return True
+    return searched > first
 
 
 def judge(

@@ -758,6 +758,9 @@ class Replication:
             name: one._replace(is_long=one.is_long or new.noticed - one.noticed >= STALE_S)
             for name, one in found.items()
         }
+        for name, outage in self._outages.items():
+            if outage.is_long and name in self._logs:
+                self._logs[name].expect_election()
 
     async def _list(self, *, whole: bool = False) -> list[dict[str, Any]]:
         """Fetch JetStream's stream info for all streams, page by page."""

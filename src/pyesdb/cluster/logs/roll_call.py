@@ -38,8 +38,8 @@ class Question(msgspec.Struct, frozen=True):
     stream: str
     store_id: str
     incarnation: int
-    is_suspect: bool = False
-    """Whether the sender has found that the stream lacks entries. The receiver then checks, too."""
+    missing: dict[str, Progress] = {}
+    """The sender's replica, by its node, if the stream lacks its last entry."""
 
 
 class RollCall:
@@ -83,7 +83,7 @@ class RollCall:
             with suppress(Unavailable, msgspec.DecodeError):
                 answer = await self._connection.request(self._subject(node), body, _ANSWER_S)
                 answers[node] = msgspec.json.decode(answer, type=Progress)
-            is_enough = is_majority([self.own, *answers], voters) and not question.is_suspect
+            is_enough = is_majority([self.own, *answers], voters) and not question.missing
             if is_enough and deadline.when() is None:
                 deadline.reschedule(asyncio.get_running_loop().time() + _STRAGGLER_S)
 

@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing, judge, within
+from pyesdb.cluster.logs.roll_call import UNKNOWN
 from pyesdb.cluster.logs.stream_info import ask_leader, has_first_leader, leadership_of
+from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import NO_MESSAGE, StreamError
 from pyesdb.model.errors import LeaderUnavailable
 
@@ -41,10 +43,10 @@ class StreamCheck:
         """The answers to the last roll call, with the progress of this node."""
         self.missing: Mapping[str, Progress] = {}
         """The replicas whose last entry the stream lacked, if the last verdict was SHORT."""
-        self.must_ask = False
-        """Whether the other nodes are asked even if the stream has its first leader."""
         self.is_suspect = False
-        """Whether the other nodes are requested to check the stream, too."""
+        """Whether a leader with a majority was short, so that the other nodes are warned."""
+        self._times: dict[int, int | None] = {}
+        """The times of the entries that the current run has read."""
 
     @property
     def lacks_own_entries(self) -> bool:
@@ -54,11 +56,12 @@ class StreamCheck:
     async def run(self, info: Mapping[str, Any], own: Progress) -> Verdict:
         """Judge the stream, given the info from its leader. Raises Unavailable."""
         name, extent = self._roll_call.own, self._extent(info)
-        if has_first_leader(info) and not self.must_ask:  # it has every entry that it committed
-            if not await find_missing(extent, {name: own}):
-                return Verdict.CONFIRMED
-            self.must_ask = True
-        answers = await self._roll_call.ask(replace(self.question, is_suspect=self.is_suspect))
+        self._times = {}
+        is_trusted = has_first_leader(info) and not self.missing  # it has all that it committed
+        if is_trusted and not await find_missing(extent, {name: own}):
+            return Verdict.CONFIRMED
+        warning = {name: self.missing[name]} if self.is_suspect and name in self.missing else {}
+        answers = await self._roll_call.ask(replace(self.question, missing=warning))
         end = self._recorded_end()
         self.replicas = {
             node: within(progress, self.after, end)
@@ -75,8 +78,24 @@ class StreamCheck:
         verdict = judge(name, voters, self.replicas, missing)
         if verdict is Verdict.CONFIRMED and (end or 0) > extent.last:
             verdict = Verdict.SHORT
+        if verdict is Verdict.CONFIRMED and self._needs_leaders_node(info):
+            verdict = Verdict.TOO_FEW
         self.missing = missing if verdict is Verdict.SHORT else {}
         return verdict
+
+    def _needs_leaders_node(self, info: Mapping[str, Any]) -> bool:
+        """Whether an entry is older than the clock of a replica, and nothing explains that yet.
+
+        It may be an old entry of the leader's server. The replica on that node would show this.
+        """
+        is_unexplained = any(
+            self._times.get(replica.entry) and replica.clock not in (0, *self._times.values())
+            for replica in self.replicas.values()
+        )
+        leader = node_of(info.get("cluster", {}).get("leader", "")) or self._roll_call.own
+        return (
+            is_unexplained and leader not in self.replicas and UNKNOWN not in self.replicas.values()
+        )
 
     def _extent(self, info: Mapping[str, Any]) -> Extent:
         state = info["state"]
@@ -84,10 +103,12 @@ class StreamCheck:
         return Extent(first, last, self._time_of)
 
     async def _time_of(self, entry: int) -> int | None:
-        number = entry - self.after
-        try:
-            return (await self._connection.read_one(self.question.stream, number)).time
-        except StreamError as error:
-            if error.number != NO_MESSAGE:
-                raise
-            return None
+        if entry not in self._times:
+            try:
+                message = await self._connection.read_one(self.question.stream, entry - self.after)
+                self._times[entry] = message.time
+            except StreamError as error:
+                if error.number != NO_MESSAGE:
+                    raise
+                self._times[entry] = None
+        return self._times[entry]

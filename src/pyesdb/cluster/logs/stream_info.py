@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from pyesdb.cluster.nats.configuration import node_of
-from pyesdb.cluster.nats.connection import NatsConnection, microseconds
+from pyesdb.cluster.nats.connection import LEADER_S, NatsConnection, microseconds
 
 _ANSWERED_NS = 3 * 10**9
 """A healthy replica has answered its leader within this time. Replicas answer once a second."""
@@ -17,7 +17,6 @@ _LAG_MAX = 100
 
 In a busy log, a small lag is normal.
 """
-_LEADER_S = 1.0
 _FIRST_ELECTION_US = 1_000_000
 """Too short for a new stream to commit an entry, and for a server to restart and vote again."""
 
@@ -93,7 +92,7 @@ async def ask_leader(connection: NatsConnection, name: str) -> dict[str, Any]:
     first = await connection.ask(f"STREAM.INFO.{name}")
     if leadership_of(first) is not None:
         return first
-    answers = await connection.ask_all(f"$JS.API.STREAM.INFO.{name}", 1, _LEADER_S, is_from_leader)
+    answers = await connection.ask_all(f"$JS.API.STREAM.INFO.{name}", 1, LEADER_S, is_from_leader)
     return msgspec.json.decode(answers[0]) if answers else first
 
 

@@ -52,6 +52,7 @@ _FULL_REFUSALS = 3
 """After this many consecutive refusals, the log counts as full. One refusal is not enough: a full
 leader steps down, and the next leader may have space."""
 _PAIR = 2
+_SKEW_US = 5_000_000
 _OLD_ANSWERS_S = 4.0
 """How long a stream must be short before that counts. A deposed leader reports an old last entry,
 but notices sooner that it has no majority."""
@@ -100,6 +101,8 @@ class StreamLog:
         """
         self._newest_time = 0
         """The latest time among the entries before `_next`."""
+        self._oldest_time = 0
+        """An older message is from a replaced stream of this name, which a server has kept."""
         self._confirmed = asyncio.Event()
         """Set while the stream is known to contain the entries that the replicas have applied."""
         self._leadership: tuple[str, str] | None = None
@@ -162,6 +165,11 @@ class StreamLog:
 
     # -- confirmation
 
+    def expect_election(self) -> None:
+        """Record that the leader is out of reach. The news of its successor may come too late."""
+        if self._confirmed.is_set():
+            self._confirm_again()
+
     def _confirm_again(self) -> None:
         """Send no batch and accept no entry until the stream is confirmed."""
         self._confirmed.clear()
@@ -200,7 +208,7 @@ class StreamLog:
         if verdict is Verdict.CONFIRMED:
             self._resume(info)
         elif verdict is Verdict.DIVERGED:
-            self._set_state(State.DIVERGED, _other(self.stream, self._next - 1))
+            self._fail(_other(self.stream, self._next - 1), State.DIVERGED)
         elif verdict is Verdict.SHORT and has_majority(info):
             self._short_since = time.monotonic() if short_since is None else short_since
             self._on_short(time.monotonic() - self._short_since)
@@ -222,6 +230,7 @@ class StreamLog:
     def _resume(self, info: Mapping[str, Any]) -> None:
         self._confirmed.set()
         self._leadership = leadership_of(info)
+        self._oldest_time = c.microseconds(info["created"]) - _SKEW_US if "created" in info else 0
         self._last = max(self._last, self.after + info["state"]["last_seq"])
         if self.standing.state in (State.NO_LEADER, State.FULL) and not self.standing.error:
             self.works()
@@ -231,8 +240,8 @@ class StreamLog:
 
     def answer(self, question: Question) -> Progress | None:
         """Answer another node's roll call; None if this log is not started."""
-        if question.is_suspect and self._confirmed.is_set():
-            self.check.must_ask = True
+        if question.missing and self._confirmed.is_set():
+            self.check.missing = question.missing
             self.resend()
         return Progress(self._next - 1, self._newest_time) if self._deliver else None
 
@@ -316,7 +325,8 @@ class StreamLog:
             found = await self._connection.read(self.stream, before - self.after, wait_s=_READ_S)
             for message in found:
                 number = self.after + message.number
-                self._early.setdefault(number, message._replace(number=number))
+                if message.time >= self._oldest_time:
+                    self._early.setdefault(number, message._replace(number=number))
             self._early = {n: found for n, found in self._early.items() if n >= self._next}
             self._advance()
             if self._next == before:  # the replica that answered may be behind, or damaged
@@ -472,8 +482,7 @@ class StreamLog:
                 found = msgspec.json.decode(answer)
             except LeaderUnavailable:
                 self._set_refused()
-                if self._confirmed.is_set():  # the batch could overtake the news of the election
-                    self._confirm_again()
+                self.expect_election()
             except Unavailable as error:  # the batch may be stored, but resending is harmless
                 logger.debug("%s: %s", self.stream, error)
             else:
@@ -530,13 +539,13 @@ class StreamLog:
             self.standing = Standing(state, time.monotonic(), error)
             self._notify()
 
-    def _fail(self, error: PyesdbError) -> None:
+    def _fail(self, error: PyesdbError, state: State = State.OPEN) -> None:
         """Stop delivering entries until `start` is called again."""
         self._confirmed.clear()
         self._ready = []
         if self._reading is not None:
             self._reading.cancel()
-        self._set_state(State.OPEN, error)
+        self._set_state(state, error)
 
     def _close(self) -> None:
         self._closed, self._deliver = True, None  # `_start` may have run since `close`

@@ -25,6 +25,8 @@ from pyesdb.telemetry.log import logger
 T = TypeVar("T")
 API_S = 5.0
 """Timeout for a request to the JetStream API."""
+LEADER_S = 1.0
+"""How long to wait for a leader's answer after another server has answered."""
 
 # error codes of JetStream
 NO_MESSAGE = 10037
@@ -184,15 +186,15 @@ class NatsConnection:
     ) -> dict[str, Any]:
         """Call the JetStream API, for example STREAM.INFO.name; raises StreamError."""
         data = b"" if body is None else msgspec.json.encode(body)
-        answer = msgspec.json.decode(await self.request(f"$JS.API.{what}", data, timeout_s))
-        if "error" in answer:
-            error = answer["error"]
-            number, text = error.get("err_code", 0), error.get("description", "an error")
-            raise StreamError(f"the log server answered: {text} (error {number})", number=number)
-        return answer
+        return _decode_answer(await self.request(f"$JS.API.{what}", data, timeout_s))
 
     async def ask_all(
-        self, subject: str, count: int, timeout_s: float, is_wanted: Callable[[bytes], bool] = bool
+        self,
+        subject: str,
+        count: int,
+        timeout_s: float,
+        is_wanted: Callable[[bytes], bool] = bool,
+        body: bytes = b"",
     ) -> list[bytes]:
         """Send a request to all subscribers of a subject.
 
@@ -202,7 +204,7 @@ class NatsConnection:
         answers = await self._client.subscribe(inbox)
         found: list[bytes] = []
         try:
-            await self._client.publish(subject, b"", reply=inbox)
+            await self._client.publish(subject, body, reply=inbox)
             while len(found) < count:
                 answer = (await answers.next_msg(timeout=timeout_s)).data
                 if is_wanted(answer):
@@ -245,9 +247,39 @@ class NatsConnection:
             await answers.unsubscribe()
 
     async def read_one(self, stream: str, number: int) -> Stored:
-        """Read one message from the stream's leader; raises StreamError."""
-        found = (await self.ask(f"STREAM.MSG.GET.{stream}", {"seq": number}))["message"]
+        """Read one message from the stream's leader; raises StreamError.
+
+        A server whose replica has failed refuses the request, and may always be first.
+        """
+        what, body = f"STREAM.MSG.GET.{stream}", {"seq": number}
+        try:
+            answer = await self.ask(what, body)
+        except StreamError as error:
+            if error.number in (NO_MESSAGE, NO_STREAM):
+                raise
+            data = msgspec.json.encode(body)
+            answers = await self.ask_all(f"$JS.API.{what}", 1, LEADER_S, _is_from_leader, data)
+            if not answers:
+                raise
+            answer = _decode_answer(answers[0])
+        found = answer["message"]
         return Stored(number, microseconds(found["time"]), b64decode(found.get("data", "")))
+
+
+def _decode_answer(data: bytes) -> dict[str, Any]:
+    answer = msgspec.json.decode(data)
+    if "error" in answer:
+        error = answer["error"]
+        number, text = error.get("err_code", 0), error.get("description", "an error")
+        raise StreamError(f"the log server answered: {text} (error {number})", number=number)
+    return answer
+
+
+def _is_from_leader(data: bytes) -> bool:
+    try:
+        return "message" in _decode_answer(data or b"{}")
+    except StreamError as error:
+        return error.number == NO_MESSAGE
 
 
 def stored(message: Msg) -> Stored:
