@@ -175,7 +175,7 @@ contract-cluster: $(VENV)/.test nats ## run the contract tests on three nodes (t
 stress: $(VENV)/.test $(VENV)/.demo ## run the stress tests; MINUTES=10; SEED=... repeats a failed run
 	$(BIN)/python -m pytest -m stress --minutes=$(MINUTES) $(SEED:%=--seed=%) --timeout 0 -s
 
-chaos: $(VENV)/.test nats ## inject one fault after another into three nodes; MINUTES=2, NODES=5, SLEEPING=1; SEED=... repeats a run
+chaos: $(VENV)/.test nats ## inject single and combined faults into three nodes; MINUTES=2, NODES=5, SLEEPING=1; SEED=... repeats a run
 	$(BIN)/python -m tests.support.chaos --minutes=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(SEED:%=--seed=%) $(NODES:%=--nodes=%) $(FAULTS:%=--faults=%) $(SLEEPING:%=--sleeping)
 
 bench: .venv-bench/.made ## benchmark against similar products; fails if a ratio is 20 % worse than the recorded ratio; BENCH=--quick
