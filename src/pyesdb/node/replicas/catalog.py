@@ -111,6 +111,8 @@ def _fetch_unless_whole(node: Context, replication: Replication, deadline: float
             first = begins = 0
         if begins:
             _begin_again(node, begins)
+        elif first == 1 and _has_only_leftovers(node):
+            reconcile.discard(node, SYSTEM)
         if begins or first == 1:
             return True
         try:
@@ -124,6 +126,11 @@ def _fetch_unless_whole(node: Context, replication: Replication, deadline: float
         with suppress(Unavailable):
             return _first_entry(replication, node.layout.file(SYSTEM)) > 0
         return False
+
+
+def _has_only_leftovers(node: Context) -> bool:
+    """True if the catalog's folder exists without its file. A new folder could not replace it."""
+    return node.layout.folder(SYSTEM).exists() and not node.layout.file(SYSTEM).exists()
 
 
 def _begin_again(node: Context, begins: int) -> None:
