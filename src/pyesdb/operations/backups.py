@@ -36,6 +36,14 @@ PATIENCE_S = 15.0
 _CATCH_UP_S = 10.0
 _STALE = "The node cannot confirm that it has the store's last events."
 _CHECK = "Check `pyesdb cluster status`."
+_NOT_ADDED = (
+    f"{_STALE} Its replica is not ahead of the newest backup, so none was added. {_CHECK} To save "
+    "this replica anyway, use a new directory."
+)
+_NOT_RECORDED = (
+    "The node cannot confirm that it knows all stores, templates and tokens. No earlier record of "
+    f"them was replaced. {_CHECK}"
+)
 
 
 @dataclass(frozen=True)
@@ -90,17 +98,27 @@ def back_up(
         raise pyesdb.RequestError(
             "The directory for backups is an address. Nothing was written. Use a local path."
         )
-    doubt = _catalog_doubt(db) if stores is None else ""
-    ids = list(db.list_stores()) if stores is None else list(stores)
-    for store_id in ids if stores is not None else ():
+    if stores is None:
+        return _back_up_database(db, Path(directory), keep, on_progress)
+    ids = list(stores)
+    for store_id in ids:
         db.get_store_status(store_id)
-    place = Path(directory)
-    if stores is not None:
-        return _back_up_stores(db, place, keep, ids, on_progress, everything=False)
+    return _back_up_stores(db, Path(directory), keep, ids, on_progress, everything=False)
+
+
+def _back_up_database(
+    db: pyesdb.Database, place: Path, keep: int, on_progress: Callable[[int, int], None] | None
+) -> list[BackedUp]:
+    """Back up all stores, and record the catalog unless the node may have an outdated one."""
+    doubt = _catalog_doubt(db)
+    ids = list(db.list_stores())
     with suppress(pyesdb.PyesdbError, OSError):  # in case this round is killed; repeated below
-        if not (doubt and catalog_record.read(place, catalog_record.identity_of(db))):
+        is_unconfirmed = doubt or is_stopped_node(db)
+        if not (is_unconfirmed and catalog_record.read(place, catalog_record.identity_of(db))):
             record_catalog(db, place)
     rows = _back_up_stores(db, place, keep, ids, on_progress, everything=True)
+    if is_stopped_node(db) and any(row.error == _NOT_ADDED for row in rows):
+        doubt = _NOT_RECORDED  # its older record would let a restore revive removed tokens
     if doubt:
         return [*rows, BackedUp(SYSTEM, None, error=doubt)]
     try:
@@ -120,10 +138,7 @@ def _catalog_doubt(db: pyesdb.Database) -> str:
     try:
         catch_up_catalog(db, _CATCH_UP_S)
     except pyesdb.PyesdbError as error:
-        return (
-            "The node cannot confirm that it knows all stores, templates and tokens. No earlier "
-            f"record of them was replaced. {_CHECK} ({error})"
-        )
+        return f"{_NOT_RECORDED} ({error})"
     return ""
 
 
@@ -229,8 +244,7 @@ def back_up_one(
         may_pass = isinstance(error, pyesdb.PyesdbError) and error.retryable and not full
         return BackedUp(store_id, None, error=str(error)), may_pass
     if info is None:
-        reason = f"{_STALE} Its replica is not ahead of the newest backup, so none was added."
-        return BackedUp(store_id, None, error=f"{reason} {_CHECK}"), False
+        return BackedUp(store_id, None, error=_NOT_ADDED), False
     deleted: list[str] = []
     error_text = ""
     try:

@@ -163,3 +163,20 @@ def test_a_stopped_node_displaces_no_newer_backup(tmp_path: Path) -> None:
         row = back_up_shop(stopped, tmp_path / "rescued")
     assert (row.info and row.info.stale, row.error) == (True, "")
     assert positions(tmp_path / "backups") == [2]
+
+
+def test_a_stopped_node_that_is_behind_replaces_no_record(tmp_path: Path) -> None:
+    data, backups = tmp_path / "data", tmp_path / "backups"
+    with pyesdb.open(data, durability="os") as db:
+        db.create_store("shop")
+    shutil.copytree(data, tmp_path / "behind")
+    with pyesdb.open(data, durability="os") as db:
+        db.store("shop").append("s", NewEvent("E"))
+        back_up(db, backups)
+        add_token(db, "new-token", stores=["*"], may=["admin"])
+    (record,) = backups.glob("catalog.*.json")
+    for name, failed in ("data", []), ("behind", ["shop", "$system"]):
+        with open_stopped_node(tmp_path / name) as stopped:
+            rows = back_up(stopped, backups)
+        assert b"new-token" in record.read_bytes()
+        assert [row.store_id for row in rows if row.error] == failed

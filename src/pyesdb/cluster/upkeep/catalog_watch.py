@@ -116,8 +116,9 @@ class CatalogWatch:
             return StoreFailed(
                 "The catalog of this node has another history than its log, so the node may have "
                 "stores and events that no other node has. Nothing was deleted. If most nodes "
-                "serve clients, save the stores with `pyesdb store backup --all --dir BACKUPS "
-                f"--data {directory}`, then start the node with an empty directory. Otherwise keep "
+                "serve clients, save the stores in a new directory with "
+                f"`pyesdb store backup --all --dir BACKUPS --data {directory}`, "
+                "then start the node with an empty directory. Otherwise keep "
                 "all directories: stop all nodes, move `log` out of each node's directory, start "
                 "the nodes, and run `pyesdb cluster recover`."
             )
