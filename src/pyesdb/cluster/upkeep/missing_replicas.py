@@ -35,7 +35,8 @@ class MissingReplicas:
     @property
     def remain(self) -> bool:
         """True if the node lacks a replica, or is new and does not know all stores yet."""
-        return bool(self._store_ids) or (self._is_new and not self._has_caught_up)
+        # The flag is read first, because `check` sets it after the list, on another thread.
+        return (self._is_new and not self._has_caught_up) or bool(self._store_ids)
 
     def check(self, is_reachable: Callable[[str], bool]) -> None:
         """Forget the replicas that have arrived, or that no other node can provide."""
