@@ -33,7 +33,8 @@ slows down a client that keeps reconnecting to this node."""
 class Health:
     """Holds the node's record, and checks the thread pool (`submit`), directory and catalog.
 
-    A failed store or a full disk does not fail the check: other stores and reads still work.
+    A failed store or a full disk does not fail the check: other stores and reads still work. A
+    halted catalog fails it, whatever the cause, because the node then refuses access tokens.
     """
 
     def __init__(self, node: Node, submit: Callable[[Callable[[], None]], object]) -> None:
