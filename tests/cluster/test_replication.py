@@ -7,10 +7,11 @@ import threading
 import time
 from contextlib import closing
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from pyesdb import LeaderUnavailable
 from pyesdb.cluster.logs import replication
 from pyesdb.cluster.logs.comparison import compared
 from pyesdb.cluster.logs.replication import Replication
@@ -112,6 +113,16 @@ def test_the_next_comparison_waits_only_if_all_logs_have_answered(
     logs._logs = {"pyesdb-0": Mock(after=0), "pyesdb-1": Mock(after=0)}
     answers.call(logs._check(), 20)
     assert (logs._check_at < before) is is_due
+
+
+def test_an_empty_replica_does_not_decide_where_a_log_begins() -> None:
+    empty = {"config": {"num_replicas": 3}, "state": {"first_seq": 0}, "cluster": {"leader": "a"}}
+    answers: Any = Answers(empty, empty)
+    answers.ask_all = AsyncMock(side_effect=[[], [b'{"state": {"first_seq": 2}}']])
+    logs = Replication(answers, PLACED, answers)
+    with pytest.raises(LeaderUnavailable):
+        logs.first_entry(0)
+    assert logs.first_entry(0) == 2
 
 
 def test_a_node_hears_of_a_new_leader(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -21,10 +21,12 @@ from pyesdb.cluster.logs.roll_call import Question, RollCall
 from pyesdb.cluster.logs.spares import Spares, Streams
 from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.cluster.logs.stream_info import (
+    ask_leader,
     has_majority,
     incarnation_of,
     is_moving,
     late_nodes,
+    leadership_of,
     nodes_of,
 )
 from pyesdb.cluster.logs.stream_log import StreamLog
@@ -42,7 +44,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.log.catalog_periods import SUCCESSOR, made_after
 from pyesdb.log.contract import State
 from pyesdb.log.periods import FIRST, LogRecord, Period, Progress
-from pyesdb.model.errors import Unavailable
+from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.model.results import CopyState
 from pyesdb.node.log_records import ONLY_FIRST, LogRecords
 from pyesdb.node.replication import OnSpare, PlacementRules, Spare
@@ -295,8 +297,12 @@ class Replication:
 
     def begins_after(self, incarnation: int, period: Period) -> int:
         """Return the entry before the first one that a period's stream has. Raises Unavailable."""
-        state = self._ask("INFO", self.stream_of(incarnation, period))["state"]
-        return period.after + max(1, state["first_seq"]) - 1
+        asking = ask_leader(self._connection, self.stream_of(incarnation, period))
+        info = self._connection.call(asking, 2 * API_S)
+        first: int = info["state"]["first_seq"]
+        if not first and leadership_of(info) is None:  # this replica may not have caught up
+            raise LeaderUnavailable("the log has no leader at the moment")
+        return period.after + max(1, first) - 1
 
     def last_entry(self, incarnation: int) -> int:
         """See `node.replication.Replication`."""
