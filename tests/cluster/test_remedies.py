@@ -154,6 +154,14 @@ def test_all_is_not_well_while_a_replica_cannot_stand_in(
     assert problem.endswith("restart node c") if is_late else not problem
 
 
+def test_a_server_whose_name_is_unknown_is_not_named() -> None:
+    stream, rest = log("abc"), Mock()
+    stream["cluster"]["replicas"] = [{"name": "b-1", "active": 1}, {"name": "unknown (peer x)"}]
+    with closing(Replication(rest, placed("   "), rest)) as logs:
+        (size,) = logs.sizes([stream])
+    assert compared(("shop", 3), {}, [], size, "").problem.endswith(Remedy.START_OTHERS)
+
+
 WHOLE = CopyState("shop", 3, 4, "00", marks={4: b"whole"})
 MISFIT = replace(WHOLE, problem="other entries", marks={4: b"other"}, cause=CopyState.MISFIT)
 FAR_AHEAD = replace(WHOLE, entry=900, marks={900: b"whole"})

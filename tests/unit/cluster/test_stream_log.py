@@ -326,15 +326,21 @@ def test_a_failed_replica_that_always_answers_first_does_not_stop_the_log() -> N
     run(test)
 
 
-def test_an_entry_of_a_replaced_stream_is_read_from_the_leader_instead(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize(
+    ("elected", "other_time"),
+    [("1970-01-01T00:01Z", 10), ("1970-01-01T00:02Z", 65_000_000)],
+    ids=["of a replaced stream", "of a former leader"],
+)
+def test_an_entry_that_only_another_server_has_is_not_applied(
+    monkeypatch: pytest.MonkeyPatch, elected: str, other_time: int
 ) -> None:
     class Replaced(Server):
         async def ask(self, _: str) -> dict[str, Any]:
-            return await super().ask(_) | {"created": "1970-01-01T00:01Z"}
+            group = {"leader": "a-1", "leader_since": elected}
+            return await super().ask(_) | {"created": "1970-01-01T00:01Z", "cluster": group}
 
         async def read(self, *_: Any, **__: float) -> Any:
-            return [stored(1, 10)]
+            return [stored(1, other_time)]
 
     async def test() -> None:
         entries = list[Entry]()

@@ -81,6 +81,8 @@ def _problem_of(log: LogSize) -> str:
         return "its log is moving to other nodes"
     if log.is_crowded:
         return "its log is not spread over the zones yet: it moves when the nodes for it run"
+    if "" in log.late:  # the leader has not seen that server since its own start
+        return f"a replica of its log does not answer: {Remedy.START_OTHERS}"
     if log.late:
         node = min(log.late)
         return (

@@ -25,7 +25,12 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from pyesdb.cluster.logs.confirmation import Verdict
-from pyesdb.cluster.logs.stream_info import ask_leader, has_majority, leadership_of
+from pyesdb.cluster.logs.stream_info import (
+    ask_leader,
+    has_first_leader,
+    has_majority,
+    leadership_of,
+)
 from pyesdb.cluster.nats import connection as c
 from pyesdb.log.contract import Batch, Deliver, NotYetError, Standing, State
 from pyesdb.log.periods import Progress
@@ -51,6 +56,8 @@ _LATE_S = 0.05
 _FULL_REFUSALS = 3
 """After this many consecutive refusals, the log counts as full. One refusal is not enough: a full
 leader steps down, and the next leader may have space."""
+_REREAD_MAX = 16
+"""How many requests for entries one log sends to its leader at once."""
 _PAIR = 2
 _SKEW_US = 5_000_000
 _OLD_ANSWERS_S = 4.0
@@ -101,6 +108,7 @@ class StreamLog:
         """
         self._newest_time = 0
         """The latest time among the entries before `_next`."""
+        self._has_first_leader = False
         self._oldest_time = 0
         """An older message is from a replaced stream of this name, which a server has kept."""
         self._confirmed = asyncio.Event()
@@ -229,7 +237,7 @@ class StreamLog:
 
     def _resume(self, info: Mapping[str, Any]) -> None:
         self._confirmed.set()
-        self._leadership = leadership_of(info)
+        self._leadership, self._has_first_leader = leadership_of(info), has_first_leader(info)
         self._oldest_time = c.microseconds(info["created"]) - _SKEW_US if "created" in info else 0
         self._last = max(self._last, self.after + info["state"]["last_seq"])
         if self.standing.state in (State.NO_LEADER, State.FULL) and not self.standing.error:
@@ -323,6 +331,8 @@ class StreamLog:
                 return  # `_called` resumes reading
             before = self._next
             found = await self._connection.read(self.stream, before - self.after, wait_s=_READ_S)
+            if not self._has_first_leader:
+                found = await self._reread_from_leader(found)
             for message in found:
                 number = self.after + message.number
                 if message.time >= self._oldest_time:
@@ -334,6 +344,28 @@ class StreamLog:
                     return
                 await asyncio.sleep(pause)
                 pause = min(_AGAIN_MAX_S, 2 * pause)
+
+    async def _reread_from_leader(self, messages: list[c.Stored]) -> list[c.Stored]:
+        """Return the leader's version of these messages, as far as it answers.
+
+        A log replica keeps the entries that a later leader had lost, although their numbers were
+        used again. Its version is used only where the leader has a gap.
+        """
+
+        async def reread(message: c.Stored) -> c.Stored | None:
+            try:
+                return await self._connection.read_one(self.stream, message.number)
+            except Unavailable as error:
+                is_gap = isinstance(error, c.StreamError) and error.number == c.NO_MESSAGE
+                return message if is_gap and self.after + message.number <= self._last else None
+
+        versions: list[c.Stored] = []
+        for start in range(0, len(messages), _REREAD_MAX):
+            for version in await asyncio.gather(*map(reread, messages[start:][:_REREAD_MAX])):
+                if version is None:
+                    return versions
+                versions.append(version)
+        return versions
 
     async def _ask_leader(self) -> bool:
         """Read the next entry from the stream's leader. Return False if the stream has lost it."""
