@@ -22,6 +22,7 @@ from tests.support.worker.booking import (
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
+@pytest.mark.release
 def test_the_example_runs_unchanged(cluster: Cluster, tmp_path: Path) -> None:
     cluster.start()
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
