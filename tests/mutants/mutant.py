@@ -12,7 +12,7 @@
 whichever file it stands, so that code may move between files; or the name of an SQL statement. The
 fragment stands exactly once in everything of that name. Its lines, and those of the replacement,
 are indented as if the definition began at column 0. `needs = "encryption"` keeps a mutant for
-`run.py --encryption`. `hangs = true` declares that the mutant blocks its test for ever; only then
+`run.py --encryption`. `hangs = true` declares that the mutant blocks its test forever; only then
 does the test's timeout count as catching it.
 """
 

@@ -80,9 +80,7 @@ def run(mutants: list[Mutant], jobs: int) -> bool:
             else:
                 print(output)
             if verdict is Verdict.TIMEOUT:
-                print(
-                    "If this mutant blocks its test for ever, declare `hangs = true` in its file."
-                )
+                print("If this mutant blocks its test forever, declare `hangs = true` in its file.")
             print(
                 f"{verdict:<8} {seconds:4.0f} s  {mutant.name}  ({', '.join(mutant.catches)})",
                 flush=True,
