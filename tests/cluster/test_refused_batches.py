@@ -87,7 +87,10 @@ def test_a_log_is_full_when_its_leaders_keep_saying_so(codes: Iterable[int], sta
     run(test)
 
 
-def test_a_log_that_has_taken_an_entry_is_no_longer_full() -> None:
+def test_a_log_that_has_taken_an_entry_is_no_longer_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each refusal restarts the confirmation, so the entry is read in a pause between two."""
+    monkeypatch.setattr(stream_log, "_AGAIN_S", 0.001)
+
     async def test() -> None:
         server = Scripted(chain([LOG_FULL] * 3, repeat(NO_LEADER)))
         log, _ = await proposing(server)
