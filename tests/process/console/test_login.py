@@ -61,7 +61,7 @@ def test_a_proxy_names_the_prefix_that_it_removed(admin: Browser, sent: str, roo
 @pytest.mark.parametrize("proxy", [{}, {"x-forwarded-proto": "https"}])
 def test_the_cookie_is_strict_and_has_no_token(server: HttpServer, proxy: dict[str, str]) -> None:
     with browser(server.port) as user:
-        headers = {"origin": user.origin, **proxy}
+        headers = {"origin": user.origin.replace("http", "https" if proxy else "http"), **proxy}
         answer = user.client.post("/login", data={"token": server.token}, headers=headers)
     pair, *attributes = answer.headers["set-cookie"].split("; ")
     name, value = pair.split("=", 1)

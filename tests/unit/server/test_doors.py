@@ -42,7 +42,7 @@ def headers(host: str, origin: str | None = None) -> dict[bytes, bytes]:
     ],
 )
 def test_clients_and_own_pages_get_in(host: str, origin: str | None) -> None:
-    check_browser(headers(host, origin), {"events.example.com"})
+    check_browser(headers(host, origin), {"events.example.com"}, "http")
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,19 @@ def test_clients_and_own_pages_get_in(host: str, origin: str | None) -> None:
 )
 def test_pages_of_other_sites_do_not(host: str, origin: str | None) -> None:
     with pytest.raises(AccessDenied):
-        check_browser(headers(host, origin), {"events.example.com"})
+        check_browser(headers(host, origin), {"events.example.com"}, "http")
+
+
+@pytest.mark.parametrize(
+    ("scheme", "forwarded"),
+    [("https", b""), ("wss", b""), ("http", b"https"), ("ws", b"wss"), ("http", b"HTTPS, http")],
+)
+def test_a_page_without_tls_is_another_origin(scheme: str, forwarded: bytes) -> None:
+    proxy = {b"x-forwarded-proto": forwarded}
+    check_browser(headers(HERE) | proxy, None, scheme)
+    check_browser(headers(HERE, f"https://{HERE}") | proxy, None, scheme)
+    with pytest.raises(AccessDenied, match="without TLS"):
+        check_browser(headers(HERE, f"http://{HERE}") | proxy, None, scheme)
 
 
 def test_every_door_checks_them(database: Any) -> None:

@@ -76,7 +76,7 @@ class Tokens:
         If `is_current`, the catalog has not changed since the last `refresh`.
         """
         headers: dict[bytes, bytes] = dict(scope["headers"])
-        check_browser(headers, self._names)
+        check_browser(headers, self._names, scope.get("scheme", ""))
         if digest is None:
             kind, _, secret = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
             digest = digest_of(secret.strip()) if kind.lower() == "bearer" and secret else b""
@@ -185,16 +185,25 @@ def is_secure(scope: Scope) -> bool:
         return False
 
 
-def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None) -> None:
+def uses_tls(headers: dict[bytes, bytes], scheme: str) -> bool:
+    """True if the client reached this server, or the first proxy before it, with TLS."""
+    forwarded = headers.get(b"x-forwarded-proto", b"").partition(b",")[0].strip().lower()
+    return scheme in ("https", "wss") or forwarded in (b"https", b"wss")
+
+
+def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None, scheme: str) -> None:
     """Raise AccessDenied for a request that a web page of another site has sent.
 
     The Origin header identifies the page. The Host header reveals DNS rebinding, where the page's
     own name resolves to this machine: only `names`, localhost and IP addresses are accepted.
+    An https page is accepted on any `scheme`, because a proxy may end TLS without reporting it.
     """
     host = headers.get(b"host", b"").decode("latin-1").lower()
     origin = headers.get(b"origin")
     if origin is not None and _place(origin.decode("latin-1").lower()) != host:
         raise AccessDenied("a page of another site may not connect to this server")
+    if origin and uses_tls(headers, scheme) and not origin.lower().startswith(b"https:"):
+        raise AccessDenied("A page without TLS may not connect to this server. Use https://.")
     if names is not None and not _is_address(host) and _name(host) not in names:
         raise AccessDenied(
             f"this server does not answer to the name {_name(host)!r:.80}: connect to its address, "

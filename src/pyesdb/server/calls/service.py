@@ -76,7 +76,7 @@ class Service:
                 is_current = is_request and self._has_current_tokens()
                 return await self.tokens.identify(scope, digest, is_current=is_current)
             if is_request:
-                check_browser(dict(scope["headers"]), None)
+                check_browser(dict(scope["headers"]), None, scope.get("scheme", ""))
             identity = self._authenticate(scope)
             if identity is None:
                 raise Unauthenticated("the client is not known")

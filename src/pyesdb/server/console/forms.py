@@ -36,7 +36,7 @@ def check_origin(visit: Visit) -> None:
             "The request has no Origin header, so nothing was changed. Send the form from the "
             "console in a browser. Programs use the HTTP API."
         )
-    check_browser(headers, None)
+    check_browser(headers, None, visit.request.scope["scheme"])
 
 
 def check_own_page(visit: Visit) -> None:
@@ -58,8 +58,9 @@ def check_started_here(visit: Visit) -> None:
     if b"sec-fetch-site" in headers:
         check_own_page(visit)
         return
+    headers[b"origin"] = headers.get(b"referer", b"")
     try:
-        check_browser(headers | {b"origin": headers.get(b"referer", b"")}, None)
+        check_browser(headers, None, visit.request.scope["scheme"])
     except AccessDenied:
         raise AccessDenied(
             "This request did not come from a page of the console, so nothing was done. Use the "

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from pyesdb.server.access.tokens import uses_tls
 from pyesdb.server.console import filter_line
 from pyesdb.server.console.visit import PAGE_ROWS
 
@@ -24,8 +25,7 @@ _FUNCTIONS = {"type": "event_type", "stream": "stream", "tag": "tags"}
 
 
 def _has_tls(visit: Visit) -> bool:
-    headers = visit.request.headers
-    return "https" in (visit.request.scope["scheme"], headers.get("x-forwarded-proto"))
+    return uses_tls(dict(visit.request.scope["headers"]), visit.request.scope["scheme"])
 
 
 def api_address(visit: Visit) -> str:
