@@ -11,7 +11,6 @@ from pyesdb.machine.transaction import Tx, newer_machine
 from pyesdb.model.commands import Adopt, Configure, RaiseMachine, Seal
 from pyesdb.model.errors import NewerFormat
 from pyesdb.model.outcomes import Done
-from pyesdb.sqlite.formats import FORMAT
 
 PREVIOUS = "lives"
 """The key of `previous_incarnations` in the table `meta`."""
@@ -114,6 +113,5 @@ def raise_machine(tx: Tx, command: RaiseMachine) -> Done:
         tx.set_meta("machine", command.version)
         if tx.defers:
             tx.run("index_deliveries")  # a file of an older release lacks some of these indexes
-        if command.version >= FORMAT:
-            tx.migrate()
+        tx.migrate()
     return Done(tx.meta["machine"])

@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
-MACHINE_VERSION = 3
-"""The rules of this code. History: 1, the first; 2, see DESIGN.md; 3, deferred events.
+MACHINE_VERSION = 4
+"""The rules of this code. DESIGN.md says which rules came with which version.
 
 Files of older versions are readable. The first new entry raises them: to this version outside a
 cluster, and to the cluster's version inside one.

@@ -4,7 +4,7 @@ New rows are buffered and written in few multi-row statements. Streams, names an
 cached between entries and change with the commands. A rollback clears the cache and reads the file
 again. So only committed data stays in the cache for longer than an entry.
 
-In a file of format 3, events are usually written as *recent*: they enter small indexes of streams
+From format 3 on, events are usually written as *recent*: they enter small indexes of streams
 and tags instead of the large ones, so a commit changes few pages. An *index run* moves them on.
 Statements find both kinds through views (sqlite/formats.sql), so no outcome depends on which events
 are recent.
@@ -125,7 +125,7 @@ class Tx:
             raise newer_machine(self.meta["machine"])
         self._read_settings()
         self.state = newest_state(self.all)
-        had_recent, self.has_recent = self.has_recent, self.meta.get("format") == formats.FORMAT
+        had_recent, self.has_recent = self.has_recent, self._format != formats.FIRST_FORMAT
         if not (had_recent and self.has_recent):
             formats.adapt(self._connection)
         self._carried: set[bytes] | None = None if self.has_recent else set()
@@ -136,6 +136,10 @@ class Tx:
         self.ids = list(self.all("dictionary_ids")[0])
         self.newest_record: bytes = self.all("newest_record")[0][0] or b""
         self._clear_buffers()
+
+    @property
+    def _format(self) -> int:
+        return self.meta.get("format", formats.FIRST_FORMAT)
 
     @property
     def defers(self) -> bool:
@@ -363,10 +367,11 @@ class Tx:
             self._carried = set()
 
     def migrate(self) -> None:
-        """Give the file the newest format, if it has an older one."""
-        if not self.has_recent:
-            formats.migrate(self._connection)
-            self.set_meta("format", formats.FORMAT)
+        """Give the file the format of its machine version, if it has an older one."""
+        target = formats.format_for(self.meta["machine"])
+        if self._format < target:
+            formats.migrate(self._connection, target)
+            self.set_meta("format", target)
             self.has_recent = True
 
     def set_meta(self, key: str, value: Any) -> None:

@@ -34,7 +34,7 @@ from pyesdb.sqlite.errors import translate, typed_errors
 from pyesdb.sqlite.flushing import write_synced
 from pyesdb.sqlite.locks import LockFile, command_of
 
-FORMAT = 3
+FORMAT = 4
 """The format of a directory. The machine version of its stores is at most this number."""
 CLUSTERED = 102
 """The format of the directory of a cluster's node. Programs that open directories, also older ones,

@@ -262,8 +262,8 @@ def empty_log_at_the_end(connection: Connection) -> None:
 def check_format(connection: Connection, path: Path) -> None:
     """Refuse a file of a newer format, or one that is no store."""
     found = connection.execute("PRAGMA user_version").get
-    if found in (FIRST_FORMAT, FORMAT):
-        connection.may_migrate = found != FORMAT
+    if found in formats.FORMATS:
+        connection.may_migrate = found == FIRST_FORMAT
         return
     if isinstance(found, int) and found > FORMAT:
         raise NewerFormat(

@@ -1,9 +1,9 @@
-"""The formats of a store's file, and the views that let the same statements read both.
+"""The formats of a store's file, and the views that let the same statements read all of them.
 
 Format 1 is what directories of formats 1 and 2 contain; no file has format 2. Format 3 has recent
 events, which enter the large indexes later (`machine.transaction`).
 
-Invariant: a view of format 1 never answers from a file of format 3, where it would miss rows.
+Invariant: a view of format 1 never answers from a file of a later format, where it would miss rows.
 """
 
 from typing import Any
@@ -15,8 +15,11 @@ from pyesdb.sqlite.statements import statement
 
 FIRST_FORMAT = 1
 """The format that every new file begins with, so that nodes of two releases make the same file."""
-FORMAT = 3
-"""The newest format. A file gets it together with machine version 3."""
+FORMAT = 4
+"""The newest format. From 3 on, a file gets a format together with that machine version."""
+_MIGRATIONS = {3: "format_3", 4: "format_4"}
+"""The statement that leads to each format from the previous one."""
+FORMATS = (FIRST_FORMAT, *_MIGRATIONS)
 
 
 def format_of(connection: apsw.Connection) -> int:
@@ -24,11 +27,18 @@ def format_of(connection: apsw.Connection) -> int:
     return _number(connection, "PRAGMA user_version")
 
 
-def migrate(connection: apsw.Connection) -> None:
-    """Change a file from format 1 to format 3 in the open transaction. It reads no event."""
+def format_for(machine: int) -> int:
+    """The format of a file that follows a machine version."""
+    return max(number for number in FORMATS if number <= machine)
+
+
+def migrate(connection: apsw.Connection, target: int) -> None:
+    """Raise the format of a file to `target` in the open transaction. It reads no event."""
     try:
         _run(connection, statement("format_1_views_dropped"))
-        _run(connection, statement("format_3"))
+        for number, name in _MIGRATIONS.items():
+            if format_of(connection) < number <= target:
+                _run(connection, statement(name))
     except BaseException:
         _run(connection, "PRAGMA writable_schema=RESET")
         raise

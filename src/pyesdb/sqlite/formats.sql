@@ -1,11 +1,11 @@
 -- The formats of a store's file (formats.py). Every file begins in format 1 (schema.sql).
 --
--- Statements search events and recorded outcomes through four views, which both formats have:
+-- Statements search events and recorded outcomes through four views, which all formats have:
 --   by_stream     events, to be searched by stream and version
 --   by_tag        tags and positions
 --   records       recorded outcomes, to be searched by id
 --   stream_heads  streams, with the position of their last event as `head` (0: there is none)
--- In format 3 the first three are a UNION ALL. SQLite merges its parts in index order only if the
+-- From format 3 on, the first three are a UNION ALL. SQLite merges its parts in index order only if the
 -- statement selects the columns of its ORDER BY. So use ORDER BY and LIMIT 1 instead of max().
 
 -- name: format_3
@@ -75,6 +75,9 @@ SELECT s.*, max(
     coalesce((SELECT position FROM event INDEXED BY event_recent
         WHERE recent = 1 AND stream = s.id ORDER BY version DESC LIMIT 1), 0)) AS head
 FROM stream s;
+
+-- name: format_4
+PRAGMA user_version=4;
 
 -- name: format_1_views
 -- Each view names an index that format 3 makes partial, so it fails once the file is migrated.

@@ -132,8 +132,7 @@ def same_schema(connection: Connection) -> bool:
     """
     with in_sqlite(), closing(apsw.Connection(":memory:")) as made:
         made.execute(statement("schema")).fetchall()
-        if formats.format_of(connection) == formats.FORMAT:
-            formats.migrate(made)
+        formats.migrate(made, formats.format_of(connection))
         wanted = _schema(made)
     found = _schema(connection)
     return wanted <= found and not any(kind == "trigger" for kind, _, _ in found)

@@ -1,4 +1,4 @@
--- The file of one store, format 1; formats.sql has the changes of format 3. Tables have singular names
+-- The file of one store, format 1; formats.sql has the later changes. Tables have singular names
 -- and are internal; the views `events` and `streams` are a stable interface for people and tools.
 -- Times are microseconds since 1970 UTC.
 

@@ -19,7 +19,7 @@ from pyesdb.telemetry.clock import set_source
 from pyesdb.transfer import export_events, import_events
 from tests.support.cli.fixtures import run_here
 from tests.support.contract.erasing import found
-from tests.support.versions.fixtures import OLDER_FORMATS, RELEASES, Process, Raised, Start, slow
+from tests.support.versions.fixtures import RELEASES, Process, Raised, Start, slow
 
 WRITE = """
 import pickle
@@ -97,7 +97,7 @@ datastore.close()
 """
 
 
-@pytest.fixture(params=[*OLDER_FORMATS, slow("4356f45f")])
+@pytest.fixture(params=["1a16b51", "a22f5762", slow("4356f45f")])
 def older(request: pytest.FixtureRequest, start: Start, data_dir: Path) -> Process:
     """A process of each release. It has written a directory with everything, and was killed."""
     process = start(request.param)
@@ -228,7 +228,7 @@ def test_a_release_of_format_2_and_today_take_turns_with_a_directory(
         assert db.store().subscription_info("sub").lag == 1
     released("db.close()")
     with pyesdb.open(data_dir) as db:
-        with db.store().consume("sub") as consumer:  # the store's first entry of version 3
+        with db.store().consume("sub") as consumer:  # the store's first entry after the upgrade
             consumer.defer(consumer.get(60), until=timedelta(days=1))
         assert db.store().subscription_info("sub").deferred == 1
         db.backup_store("default", backup)

@@ -12,7 +12,7 @@ import pyesdb
 from pyesdb.node.directory import FORMAT
 from pyesdb.operations import verify_catalog
 from pyesdb.store.offline.commit import last_entry
-from tests.support.versions.fixtures import OLDER_FORMATS, TODAY, Process, Raised, Start
+from tests.support.versions.fixtures import TODAY, Process, Raised, Start, slow
 
 APPEND = "db.store().append('s', NewEvent('E')).version"
 one_release = pytest.mark.parametrize("older", ["a22f5762"], indirect=True)
@@ -23,9 +23,9 @@ def marker(data_dir: Path) -> int:
     return json.loads((data_dir / "pyesdb.json").read_text("utf-8"))["format"]
 
 
-@pytest.fixture(params=OLDER_FORMATS)
+@pytest.fixture(params=["1a16b51", "a22f5762", slow("4356f45f")])
 def older(request: pytest.FixtureRequest, start: Start, data_dir: Path) -> Process:
-    """A process of each release of an older format, with the directory open."""
+    """A process of each release, with the directory open."""
     process = start(request.param)
     process(f"db = open({str(data_dir)!r}, durability='os')")
     process("db.create_store('other').append('s', NewEvent('E'))")
@@ -150,7 +150,7 @@ def test_an_older_process_does_not_write_past_the_logs_of_a_cluster(
     """It looked at the directory before a cluster took it over, and gets the lock afterwards."""
     from pyesdb.cluster.admin.take_over import TakeOver
 
-    refusal = {"1a16b51": "NewerFormat", "a22f5762": "AccessDenied"}[older.name]
+    refusal = "NewerFormat" if older.name == "1a16b51" else "AccessDenied"
     older("db.create_store('quiet').append('s', NewEvent('E'))")
     older("db.close()")
     older(f"BASE = {str(data_dir)!r}")
@@ -269,18 +269,3 @@ def test_a_reader_of_this_process_does_not_prevent_the_upgrade(
         today("db.close()")
         with pytest.raises(Raised, match="DatabaseLocked"):
             today(f"open({str(data_dir)!r}, exclusive=True)")
-
-
-def test_a_release_of_the_same_format_shares_the_directory(start: Start, data_dir: Path) -> None:
-    released, backup = start("4356f45f"), f"{data_dir}.backup"
-    released(f"db = open({str(data_dir)!r}, durability='os')")
-    assert released(APPEND) == 0
-    with pyesdb.open(data_dir, durability="os") as db:
-        assert db.store().append("s", pyesdb.NewEvent("E")).version == 1
-        assert released(APPEND) == 2
-        db.create_store("new").append("s", pyesdb.NewEvent("E"))
-        db.backup_store("default", backup)
-    released(f"db.close(); db = open({str(data_dir)!r}, durability='os')")
-    assert released("db.store('new').version('s'), db.store().verify().ok") == (0, True)
-    assert released(f"db.restore_backup({backup!r}, as_='restored').version('s')") == 2
-    released("db.close()")

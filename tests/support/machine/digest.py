@@ -19,7 +19,7 @@ def rows(connection: Any, table: str) -> list[tuple[Any, ...]]:
     described = connection.execute(f"PRAGMA table_info({table})").fetchall()
     columns = ", ".join(row[1] for row in described if row[1] not in ("recent", "record"))
     source = table
-    if connection.execute("PRAGMA user_version").get == 3:
+    if connection.execute("PRAGMA user_version").get >= 3:
         source = {"event_tag": "by_tag", "command": "records"}.get(table, table)
     return connection.execute(f"SELECT {columns} FROM {source} ORDER BY {columns}").fetchall()
 

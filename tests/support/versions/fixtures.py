@@ -29,8 +29,6 @@ TODAY = Path(pyesdb.__file__).parents[1]
 """The sources under test, which may be those of a mutant."""
 RELEASES = "1a16b51", "a22f5762", "4356f45f"
 """They write the formats 1, 2 and 3. The first has no server, and only the last has HTTP routes."""
-OLDER_FORMATS = RELEASES[:2]
-"""The releases whose directories today's version upgrades."""
 
 
 def slow(*values: str) -> Any:
