@@ -19,6 +19,7 @@ import apsw
 import msgspec
 
 from pyesdb.model import limits
+from pyesdb.model.encoding import is_json
 from pyesdb.model.errors import InvalidSql, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.model.sql import VIEWS, Parameters, SqlResult
@@ -150,6 +151,7 @@ def _restrict(connection: apsw.Connection) -> list[str]:
     """Allow only SELECT with SQLite's core functions. Returns a list that collects the refusals."""
     listed = connection.execute("PRAGMA function_list").fetchall()
     functions = {name for name, is_core, *_ in listed if is_core} - _UNSAFE_FUNCTIONS
+    functions.add("text_if_json")  # for the views; `_check` refuses a statement that names it
     refused: list[str] = []
 
     def authorize(action: int, table: str | None, name: str | None, *_: object) -> int:
@@ -179,6 +181,7 @@ def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
     try:
         connection.held()
         connection.execute("PRAGMA query_only=0")  # for temporary tables; the file stays read-only
+        connection.create_scalar_function("text_if_json", _text_if_json, 2, deterministic=True)
         connection.execute("BEGIN")
         definition = str(connection.execute(statement("sandbox_events")).get)
         views = statement("sandbox_views")
@@ -196,6 +199,15 @@ def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
     if unlocked and not files.never_written(path):
         raise _changed(path)
     return SqlResult(columns, rows, truncated, head)
+
+
+def _text_if_json(*columns: Any) -> str | bytes:
+    """Return the data of an event as text if its content type is JSON, and otherwise as bytes."""
+    content_type, data = columns
+    try:
+        return data.decode() if is_json(content_type) else data
+    except UnicodeDecodeError:  # earlier releases accepted any bytes
+        return data
 
 
 def _changed(path: Path) -> Unavailable:

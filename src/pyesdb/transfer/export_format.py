@@ -13,6 +13,7 @@ from uuid import UUID
 import msgspec
 
 import pyesdb
+from pyesdb.model import encoding
 
 VERSION = 1
 LINE_BYTES_MAX = 4 << 20
@@ -172,9 +173,11 @@ def event_of(line: Line, id_: UUID, *, recorded: bool = False) -> pyesdb.NewEven
 
 
 def is_json(content_type: str) -> bool:
-    """Whether data of this type is written as JSON, not as text."""
-    kind = content_type.partition(";")[0].strip().lower()
-    return content_type.startswith(JSON) or kind in (JSON, "text/json") or kind.endswith("+json")
+    """Whether data of this type is written as JSON, not as text.
+
+    Exports also write types such as application/json-seq that way; see `stands_as_json`.
+    """
+    return encoding.is_json(content_type) or content_type.startswith(JSON)
 
 
 def copy_of(event: pyesdb.RecordedEvent, id_: UUID) -> pyesdb.NewEvent:

@@ -262,6 +262,7 @@ def test_the_view_of_events_uses_the_indexes(
 ) -> None:
     if sandbox:
         ((definition,),) = new.rows(statement("sandbox_events"))
+        new.applier._connection.create_scalar_function("text_if_json", max, 2, deterministic=True)
         new.rows(statement("sandbox_views"))
         new.rows(definition.replace("CREATE VIEW", "CREATE TEMP VIEW"))
     plan = new.rows(f"EXPLAIN QUERY PLAN SELECT * FROM events WHERE {condition}")

@@ -207,3 +207,14 @@ def test_values_in_csv_and_json() -> None:
     assert csv_lines("a", [row])[1] == '-1,-0.5,,"","a,""b""","\'+/8=","\'-Infinity"'
     found = json_rows(SqlResult((), [row], truncated=False, head=0))
     assert found == [[-1, -0.5, None, "", 'a,"b"', {"base64": "+/8="}, "-Infinity"]]
+
+
+def test_the_data_of_every_json_type_is_text(tmp_path: Path) -> None:
+    texts = ["application/json; charset=utf-8", "Application/JSON", "a/b+json ;v=2", "text/json"]
+    others = ["application/json-seq", "application/octet-stream; was=a+json"]
+    with pyesdb.open(tmp_path, durability="os") as db:
+        db.store().append("s", [NewEvent("E", b"[1]", content_type=t) for t in texts + others])
+    path = os.fsencode(tmp_path / "stores" / "default" / "store.db")
+    statement = "SELECT data FROM events ORDER BY position"
+    expected = [("[1]",)] * len(texts) + [(b"[1]",)] * len(others)
+    assert sandbox.run(sandbox.Request(path, None, {}, statement, [], 2.0)).rows == expected

@@ -54,7 +54,8 @@ def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
     if result.truncated:
         warnings.warn(
             f"only the first {text.counted(len(result.rows), 'row')} fit in a result: aggregate, "
-            "or continue with a condition on `position`",
+            "or run it again with `ORDER BY position`, and then continue after the last position "
+            "with `WHERE position > N`",
             stacklevel=1,
         )
 

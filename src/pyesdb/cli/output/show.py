@@ -22,6 +22,7 @@ from pyesdb.cli import exits
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import text
 from pyesdb.cli.output.documents import Document, Event, Snapshot
+from pyesdb.model.encoding import is_json
 from pyesdb.model.events import raw_metadata
 from pyesdb.model.results import stored_metadata
 
@@ -181,7 +182,7 @@ def event(recorded: pyesdb.RecordedEvent) -> None:
         metadata=spaced(raw_metadata(recorded) or b"{}"),
         content_type=recorded.content_type,
     )
-    if is_json(recorded) and _decodes(recorded):
+    if is_json(recorded.content_type) and _decodes(recorded):
         document.data = msgspec.Raw(recorded.data)
     else:
         document.data_base64 = base64_of(recorded.data)
@@ -216,7 +217,7 @@ def event_line(recorded: pyesdb.RecordedEvent, console: Any) -> None:
     stream = text.visible(recorded.stream)
     place = f"{recorded.position:>8}  {moment}  {stream}@{recorded.version}"
     data = f"<{len(recorded.data):,} bytes of {recorded.content_type}>"
-    if is_json(recorded) and _decodes(recorded):
+    if is_json(recorded.content_type) and _decodes(recorded):
         data = text.readable(recorded.data)
     tags = text.visible("".join(f" #{tag}" for tag in recorded.tags))
     kind = text.visible(recorded.type)
@@ -225,12 +226,6 @@ def event_line(recorded: pyesdb.RecordedEvent, console: Any) -> None:
         return
     parts = (place, "dim"), "  ", (kind, "bold cyan"), "  ", data, (tags, "magenta")
     console.print(_literal(*parts), soft_wrap=True)
-
-
-def is_json(recorded: pyesdb.RecordedEvent) -> bool:
-    """Whether the content type of an event is JSON."""
-    kind = recorded.content_type.partition(";")[0].strip().lower()
-    return kind == "application/json" or kind.endswith("+json")
 
 
 def _columns(headers: Sequence[str], rows: list[list[str]], right: Sequence[bool]) -> None:
