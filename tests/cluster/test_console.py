@@ -38,8 +38,23 @@ def test_one_session_works_on_every_node_and_without_a_majority(cluster: Cluster
                     [],
                 )
 
+        with browser(ports[0], token) as leaver:
+            cookie = "; ".join(map("=".join, leaver.client.cookies.items()))
+            headers = {"host": user.client.headers["host"], "cookie": cookie}
+
+            def statuses() -> set[int]:
+                addresses = [f"http://127.0.0.1:{port}/trash" for port in ports]
+                return {leaver.client.get(url, headers=headers).status_code for url in addresses}
+
+            assert statuses() == {200}
+            assert leaver.post("/logout", {}).errors == []
+            until(lambda: statuses() == {303})
+
         nodes["b"].stop()
         nodes["c"].stop()
         until(lambda: "no majority" in user.get("/stores/default").text)
         assert user.get("/stores/default/stream", name="s", event=1).errors == []
         assert user.get("/").all("#store-default")
+        page = user.post("/logout", {})
+        assert "may not have been recorded" in page.errors[0]
+        assert page.one("form")["action"] == "/login"

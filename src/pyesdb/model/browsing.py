@@ -22,7 +22,9 @@ TIMES_MAX = 100
 PREVIEW_BYTES, PREVIEW_BYTES_MAX = 512, 64 << 10
 """The default and the largest `data_bytes`."""
 BLOCKED_MAX = 10_000
-"""`Delivery.blocked` stops counting here."""
+"""Counts of blocked events stop here."""
+WORDS_MAX = 20
+"""The most words in one `TextSearch`."""
 
 
 # -- events
@@ -85,6 +87,23 @@ class Previews(Query[PreviewPage], frozen=True):
     last: int | None = None
     hidden: bool = True
     """Whether deleted, truncated and expired events are included, as they are in `read_all`."""
+
+
+class TextSearch(Query[PreviewPage], frozen=True):
+    """The events of `within` that contain all words, in any letter case.
+
+    A word may be in the stream, type, id, tags, data or metadata. The words are not a field of
+    `Previews`, because an older node would ignore that field.
+    """
+
+    within: Previews
+    words: tuple[str, ...]
+
+
+class PositionOfId(Query[int], frozen=True):
+    """The position of the newest event with an id; 0 if none is found within about 200 ms."""
+
+    id: UUID
 
 
 class PositionsAt(Query[list[int]], frozen=True):
@@ -187,6 +206,13 @@ class StreamRows(Query[StreamPage], frozen=True):
     system: bool = False
 
 
+class StreamSearch(Query[StreamPage], frozen=True):
+    """The streams of `within` whose names contain a text, in any letter case."""
+
+    within: StreamRows
+    text: str
+
+
 SnapshotKey = tuple[str, str, int]
 """Stream, source and version."""
 
@@ -235,6 +261,8 @@ class SubscriptionState(msgspec.Struct, frozen=True):
     """Why the newest parked event was parked."""
     number: int
     """Differs from the number of every other subscription that has had this name in the store."""
+    blocked: int = 0
+    """How many events wait for a parked event of their stream; at most BLOCKED_MAX."""
 
 
 class SubscriptionPage(msgspec.Struct, frozen=True):

@@ -177,6 +177,7 @@ class SubscriptionListRow(msgspec.Struct, frozen=True):
     lag_s_curve: Curve | None
     in_flight_curve: Curve | None
     parked_curve: Curve | None
+    blocked: int = 0
 
 
 class SubscriptionList(msgspec.Struct, frozen=True):
@@ -270,6 +271,7 @@ class SubscriptionSample(msgspec.Struct, frozen=True, gc=False):
     position: int
     waiting_since: datetime | None
     last_reason: str
+    blocked: int = 0
 
 
 class StoreSample(msgspec.Struct, frozen=True):

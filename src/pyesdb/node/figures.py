@@ -185,6 +185,7 @@ def _read(reader: Reader, store_id: str, status: StoreStatus) -> StoreSample:
         last_event=to_datetime(last[0][1]) if last else None,
         subscription_count=stats.subscriptions,
         subscriptions=tuple(
-            SubscriptionSample(s.info.position, s.waiting_since, s.last_reason) for s in states
+            SubscriptionSample(s.info.position, s.waiting_since, s.last_reason, s.blocked)
+            for s in states
         ),
     )

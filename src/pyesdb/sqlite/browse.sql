@@ -7,6 +7,10 @@ SELECT EXISTS (SELECT 1 FROM stream WHERE name >= '$' AND name < '%' AND name <>
 SELECT s.name, t.name, e.tags, iif(?2, e.data, x'')
 FROM event e JOIN stream s ON s.id = e.stream JOIN type t ON t.id = e.type WHERE e.position = ?1;
 
+-- name: event_texts
+SELECT s.name, t.name, e.id, e.tags, e.metadata, e.data
+FROM event e JOIN stream s ON s.id = e.stream JOIN type t ON t.id = e.type WHERE e.position = ?;
+
 -- name: visible_event
 SELECT 1 FROM event e JOIN stream s ON s.id = e.stream WHERE e.position = ? AND e.version >= s.first;
 
@@ -82,3 +86,10 @@ LIMIT 10000;
 -- name: count_blocked
 SELECT count(*) FROM (SELECT 1 FROM delivery INDEXED BY delivery_behind
     WHERE subscription = ? AND stream = ? AND state <> 1 AND state = 3 AND position > ? LIMIT ?);
+
+-- name: count_all_blocked
+SELECT count(*) FROM (SELECT 1 FROM delivery INDEXED BY delivery_behind
+    WHERE subscription = ?1 AND state <> 1 AND state = 3 AND stream IN (
+        SELECT stream FROM delivery INDEXED BY delivery_parked
+        WHERE subscription = ?1 AND state = 2 LIMIT ?2)
+    LIMIT ?2);

@@ -76,11 +76,11 @@ def test_a_template_is_saved_used_and_removed(
 ) -> None:
     admin.act("/access/template", name="trial", max_bytes="2MB", max_age="30d")
     assert admin.act("/access/template", name="trial").status == 409
-    admin.act(f"/stores/{store.id}/settings/edit?name=template", template="trial")
+    admin.confirm(admin.act(f"/stores/{store.id}/settings/edit?name=template", template="trial"))
     page = admin.get("/access", show="templates", q="trial")
     question = admin.get(page.link("Edit"))
     assert "This changes 1 store" in question.text
-    admin.submit(question, max_age="")
+    admin.confirm(admin.submit(question, max_age=""))
     assert db.templates()["trial"] == {"max_bytes": 2_000_000}
     assert store.info().config.origin("max_bytes") == "template"
     admin.act(page.link("Remove"))

@@ -315,6 +315,8 @@ DOWNLOADS = ("/data", "/download", "/backup", "/progress")
 ONLY_IN_A_CLUSTER = ("/server/drain", "/server/upgrade")
 MORE_VIEWS = (
     f"/stores/{MARKED}?event=1",
+    f"/stores/{MARKED}?q=blink",
+    f"/stores/{MARKED}/streams?q=blink",
     f"/stores/{MARKED}?event=2&data=raw",
     f"/stores/{MARKED}?{urlencode({'q': MARKUP, 'as_of': MARKUP})}",
     f"/stores/{MARKED}/stream?{urlencode({**STREAM, 'event': 1})}",
@@ -418,6 +420,25 @@ def test_a_downloaded_csv_has_no_formula(user: Tab, store: pyesdb.Store) -> None
         header, *rows = csv.reader(file)
     assert header == ["'=2+2", "n"]
     assert rows == [[f"'{text}", str(-number)] for number, text in enumerate(formulas, 1)]
+
+
+def test_a_downloaded_backup_is_restored(user: Tab, store: pyesdb.Store) -> None:
+    store.append("order-1", NewEvent("Placed"))
+    user.open(f"/stores/{store.id}/settings")
+    with user.page.expect_download() as download:
+        user.press("Download")
+    user.press("Restore…")
+    user.see("dialog #field-file").set_input_files(download.value.path())
+    user.press("Restore")
+    user.see(".flash", f"{store.id}-restored")
+    user.see("#event-1", "Placed")
+
+
+def test_a_long_statement_is_sent_whole(user: Tab, store: pyesdb.Store) -> None:
+    user.open(f"/stores/{store.id}/sql")
+    user.fill("Statement", f"SELECT length('{'é ' * 20_000}') AS n")
+    user.press("Run")
+    user.see(".result td", "40000")
 
 
 # -- other sites

@@ -175,7 +175,7 @@ def test_the_filter_line_selects_events(admin: Browser, store: pyesdb.Store) -> 
 
 def test_an_error_takes_the_place_of_its_part(admin: Browser, store: pyesdb.Store) -> None:
     flights(store)
-    for wrong in ({"q": "colour:red"}, {"q": 'type:"open'}, {"as_of": "noon"}, {"before": "-1"}):
+    for wrong in ({"q": "type:"}, {"q": 'type:"open'}, {"as_of": "noon"}, {"before": "-1"}):
         page = admin.get(f"/stores/{store.id}", **wrong)
         assert (page.status, len(page.errors)) == (200, 1)
         assert [each.text for each in page.one(".types").all(".n")] == ["2", "1", "1"]
@@ -252,7 +252,7 @@ def test_the_actions_on_a_stream(admin: Browser, store: pyesdb.Store) -> None:
     store.append("a/b", [NewEvent("T") for _ in range(5)])
     page = admin.get(f"/stores/{store.id}/stream", name="a/b")
     assert "has no unit" in admin.act(page.link("Retention"), max_age="30").errors[0]
-    admin.act(page.link("Retention"), max_age="30d", max_count="4")
+    admin.confirm(admin.act(page.link("Retention"), max_age="30d", max_count="4"))
     admin.act(page.link("Retention"))
     info = store.stream_info("a/b")
     assert (info.max_age, info.max_count) == (timedelta(days=30), 4)

@@ -32,7 +32,7 @@ def test_a_login_leads_back_to_the_page_that_needed_it(server: HttpServer) -> No
         assert not user.client.cookies
         page = user.submit(refused, token=f" {server.token}\n")
         assert page.response.url.raw_path == b"/stores/default/streams?q=a%2Fb"
-        user.post(page.one("[formaction]")["formaction"], {})
+        user.submit(page.one("#logout"))
         assert not is_logged_in(user)
 
 
@@ -91,6 +91,21 @@ def test_a_session_ends_with_its_token(server: HttpServer, db: pyesdb.Database) 
         operations.remove_token(db, "leaver")
         until(lambda: not is_logged_in(user))
         assert not user.client.cookies
+
+
+def test_a_logout_ends_the_copies_of_its_cookie_and_no_other_session(
+    server: HttpServer, admin: Browser, store: pyesdb.Store
+) -> None:
+    with browser(server.port, server.token) as user, browser(server.port) as copy:
+        copy.client.headers["cookie"] = "=".join(session_of(user))
+        assert copy.client.get("/").status_code == 200
+        user.post("/logout", {})
+        assert copy.client.get("/").status_code == 303
+        copy.post(f"/stores/{store.id}/freeze", {"idempotency_key": "k"})
+        assert store.info().status == "running"
+        assert copy.post("/logout", {}).errors == []
+        assert is_logged_in(admin)
+        assert user.act("/login", token=server.token).all(".app")
 
 
 def test_the_cookie_opens_only_the_console(admin: Browser) -> None:

@@ -127,6 +127,10 @@ class Browser:
         form = page if page.tag == "form" else page.one(".sheet")
         return self.post(form["action"], fields_of(form) | values)
 
+    def confirm(self, page: Element, **values: str) -> Page:
+        """Send a form again that has warned of a consequence, with its box ticked."""
+        return self.submit(page, confirmed=page.one("#confirmed")["value"], **values)
+
     def act(self, address: str, /, **values: str) -> Page:
         """Open the question of an action, and answer it."""
         return self.submit(self.get(address), **values)

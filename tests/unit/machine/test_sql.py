@@ -186,6 +186,7 @@ INDEXES = {
     "snapshots_after": "sqlite_autoindex_snapshot_1 ((stream,source,version)>(?,?,?) AND stream<?)",
     "parked_after": "delivery_parked (subscription=? AND position>?)",
     "deliveries_at": "PRIMARY KEY (subscription=? AND position=?)",
+    "count_all_blocked": "delivery_behind (subscription=? AND stream=? AND state=?)",
     "count_blocked": "delivery_behind (subscription=? AND stream=? AND state=? AND position>?)",
 }
 

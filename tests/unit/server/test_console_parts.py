@@ -1,17 +1,20 @@
 """The parts of the console that need no server."""
 
+import asyncio
 import html
 import json
 import re
 import time
+from collections.abc import AsyncIterator
 
 import pytest
 from starlette.requests import Request
 from starlette.responses import Response
 
-from pyesdb import InvalidSelector
+from pyesdb import InvalidSelector, RequestError
+from pyesdb.node.catalog import console
 from pyesdb.server.access import login_link
-from pyesdb.server.console import charts, filter_line, payloads
+from pyesdb.server.console import charts, filter_line, payloads, uploads
 from pyesdb.server.console.cookies import Cookies, signing_key
 from pyesdb.telemetry import clock
 
@@ -104,3 +107,43 @@ def test_a_gap_in_a_curve_is_not_drawn_as_zero() -> None:
 def test_one_import_does_not_flatten_a_chart() -> None:
     chart = charts.columns([charts.Column(value, "") for value in (9000, 10, 20, 15)], "")
     assert re.findall(r"<text[^>]*>([^<]+)", chart) == ["20", "10", "9,000"]
+
+
+def test_logouts_are_bounded_and_expire(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(console, "LOGOUTS_MAX", 2)
+    monkeypatch.setattr(clock, "source", lambda: 0)
+    logouts = console.Logouts()
+    logouts.add("ops", "a", 10)
+    assert (logouts.refuses("ops", "a"), logouts.refuses("ops", "c")) == (True, False)
+    logouts.add("ops", "b", 20)
+    assert (logouts.refuses("ops", "c"), logouts.refuses("other", "c")) == (True, False)
+    monkeypatch.setattr(clock, "source", lambda: 15_000)
+    assert (logouts.refuses("ops", "b"), logouts.refuses("ops", "c")) == (True, False)
+
+
+CONTENT = b'\r\n\r\n--edg\x00"; filename="\r\n'
+UPLOAD = (
+    b'--edge\r\nContent-Disposition: form-data; name="id"\r\n\r\nshop\r\n'
+    b'--edge\r\nContent-Disposition: form-data; name="file"; filename="a"\r\n'
+    b"Content-Type: application/octet-stream\r\n\r\n" + CONTENT + b"\r\n--edge--\r\n"
+)
+
+
+async def upload(body: bytes, step: int) -> tuple[dict[str, str], bytes]:
+    async def parts() -> AsyncIterator[bytes]:
+        for start in range(0, len(body), step):
+            yield body[start : start + step]
+
+    fields, file = await uploads.read("multipart/form-data; boundary=edge", parts())
+    return fields, b"".join([part async for part in file])
+
+
+@pytest.mark.parametrize("step", [1, 7, 1000])
+def test_an_upload_may_arrive_in_any_parts(step: int) -> None:
+    assert asyncio.run(upload(UPLOAD, step)) == ({"id": "shop"}, CONTENT)
+
+
+@pytest.mark.parametrize("body", [b"", UPLOAD[:70], UPLOAD[:-3], bytes(20_000) + UPLOAD], ids=len)
+def test_a_broken_upload_is_refused(body: bytes) -> None:
+    with pytest.raises(RequestError, match="incomplete"):
+        asyncio.run(upload(body, 1000))

@@ -12,7 +12,8 @@ position of its StoreCreated; its revision is the position of the newest event t
 settings.
 
 Streams `$token-<name>` have the access tokens of a server (`tokens`), `$node-<name>` the nodes of
-a cluster that are drained, and `$zone-<name>` their zones (`nodes`).
+a cluster that are drained, and `$zone-<name>` their zones (`nodes`). `console` describes the
+streams `$action-<id>` and `$session-<name>`.
 """
 
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
@@ -33,6 +34,7 @@ from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Appended
 from pyesdb.node.catalog import first_event
 from pyesdb.node.catalog.actor import actor
+from pyesdb.node.catalog.console import SESSION_PREFIX, Logouts
 from pyesdb.node.catalog.nodes import PREFIX as NODE_PREFIX
 from pyesdb.node.catalog.nodes import ZONE_PREFIX, NodeRecord, ZoneRecord
 from pyesdb.node.catalog.nodes import following as following_node
@@ -181,6 +183,7 @@ class Fold:
         """Id and incarnation of each store that was erased, or recovered under another id."""
         self.templates: dict[str, Template] = {}
         self.tokens: dict[str, TokenRecord] = {}
+        self.logouts = Logouts()
         self.guarded = False
         """True if the database has ever had an access token."""
         self.nodes: dict[str, NodeRecord] = {}
@@ -248,6 +251,9 @@ class Fold:
         elif event.stream.startswith(ZONE_PREFIX):
             name = event.stream.removeprefix(ZONE_PREFIX)
             self.zones[name] = ZoneRecord(event.version, event.json()["zone"])
+        elif event.stream.startswith(SESSION_PREFIX):
+            data = event.json()
+            self.logouts.add(event.stream.removeprefix(SESSION_PREFIX), data["id"], data["until"])
 
     def _note_texts(self, record: Record, event: RecordedEvent) -> None:
         if any(name in event.data for name in _QUOTED) and with_texts(event.json()):
@@ -468,6 +474,8 @@ class Catalog:
         self._seen = 0
         self.streamless: Collection[int] = self._fold.streamless
         """See `Fold`. It is complete for every record that was returned."""
+        self.logouts = self._fold.logouts
+        """The console's ended sessions, as far as the catalog was read."""
 
     def records(self) -> dict[str, Record]:
         """All records by store id, including everything committed before this call."""

@@ -16,6 +16,7 @@ from pyesdb.model.names import SYSTEM, check_store_id, check_tags
 from pyesdb.model.results import StoreInfo, StoreStatus, TrashedStore
 from pyesdb.model.selectors import select
 from pyesdb.node.catalog import catalog as c
+from pyesdb.node.catalog.console import ACTION_PREFIX
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import copies
@@ -148,7 +149,9 @@ def audit(node: Node, wanted: Audit) -> q.Page:
     """The next lifecycle events: what was done, when, by which user and from which host."""
     node.check()
     store_id = wanted.store_id
-    selector = None if store_id is None else select.stream(c.store_stream(store_id))
+    selector = None
+    if store_id is not None:
+        selector = select.stream(c.store_stream(store_id)) | select.stream(ACTION_PREFIX + store_id)
     query = q.ReadAll(after=wanted.after, before=wanted.before, select=selector, system=True)
     read = AllRead(node.system, query, page=AUDIT_PAGE)
     with c.readable():

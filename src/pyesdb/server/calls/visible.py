@@ -18,6 +18,7 @@ from pyesdb.model.access import RIGHTS
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.errors import LimitExceeded, PyesdbError, StoreNotFound, StoreRemoved
 from pyesdb.node.catalog.catalog import PREFIX
+from pyesdb.node.catalog.console import ACTION_PREFIX
 from pyesdb.node.lifecycle import listing
 from pyesdb.server.access.templates import check_template, hidden_templates
 from pyesdb.server.monitoring.lists import Lists
@@ -107,7 +108,8 @@ def _audit(node: Node, identity: Identity, request: a.Audit) -> Page:
 
 
 def _sees(identity: Identity, event: RecordedEvent) -> bool:
-    return event.stream.startswith(PREFIX) and identity.sees(event.stream.removeprefix(PREFIX))
+    is_of_store = event.stream.startswith((PREFIX, ACTION_PREFIX))
+    return is_of_store and identity.sees(event.stream.partition("-")[2])
 
 
 def _without_others(event: RecordedEvent, identity: Identity) -> RecordedEvent:

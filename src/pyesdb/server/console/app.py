@@ -17,10 +17,21 @@ from starlette.routing import Route, Router
 
 from pyesdb.model import errors as e
 from pyesdb.model.versions import Token
-from pyesdb.server.console import forms, frame, live, login, pages
+from pyesdb.node.catalog.console import Logouts
+from pyesdb.server.console import audited, forms, frame, live, login, pages
 from pyesdb.server.console.cookies import YEAR_S, Cookies, signing_key
 from pyesdb.server.console.rendering import render, static_files
-from pyesdb.server.console.routes import ACTIONS, PAGES, Action, Done, Form, Page, View
+from pyesdb.server.console.routes import (
+    ACTIONS,
+    PAGES,
+    PAGES_WITH_POST,
+    Action,
+    Done,
+    Form,
+    Page,
+    Unconfirmed,
+    View,
+)
 from pyesdb.server.console.visit import THEMES, Visit, zone_named
 from pyesdb.server.http.problems import usual_status
 from pyesdb.server.web.bodies import read_body
@@ -65,13 +76,21 @@ class Console:
         self._handles = handles
         self._key = signing_key(handles.options.access.get("cluster"))
         self._submissions = forms.Submissions()
+        self._logouts = Logouts()
         table: list[tuple[str, list[str], Handler]] = [
             ("/static/{digest}/{name}", ["GET"], _static_file),
-            ("/login", ["GET", "POST"], partial(login.log_in, handles)),
-            ("/logout", ["POST"], login.log_out),
+            ("/login", ["GET", "POST"], partial(login.log_in, handles, self._logouts)),
+            ("/logout", ["POST"], partial(login.log_out, handles, self._logouts)),
             ("/preferences", ["POST"], _save_preferences),
         ]
-        table += [(path, ["GET"], partial(self._page, page)) for path, page in PAGES.items()]
+        table += [
+            (
+                path,
+                ["GET", "POST"] if path in PAGES_WITH_POST else ["GET"],
+                partial(self._page, page),
+            )
+            for path, page in PAGES.items()
+        ]
         table += [
             (path, ["GET", "POST"], partial(self._action, *action))
             for path, action in ACTIONS.items()
@@ -107,11 +126,11 @@ class Console:
 
     async def _no_route(self, visit: Visit) -> Response:
         if visit.cookies.get("session"):  # so that the error page has the navigation
-            await login.authenticate(self._handles, visit)
+            await login.authenticate(self._handles, self._logouts, visit)
         raise e.NotFound("The console has no such page. Check the address.")
 
     async def _page(self, page: Page, visit: Visit) -> Response:
-        await login.authenticate(self._handles, visit)
+        await login.authenticate(self._handles, self._logouts, visit)
 
         async def build() -> Response:
             if visit.is_poll:
@@ -126,7 +145,7 @@ class Console:
         return await visit.handle.run(build)
 
     async def _action(self, action: Action, needs: Right, visit: Visit) -> Response:
-        await login.authenticate(self._handles, visit)
+        await login.authenticate(self._handles, self._logouts, visit)
         if visit.options.read_only:
             raise e.AccessDenied("This console is read-only. Start it again with --write.")
         if visit.request.method != "POST":
@@ -139,11 +158,14 @@ class Console:
             visit.handle = self._handles.use(visit.request.scope, local.identity)
         submit = partial(visit.handle.run, partial(_submit, visit, action, form))
         try:
-            result = await self._submissions.once(form.key, submit)
+            # An upload ends with its request, so a repetition cannot wait for its result.
+            result = await (submit() if form.file else self._submissions.once(form.key, submit))
         except e.Unauthenticated:
             raise
-        except e.PyesdbError as error:
+        except (e.PyesdbError, Unconfirmed) as error:
             visit.handle = local
+            if visit.may(needs):
+                await forms.skip_file(form)
             return await _ask(visit, action, form, error)
         if isinstance(result, View):
             return await _show(visit, result)
@@ -169,14 +191,20 @@ async def _show(visit: Visit, view: View, status: int = 200) -> Response:
 
 
 async def _ask(
-    visit: Visit, action: Action, form: Form | None = None, error: e.PyesdbError | None = None
+    visit: Visit,
+    action: Action,
+    form: Form | None = None,
+    error: e.PyesdbError | Unconfirmed | None = None,
 ) -> Response:
     """Show the question of an action. After an error, it has the values that the user entered."""
     question = await visit.handle.run(partial(action, visit))
     subject = await visit.handle.run(partial(forms.subject_of, visit, question))
     if form and form.text("subject") not in ("", subject):
         form = None  # its values are outdated, and would undo the other change
-    view = View("question.html", question=question, subject=subject, form=form, error=error)
+    warning, error = (error, None) if isinstance(error, Unconfirmed) else (None, error)
+    view = View(
+        "question.html", question=question, subject=subject, form=form, error=error, warning=warning
+    )
     return await _show(visit, view, 200 if error is None else usual_status(type(error)))
 
 
@@ -184,6 +212,8 @@ async def _submit(visit: Visit, action: Action, form: Form) -> Done | View:
     question = await action(visit)
     await forms.check_answer(visit, question, form)
     result = await question.submit(form)
+    if isinstance(result, Done):
+        result = await audited.record_action(visit, result)
     in_this_store = visit.store_id and visit.url("/stores/{store}")
     if isinstance(result, Done) and in_this_store and visit.options.nodes is not None:
         # A load balancer may send the next request to a node that does not have the change yet.

@@ -56,6 +56,10 @@ class Cookies:
             return []
         return value if clock.now_us() < expires else []
 
+    def id_of(self, kind: str) -> str:
+        """Return an id of a valid cookie that was sent. The id does not reveal the cookie."""
+        return self._signature("id", self._request.cookies.get(f"{self._prefix}-{kind}", ""))[:32]
+
     def set(self, kind: str, value: list[str], lifetime_s: int) -> None:
         """Set a cookie with the response."""
         encoded = msgspec.json.encode((clock.now_us() + lifetime_s * 1_000_000, value))

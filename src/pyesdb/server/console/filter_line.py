@@ -1,7 +1,7 @@
 """Parses the filter line: `type:FlightArrived tag:origin:EWR stream:aircraft-N4* data.flight:UA1`.
 
-An event must have one of the types, one of the streams, all tags and all fields. Quotes make text
-literal: it may then contain spaces and `*`, and a value in the data is then a string.
+An event must have one of the types, one of the streams, all tags, fields and words. Quotes make
+text literal: it may then contain spaces and `*`, and a value in the data is then a string.
 """
 
 from __future__ import annotations
@@ -12,6 +12,9 @@ import re
 from functools import reduce
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
+from pyesdb.model.browsing import Previews, TextSearch
 from pyesdb.model.errors import InvalidSelector
 from pyesdb.model.selectors import Query, Selector, select
 
@@ -23,7 +26,7 @@ _HELP = "Use type:NAME, stream:NAME, tag:TAG or data.PATH:VALUE."
 
 
 class Term(NamedTuple):
-    """One condition. `kind` is "type", "stream", "tag" or "data"; only "data" has a `path`."""
+    """One condition. `kind` is "type", "stream", "tag", "word", or "data" with a `path`."""
 
     kind: str
     value: Any
@@ -41,7 +44,7 @@ class Term(NamedTuple):
 
 
 def parse(line: str) -> list[Term]:
-    """Split a line into terms. A word alone is a part of a type. Raises InvalidSelector."""
+    """Split a line into terms. Text without a known key is a word. Raises InvalidSelector."""
     line = line.strip()
     terms: list[Term] = []
     at = 0
@@ -65,14 +68,14 @@ def _term(key: str | None, text: str) -> Term:
     is_quoted = text.startswith('"')
     value = _unquoted(text)
     if key is None:
-        return Term("type", value if is_quoted else f"*{value}*", not is_quoted)
+        return Term("word", value, not is_quoted)
+    if key not in ("type", "stream", "tag") and not key.startswith("data."):
+        return Term("word", f"{key}:{text}", not is_quoted)  # such as a pasted tag or URN
     if not text:
         raise InvalidSelector(f"The filter has no value after {key + ':'!r:.60}. {_HELP}")
     if key.startswith("data."):
         path = _unquoted(key.removeprefix("data."))
         return Term("data", value if is_quoted else _scalar(text), path=path)
-    if key not in ("type", "stream", "tag"):
-        raise InvalidSelector(f"The filter does not know {key + ':'!r:.60}. {_HELP}")
     is_pattern = "*" in text and not is_quoted
     if is_pattern and key == "tag":
         raise InvalidSelector("A tag cannot be a pattern. If the * belongs to it, use quotes.")
@@ -103,12 +106,48 @@ def groups(terms: list[Term]) -> list[list[Term]]:
 
 def selector(terms: list[Term]) -> Selector | None:
     """Combine terms into a selector, or None for all events. Raises InvalidSelector."""
+    for term in terms:
+        if term.kind == "word":
+            raise InvalidSelector(
+                f"Only a list can search for the text {term.value!r:.60}. {_HELP}"
+            )
     parts = [Query(term.selector() for term in group) for group in groups(terms)]
     return reduce(Selector.__and__, parts) if parts else None
 
 
+def without_words(terms: list[Term]) -> list[Term]:
+    """Return the terms that a selector can express."""
+    return [term for term in terms if term.kind != "word"]
+
+
+def search(line: str, within: Previews) -> Previews | TextSearch:
+    """Return the query for the events of `within` that match a line. Raises InvalidSelector."""
+    terms = parse(line)
+    within = replace(within, select=selector(without_words(terms)))
+    words = _words([term for term in terms if term.kind == "word"])
+    return TextSearch(within, words) if words else within
+
+
+def as_words(terms: list[Term]) -> str:
+    """Return a line that searches all text for the values of these terms."""
+    return " ".join(
+        word if _PLAIN.fullmatch(word) and ":" not in word else _quoted(word)
+        for word in _words(terms)
+    )
+
+
+def _words(terms: list[Term]) -> tuple[str, ...]:
+    words: list[str] = []
+    for term in terms:
+        text = term.value if isinstance(term.value, str) else json.dumps(term.value)
+        words += text.split("*") if term.is_pattern else [text]
+    return tuple(filter(None, words))
+
+
 def spelled(kind: str, name: str) -> str:
     """Return the term that selects exactly one type, stream or tag."""
-    if _PLAIN.fullmatch(name):
-        return f"{kind}:{name}"
-    return '{}:"{}"'.format(kind, re.sub(r'["\\]', r"\\\g<0>", name))
+    return f"{kind}:{name if _PLAIN.fullmatch(name) else _quoted(name)}"
+
+
+def _quoted(name: str) -> str:
+    return '"{}"'.format(re.sub(r'["\\]', r"\\\g<0>", name))

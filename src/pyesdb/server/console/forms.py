@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from hashlib import sha256
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl
@@ -12,8 +13,9 @@ from uuid import UUID
 from pyesdb.model.administration import DescribeStore
 from pyesdb.model.errors import AccessDenied, ConflictError, RequestError
 from pyesdb.server.access.tokens import check_browser
+from pyesdb.server.console import uploads
 from pyesdb.server.console.routes import Done, Form, Question, View
-from pyesdb.server.web.bodies import read_body
+from pyesdb.server.web.bodies import body_parts, read_body
 
 if TYPE_CHECKING:
     from pyesdb.server.console.visit import Visit
@@ -105,8 +107,13 @@ def decode(body: bytes) -> dict[str, str]:
 
 async def read_form(visit: Visit) -> Form:
     """Read the form of an authenticated user."""
-    body = await read_body(visit.request.scope)
-    values = await visit.handle.decode(body, decode)
+    content_type, file = visit.request.headers.get("content-type", ""), None
+    if content_type.startswith("multipart/"):
+        values, file = await uploads.read(content_type, body_parts(visit.request.scope))
+        body = repr(values).encode()
+    else:
+        body = await read_body(visit.request.scope)
+        values = await visit.handle.decode(body, decode)
     if not values.get(KEY):
         raise RequestError(
             "The form has no idempotency key, so nothing was changed. Reload the page."
@@ -114,7 +121,15 @@ async def read_form(visit: Visit) -> Form:
     # A user who goes back and edits the form makes a new submission, so the values count, too.
     sender = repr((visit.handle.identity.name, visit.handle.identity.digest, visit.here()))
     key = UUID(bytes=sha256(sender.encode() + body).digest()[:16], version=4)
-    return Form(values, visit.zone, key)
+    return Form(values, visit.zone, key, file)
+
+
+async def skip_file(form: Form) -> None:
+    """Receive the rest of a refused upload. A browser shows no answer while it is still sending."""
+    if form.file is not None:
+        with suppress(RequestError):
+            async for _ in form.file:
+                pass
 
 
 class Submissions:

@@ -2,32 +2,47 @@
 
 from __future__ import annotations
 
+import asyncio
+import secrets
 from typing import TYPE_CHECKING
 
 from starlette.responses import RedirectResponse, Response
 
 from pyesdb.model.access import digest_of
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unauthenticated, Unavailable
+from pyesdb.node.catalog.console import LOGGED_OUT, LOGOUTS_MAX, SESSION_PREFIX, Logouts
 from pyesdb.server.console import forms
 from pyesdb.server.console.cookies import SESSION_S
 from pyesdb.server.console.rendering import render
 from pyesdb.server.console.routes import View
 from pyesdb.server.web.bodies import read_body
+from pyesdb.telemetry import clock
 
 if TYPE_CHECKING:
     from pyesdb.server.console.visit import Visit
     from pyesdb.server.web.handles import Handles
 
+_RECORD_S = 5.0
+"""How long a logout waits for a majority of the nodes."""
 
-async def authenticate(handles: Handles, visit: Visit) -> None:
+
+async def authenticate(handles: Handles, logouts: Logouts, visit: Visit) -> None:
     """Give a visit its database handle. Raises Unauthenticated if the user must log in."""
     options, session = visit.options, visit.cookies.get("session")
     needs_no_cookie = options.authenticate or options.access.get("open_to_all")
     if not (session or needs_no_cookie or "authorization" in visit.request.headers):
         raise Unauthenticated  # a first visit is not a refusal for the audit
     digest = bytes.fromhex(session[0]) if session else None
+    identity = await handles.identify(visit.request.scope, digest)
+    if session and _has_ended(handles, logouts, identity.name, visit.cookies.id_of("session")):
+        raise Unauthenticated("This session has ended. Log in again.")
     # Pages read this node's replicas, so they also work without a majority.
-    visit.handle = await handles.of(visit.request.scope, digest, linearizable=False)
+    visit.handle = handles.use(visit.request.scope, identity, linearizable=False)
+
+
+def _has_ended(handles: Handles, logouts: Logouts, token: str, session: str) -> bool:
+    """Check the logouts of this process, and the logouts that the catalog has from any node."""
+    return logouts.refuses(token, session) or handles.logouts.refuses(token, session)
 
 
 def ask_to_log_in(visit: Visit) -> Response:
@@ -40,7 +55,7 @@ def ask_to_log_in(visit: Visit) -> Response:
     )
 
 
-async def log_in(handles: Handles, visit: Visit) -> Response:
+async def log_in(handles: Handles, logouts: Logouts, visit: Visit) -> Response:
     """Show the login form, or begin a session for its token or for a link's code."""
     try:
         digest = await _digest_sent(visit)
@@ -49,10 +64,15 @@ async def log_in(handles: Handles, visit: Visit) -> Response:
         identity = await handles.identify(visit.request.scope, digest)
         if identity.speaks_for_others:
             raise AccessDenied("This token is reserved for the nodes. Use an access token.")
+        if _has_ended(handles, logouts, identity.name, ""):
+            raise AccessDenied(
+                f"This token has logged out {LOGOUTS_MAX:,} times within {SESSION_S // 3600} "
+                "hours. Use another token, or try again later."
+            )
     except PyesdbError as error:
         status = 503 if isinstance(error, Unavailable) else 403
         return await render(visit, View("login.html", error=error), status)
-    visit.cookies.set("session", [digest.hex()], SESSION_S)
+    visit.cookies.set("session", [digest.hex(), secrets.token_hex(8)], SESSION_S)
     return RedirectResponse(visit.local(visit.text("next")), 303)
 
 
@@ -71,8 +91,32 @@ async def _digest_sent(visit: Visit) -> bytes | None:
     return digest_of(visit.options.access.get("local", ""))
 
 
-async def log_out(visit: Visit) -> Response:
-    """Delete the session's cookies."""
+async def log_out(handles: Handles, logouts: Logouts, visit: Visit) -> Response:
+    """End the session, also for copies of its cookie, and delete the cookies."""
+    response: Response = RedirectResponse(visit.url("/login"), 303)
+    try:
+        if visit.cookies.get("session"):
+            await _end_session(handles, logouts, visit)
+    except Unauthenticated:
+        pass  # it has already ended
+    except (PyesdbError, TimeoutError):
+        error = Unavailable(
+            "This browser is logged out, but the logout may not have been recorded. If the "
+            "session's cookie may have been copied, rotate the token."
+        )
+        response = await render(visit, View("login.html", error=error), 503)
     visit.cookies.delete("session")
     visit.cookies.delete("recent")
-    return RedirectResponse(visit.url("/login"), 303)
+    return response
+
+
+async def _end_session(handles: Handles, logouts: Logouts, visit: Visit) -> None:
+    await authenticate(handles, logouts, visit)
+    token, session = visit.handle.identity.name, visit.cookies.id_of("session")
+    until = clock.now_us() + SESSION_S * 1_000_000
+    logouts.add(token, session, until)
+    if visit.options.access.get("cluster"):  # other keys of cookies end with their process
+        async with asyncio.timeout(_RECORD_S):
+            await visit.handle.record(
+                SESSION_PREFIX + token, LOGGED_OUT, {"id": session, "until": until}
+            )

@@ -13,6 +13,7 @@ import jinja2
 from starlette.responses import HTMLResponse
 
 from pyesdb.model import wording
+from pyesdb.model.browsing import BLOCKED_MAX
 from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console import charts, filter_line, formats, payloads
 
@@ -76,6 +77,7 @@ async def render(visit: Visit, view: View, status: int = 200, **more: object) ->
 
 def _render(visit: Visit, view: View, more: dict[str, object]) -> str:
     shared: dict[str, object] = {
+        "BLOCKED_MAX": BLOCKED_MAX,
         "visit": visit,
         "url": visit.url,
         "here": visit.here,

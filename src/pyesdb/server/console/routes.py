@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import tzinfo
+from hashlib import sha256
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar
 from uuid import UUID
 
@@ -23,13 +24,36 @@ class View:
         self.template, self.values = template, values
 
 
+class Unconfirmed(Exception):
+    """Returns a form to the user, who must first confirm a consequence of its values."""
+
+    def __init__(self, consequence: str) -> None:
+        super().__init__(consequence)
+        self.consequence = consequence
+        self.digest = sha256(consequence.encode()).hexdigest()[:32]
+
+
 class Form(Values):
     """The fields of a submitted form."""
 
-    def __init__(self, values: Mapping[str, str], zone: tzinfo, key: UUID) -> None:
+    def __init__(
+        self,
+        values: Mapping[str, str],
+        zone: tzinfo,
+        key: UUID,
+        file: AsyncIterator[bytes] | None = None,
+    ) -> None:
         super().__init__(values, zone)
         self.key = key
         """The idempotency key. It is the same each time this form is sent with these values."""
+        self.file = file
+        """The content of an uploaded file, as it arrives."""
+
+    def confirm(self, consequence: str) -> None:
+        """Raise Unconfirmed, unless the user has read and confirmed exactly this text."""
+        unconfirmed = Unconfirmed(consequence)
+        if self.text("confirmed") != unconfirmed.digest:
+            raise unconfirmed
 
 
 class Done(NamedTuple):
@@ -39,6 +63,8 @@ class Done(NamedTuple):
     url: str
     offer: tuple[str, str] | None = None
     """The label and the address of an action that the message offers, such as "Recover"."""
+    audit: tuple[str, dict[str, object]] | None = None
+    """The type and the data of an entry for the store's audit; see `audited`."""
 
 
 class Field(NamedTuple):
@@ -48,7 +74,8 @@ class Field(NamedTuple):
     label: str
     value: object = ""
     hint: str = ""
-    kind: Literal["text", "area", "checkbox", "hidden"] = "text"
+    kind: Literal["text", "area", "checkbox", "hidden", "file"] = "text"
+    """A file must be the last field of its form."""
     required: bool = False
     placeholder: str = ""
     choices: Mapping[str, str] | None = None
@@ -87,14 +114,20 @@ P = TypeVar("P", bound=Page)
 A = TypeVar("A", bound=Action)
 
 PAGES: dict[str, Page] = {}
+PAGES_WITH_POST: set[str] = set()
 ACTIONS: dict[str, tuple[Action, Right]] = {}
 
 
-def page(path: str) -> Callable[[P], P]:
-    """Register the handler of a GET request. It must not change anything."""
+def page(path: str, *, takes_post: bool = False) -> Callable[[P], P]:
+    """Register the handler of a GET request. It must not change anything.
+
+    With `takes_post`, it also gets POST requests, for input that is too long for an address.
+    """
 
     def register(handler: P) -> P:
         PAGES[path] = handler
+        if takes_post:
+            PAGES_WITH_POST.add(path)
         return handler
 
     return register

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 
 from pyesdb.config import text
@@ -12,6 +13,7 @@ from pyesdb.model.errors import InvalidConfig
 from pyesdb.server.console import formats
 from pyesdb.server.console.routes import Field, Form
 
+_MONTHS_OR_YEARS = re.compile(r"[0-9] ?(m|mo|months?|y|years?)(?![a-z])", re.IGNORECASE)
 _FORMATS = {
     "duration": "With a unit: s, min, h or d.",
     "size": "Units such as kB or MiB are allowed.",
@@ -73,7 +75,17 @@ def parse(form: Form, name: str) -> Any:
     given = form.text(name).strip()
     if not given:
         return None
-    if text.KINDS[name] == "duration" and given.replace(".", "", 1).isdigit() and given != "0":
-        # A max_age of 30 seconds, where the user meant 30 days, would hide almost all events.
-        raise InvalidConfig(f"The value of {name} has no unit. Add one: d, h, min or s.")
+    if text.KINDS[name] == "duration":
+        check_unit(given, name)
     return text.parse(name, given)
+
+
+def check_unit(duration: str, name: str) -> None:
+    """Raise InvalidConfig for a duration that may be far shorter than the user means."""
+    if duration.replace(".", "", 1).isdigit() and duration != "0":
+        raise InvalidConfig(f"The value of {name} has no unit. Add one: d, h, min or s.")
+    if not duration.startswith("P") and _MONTHS_OR_YEARS.search(duration):
+        raise InvalidConfig(
+            f"The unit of {name} is unclear in {duration!r:.40}. Write months and years as days, "
+            "such as 180d, and minutes as min."
+        )

@@ -77,7 +77,8 @@ def first_event(visit: Visit) -> dict[str, str]:
 
 def read(visit: Visit) -> dict[str, str]:
     """Return the read that the parameters of a list of events describe. `name` is a stream."""
-    terms, stream = filter_line.parse(visit.text("q")), visit.text("name")
+    terms = filter_line.without_words(filter_line.parse(visit.trimmed("q")))
+    stream = visit.text("name")
     given = {
         "before": visit.number("before"),
         "to": visit.number("to"),

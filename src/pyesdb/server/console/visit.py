@@ -29,6 +29,8 @@ T = TypeVar("T")
 PAGE_ROWS = 50
 THEMES = ("system", "light", "dark")
 _NUMBER = re.compile(r"[0-9][0-9,]{0,24}")
+_BLANKS = "".join(filter(str.isspace, map(chr, range(0x3001)))) + "\u200b\u200e\u200f\u2060\ufeff"
+"""White space, and the invisible characters that come with text from documents and chats."""
 
 
 class Values:
@@ -40,6 +42,14 @@ class Values:
     def text(self, name: str, default: str = "") -> str:
         """Return a value as it was sent."""
         return self.values.get(name, default)
+
+    def trimmed(self, name: str, offered: str = "") -> str:
+        """Return a value without the blanks that pasting adds at its ends.
+
+        The value that the form has `offered` stays as it is, because a stored name may have blanks.
+        """
+        text = self.text(name)
+        return text if text == offered else text.strip(_BLANKS)
 
     def required(self, name: str) -> str:
         """Return a value that must not be empty."""

@@ -273,7 +273,7 @@ class Lists:
         return m.SubscriptionListRow(
             store.record.store_id, name, one.position, figures.lag, one.lag_s, figures.in_flight,
             figures.parked, figures.deferred, figures.consumers, one.last_reason, one.attention,
-            *curves,
+            curves[0], curves[1], curves[2], curves[3], one.blocked,
         )  # fmt: skip
 
 

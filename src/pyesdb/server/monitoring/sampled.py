@@ -24,15 +24,21 @@ _LIMITS = {"max_events": "events", "max_bytes": "bytes", "max_streams": "streams
 class SampledSubscription:
     """A subscription at the time of a sample."""
 
-    __slots__ = ("attention", "figures", "lag_s", "last_reason", "moved", "position")
+    __slots__ = ("attention", "blocked", "figures", "lag_s", "last_reason", "moved", "position")
 
     def __init__(
-        self, figures: SubscriptionFigures, position: int, lag_s: float, last_reason: str
+        self,
+        figures: SubscriptionFigures,
+        position: int,
+        lag_s: float,
+        last_reason: str,
+        blocked: int,
     ) -> None:
         self.figures = figures
         self.position = position
         self.lag_s = lag_s
         self.last_reason = last_reason
+        self.blocked = blocked
         self.moved: datetime | None = None
         """When a sample first showed it at this position."""
         self.attention: list[Attention] = []
@@ -107,7 +113,9 @@ class SampledStore:
         for own, more in zip(figures.subscriptions, sample.subscriptions, strict=True):
             since = more.waiting_since.timestamp() if more.waiting_since else inf
             lag_s, self.lags_from = max(0.0, now - since), min(self.lags_from, since)
-            one = found[own.name] = SampledSubscription(own, more.position, lag_s, more.last_reason)
+            one = found[own.name] = SampledSubscription(
+                own, more.position, lag_s, more.last_reason, more.blocked
+            )
             before = self.subscriptions.get(own.name)
             is_still = before is not None and before.position == one.position
             one.moved = before.moved if before and is_still else to_datetime(int(now * 1e6))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from base64 import b64encode
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 from uuid import uuid4
@@ -43,8 +43,10 @@ def _new_transfer(scope: Scope, handle: Handle) -> bytes:
     return transfer
 
 
-async def upload(scope: Scope, handle: Handle, store_id: str) -> None:
-    """Restore the backup in the body of a request as a new store."""
+async def upload(
+    scope: Scope, handle: Handle, store_id: str, content: AsyncIterator[bytes] | None = None
+) -> None:
+    """Restore a backup as a new store. By default, its `content` is the body of the request."""
     handle.require(store_id, "manage")  # before the body is read
     transfer, offset, pending = _new_transfer(scope, handle), 0, bytearray()
     total = min(int(dict(scope["headers"]).get(b"content-length", 0)), _SIZE_MAX)
@@ -54,7 +56,7 @@ async def upload(scope: Scope, handle: Handle, store_id: str) -> None:
         del pending[: files.PART_BYTES]
         return await handle.administer(files.SendPart(transfer, part, total))
 
-    async for data in body_parts(scope):
+    async for data in content or body_parts(scope):
         pending += data
         while len(pending) >= files.PART_BYTES:
             offset = await send()

@@ -12,6 +12,9 @@ from typing import TYPE_CHECKING, TypeVar
 from pyesdb.api.aio.database import AsyncDatabase
 from pyesdb.model.access import ANYBODY
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreRemoved
+from pyesdb.model.versions import ANY
+from pyesdb.node.catalog.actor import on_behalf_of
+from pyesdb.node.catalog.catalog import append_to_catalog
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.native.session import Session
@@ -28,6 +31,7 @@ if TYPE_CHECKING:
     from pyesdb.model.commands import Command
     from pyesdb.model.outcomes import Outcome
     from pyesdb.model.queries import Query
+    from pyesdb.node.catalog.console import Logouts
     from pyesdb.server.asgi import Scope
     from pyesdb.server.calls.service import Service
 
@@ -120,6 +124,23 @@ class Handle:
         """Send an administrative request that has no public method."""
         return await self._backend.administer(request, on_progress)
 
+    async def record(self, stream: str, kind: str, data: dict[str, object]) -> None:
+        """Append an audit entry in the token's name. No right is checked."""
+        system = self._client.shared.database.node.system
+        future: Future[None] = Future()
+
+        def work() -> None:
+            try:
+                with on_behalf_of(self.identity.name, self.identity.host, "console"):
+                    append_to_catalog(system, stream, ANY, kind, data)
+                future.set_result(None)
+            except Exception as error:  # noqa: BLE001  (the request raises it)
+                future.set_exception(error)
+
+        future.set_running_or_notify_cancel()  # a cancelled request must not drop the entry
+        self._client.share.waiting.put(work)
+        await asyncio.wrap_future(future)
+
     async def give_way(self, spent_s: float = 0.0) -> None:
         """Yield to other clients. Call this between steps of about 100 events.
 
@@ -175,6 +196,11 @@ class Handles:
     def is_open_to_all(self) -> bool:
         """True if clients needed no token when the tokens were last read."""
         return self._service.tokens.accepts(Identity(ANYBODY))
+
+    @property
+    def logouts(self) -> Logouts:
+        """The console's logouts on all nodes of a cluster, as of the last read of the tokens."""
+        return self._service.shared.database.node.catalog.logouts
 
     async def identify(self, scope: Scope, digest: bytes | None = None) -> Identity:
         """Return the sender of a request. Raises Unauthenticated, AccessDenied or Unavailable.

@@ -28,7 +28,7 @@ from pyesdb.model.subscriptions import (
 )
 from pyesdb.model.versions import version_of
 from pyesdb.store.reader import Reader
-from pyesdb.store.reading.browsing import causes, deliveries, lists, previews
+from pyesdb.store.reading.browsing import causes, deliveries, lists, previews, texts
 from pyesdb.store.reading.plan import TOP
 from pyesdb.store.reading.poll import events_at, poll
 from pyesdb.store.reading.progress import applied, head, state
@@ -287,10 +287,15 @@ _ANSWERS: dict[type, _Answer] = {
     ),
     q.Poll: poll,
     b.Previews: _browsing(previews.previews),
+    b.TextSearch: _browsing(texts.text_search),
+    b.PositionOfId: _browsing(texts.position_of_id),
     b.PositionsAt: _browsing(previews.positions_at),
     b.Related: _browsing(causes.related),
     b.EventTypes: lambda reader, store, _, query: lists.event_types(reader, store.names, query),
     b.StreamRows: _browsing(lists.stream_rows),
+    b.StreamSearch: lambda reader, _, __, query: lists.stream_rows(
+        reader, query.within, query.text
+    ),
     b.SnapshotRows: _browsing(lists.snapshot_rows),
     b.SubscriptionStates: _browsing(deliveries.subscription_states),
     b.DeliveriesOf: _browsing(deliveries.deliveries_of),

@@ -11,7 +11,7 @@ from pyesdb.model import access as model
 from pyesdb.model import administration as a
 from pyesdb.model.errors import ConflictError, NotFound
 from pyesdb.model.wording import counted
-from pyesdb.server.console import setting_fields
+from pyesdb.server.console import hiding, setting_fields
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit
 
@@ -139,8 +139,11 @@ async def _template(visit: Visit) -> tuple[str, Any, str]:
     name, templates = visit.required("name"), await visit.db.templates()
     if name not in templates:
         raise NotFound(f"There is no template {name!r:.80}. It may have been removed.")
-    count = sum(info.template == name for info in (await visit.db.list_stores()).values())
-    return name, templates[name], counted(count, "store")
+    return name, templates[name], counted(await _count_stores(visit, name), "store")
+
+
+async def _count_stores(visit: Visit, template: str) -> int:
+    return sum(info.template == template for info in (await visit.db.list_stores()).values())
 
 
 @action("/access/template", needs="admin")
@@ -162,6 +165,10 @@ async def save_template(visit: Visit) -> Question:
             raise ConflictError(f"The template {name!r} exists. Edit it, or choose another name.")
         given = settings | {each: setting_fields.parse(form, each) for each in names}
         wanted: Any = {each: value for each, value in given.items() if value is not None}
+        if await _count_stores(visit, name):  # stores keep the name of a removed template
+            hiding.confirm(
+                form, f"each stream of the stores with the template {name}", settings, wanted
+            )
         await visit.db.save_template(name, **wanted)
         return Done(f"Saved the template {name}.", back)
 

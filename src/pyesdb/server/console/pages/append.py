@@ -31,7 +31,9 @@ async def append(visit: Visit) -> Question:
         return visit.url("/stores/{store}/stream", name=name) if is_on_stream else events
 
     async def submit(form: Form) -> Done:
-        name, event, expected = form.text("stream"), _event(form), _expected(form)
+        name, expected = form.trimmed("stream", stream), _expected(form)
+        form.required("type")
+        event = _event(form, form.trimmed("type", like.type if like else ""))
         result = await visit.store.append(
             name or None, event, expected=expected, command_id=form.key
         )
@@ -65,7 +67,7 @@ async def append(visit: Visit) -> Question:
     return Question(title, about, "Append", submit, page_of(stream), fields, is_wide=True)
 
 
-def _event(form: Form) -> NewEvent:
+def _event(form: Form, type_: str) -> NewEvent:
     content_type, data = form.text("content_type").strip() or JSON, form.text("data").encode()
     if is_json(content_type):
         data = data if data.strip() else b"{}"
@@ -79,7 +81,7 @@ def _event(form: Form) -> NewEvent:
             f"The metadata is not a JSON object, so nothing was stored. {error}."
         ) from None
     return NewEvent(
-        form.required("type"),
+        type_,
         data,
         content_type=content_type,
         metadata=metadata,

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from pyesdb.config.settings import BY_NAME
 from pyesdb.model import administration as a
 from pyesdb.model.durations import to_datetime
-from pyesdb.server.console import formats, setting_fields
+from pyesdb.server.console import audited, formats, setting_fields
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import View, page
-from pyesdb.server.console.visit import PAGE_ROWS, Visit
+from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 if TYPE_CHECKING:
     from pyesdb.model.events import RecordedEvent
@@ -61,10 +61,11 @@ async def _between(visit: Visit, after: int, before: int) -> list[RecordedEvent]
         after = found.following.low
 
 
-def _entry(visit: Visit, event: RecordedEvent) -> Entry:
+def _entry(visit: Visit, event: RecordedEvent, named: tuple[str, str] | None) -> Entry:
     data: dict[str, Any] = event.json()
     settings: dict[str, Any] = data.get("settings") or {}
-    details = [
+    details = [named] if named else []
+    details += [
         (name, "reset" if value is None else setting_fields.shown(name, value))
         for name, value in settings.items()
         if name in BY_NAME
@@ -76,6 +77,11 @@ def _entry(visit: Visit, event: RecordedEvent) -> Entry:
     if "reason" in event.metadata:
         details.append(("reason", _text(event.metadata["reason"])))
     kind, _, subject = event.stream.removeprefix("$").partition("-")
+    if kind == "action":
+        kind = "store"
+        details += [
+            (name.replace("_", " "), f"{data[name]:,}") for name in audited.FIELDS if name in data
+        ]
     what = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", event.type).capitalize()
     actor = event.metadata.get("actor", {})
     return Entry(event.position, event.created, what, kind, subject, actor, details)
@@ -90,7 +96,10 @@ def _text(value: Any) -> str:
 async def audit(visit: Visit) -> View:
     """Show who did what, when, and from where."""
     events, following = await _newest(visit)
-    values = {"entries": [_entry(visit, event) for event in events], "following": following}
+    names = await attempt(audited.names(visit, events))
+    names = names if isinstance(names, dict) else {}
+    entries = [_entry(visit, event, names.get(event.position)) for event in events]
+    values = {"entries": entries, "following": following}
     if visit.store_id:
         return await store_view(visit, "audit.html", **values)
     return View("audit.html", **values)

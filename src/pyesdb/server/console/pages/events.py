@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import NamedTuple
@@ -11,14 +12,15 @@ from pyesdb.model import browsing as b
 from pyesdb.model import monitoring as m
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import PyesdbError
+from pyesdb.model.selectors import select
 from pyesdb.model.wording import counted
-from pyesdb.server.console import charts, filter_line, formats, panel, snippets
+from pyesdb.server.console import charts, filter_line, formats, panel, places, snippets
 from pyesdb.server.console.charts import Column
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
-SUBSCRIPTIONS_SHOWN, TYPES_SHOWN = 6, 20
+SUBSCRIPTIONS_SHOWN, TYPES_SHOWN, OFFERS_SHOWN = 6, 20, 3
 _US = 1_000_000
 
 
@@ -66,6 +68,8 @@ async def events(visit: Visit) -> View:
         visit,
         "events.html",
         found=found,
+        offers=await _offers(visit, [] if isinstance(types, PyesdbError) else types.types),
+        looser="" if isinstance(found, PyesdbError) else _looser_line(visit),
         histogram=histogram,
         types=types,
         types_shown=b.ROWS_MAX if visit.text("types") == "all" else TYPES_SHOWN,
@@ -98,12 +102,35 @@ async def _search(visit: Visit) -> b.PreviewPage:
     as_of, top = visit.position_or_time("as_of"), visit.number("top")
     ends = [visit.number("before"), *[last + 1 for last in (as_of, top) if isinstance(last, int)]]
     query = b.Previews(
-        filter_line.selector(filter_line.parse(visit.text("q"))),
         before=min([end for end in ends if end is not None], default=None),
         until_time=to_us(as_of) if isinstance(as_of, datetime) else None,
         limit=PAGE_ROWS,
     )
-    return await visit.ask(query)
+    return await visit.ask(filter_line.search(visit.trimmed("q"), query))
+
+
+async def _offers(visit: Visit, types: list[b.TypeCount]) -> list[places.Place]:
+    """Return what the filter's text names. Indexes also find what is too old for a text search."""
+    text = visit.trimmed("q")
+    if not text or visit.is_poll or text.startswith(("type:", "stream:", "tag:", "data.")):
+        return []
+    names = [row.type for row in types if row.events and text.casefold() in row.type.casefold()]
+    lines = [filter_line.spelled("type", name) for name in sorted(names, key=len)[:OFFERS_SHOWN]]
+    with suppress(PyesdbError):  # the text may be invalid as a tag
+        if (await visit.ask(b.Previews(select.tags(text), limit=1))).events:
+            lines.append(filter_line.spelled("tag", text))
+    return await places.in_store(visit, visit.store_id, text, OFFERS_SHOWN) + [
+        places.Place(
+            "filter", line, "Filter", visit.here(q=line, before=None, event=None, top=None)
+        )
+        for line in lines
+    ]
+
+
+def _looser_line(visit: Visit) -> str:
+    """Return a filter that ignores letter case and JSON types, or "" if this one already does."""
+    terms = filter_line.parse(visit.trimmed("q"))
+    return filter_line.as_words(terms) if filter_line.without_words(terms) else ""
 
 
 async def _histogram(visit: Visit) -> Histogram:
@@ -148,4 +175,5 @@ async def _fit(visit: Visit, end: datetime) -> str:
 @page("/stores/{store}/code")
 async def code(visit: Visit) -> View:
     """Show the read of a list of events as code."""
-    return View("code.html", snippets=snippets.read(visit))
+    has_words = any(term.kind == "word" for term in filter_line.parse(visit.trimmed("q")))
+    return View("code.html", snippets=snippets.read(visit), has_words=has_words)

@@ -9,6 +9,7 @@ from pyesdb.model import browsing as b
 from pyesdb.model.errors import ConflictError, NotFound
 from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.model.wording import counted
+from pyesdb.server.console import audited
 from pyesdb.server.console.pages.subscriptions import page_of, state_of
 from pyesdb.server.console.routes import Done, Field, Form, Question, action
 from pyesdb.server.console.visit import Visit
@@ -74,7 +75,9 @@ async def _question(visit: Visit, *, is_replay: bool) -> Question:
                 "Check the new count before you confirm it."
             )
         count = sum([await unpark(name, page) for page in pages])
-        return Done(f"{'Replayed' if is_replay else 'Discarded'} {counted(count, 'event')}.", back)
+        verb = "Replayed" if is_replay else "Discarded"
+        entry = f"ParkedEvents{verb}", audited.subscription(state, events=count)
+        return Done(f"{verb} {counted(count, 'event')}.", back, audit=entry)
 
     if is_replay:
         title, button = f"Replay {words} to {name}?", "Replay"

@@ -9,7 +9,7 @@ from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.wording import counted
-from pyesdb.server.console import filter_line, formats, setting_fields
+from pyesdb.server.console import filter_line, formats, hiding, setting_fields
 from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.frame import remember_store, store_view
 from pyesdb.server.console.pages.progress import reporting
@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from starlette.responses import Response
 
     from pyesdb.model.results import StoreInfo
-
-_HIDING = ("max_age", "max_count")
 
 
 def _page_of(visit: Visit) -> str:
@@ -71,18 +69,40 @@ async def edit(visit: Visit) -> Question:
         field = setting_fields.field(name, value if is_own else None)
         field = field._replace(placeholder="" if is_own else setting_fields.editable(name, value))
         about = "Leave the field empty to use the value of the template, the server or the default."
-        if name in _HIDING:
+        if name in hiding.SETTINGS:
             about += " Older events are hidden, and raising the limit does not bring them back."
 
     async def submit(form: Form) -> Done:
         value = form.text(name) or None if name == "template" else setting_fields.parse(form, name)
         change: Any = {name: value}
+        if name in (*hiding.SETTINGS, "template"):
+            await _confirm_limits(visit, form, info, change)
         await visit.db.update_store(visit.store_id, **change)
         return Done(f"Saved the setting {name}.", _page_of(visit))
 
     return Question(
         f"Edit {name} of {visit.store_id}", about, "Save", submit, _page_of(visit), [field]
     )
+
+
+async def _confirm_limits(
+    visit: Visit, form: Form, info: StoreInfo, change: dict[str, Any]
+) -> None:
+    """Ask before a stricter limit applies, also if it comes from a template or the server."""
+    template = change.get("template", info.template)
+    inherited = dict((await visit.db.templates()).get(template or "", {}))
+    before = {name: getattr(info.config, name) for name in hiding.SETTINGS}
+    after = dict(before)
+    for name in hiding.SETTINGS:
+        origin = info.config.origin(name)
+        inherits_now = name in change if origin == "store" else template != info.template
+        if change.get(name) is not None:
+            after[name] = change[name]
+        elif inherits_now and name in inherited:
+            after[name] = inherited[name]
+        elif inherits_now and origin in ("store", "template"):
+            del after[name]
+    hiding.confirm(form, f"each stream of {visit.store_id}", before, after)
 
 
 @action("/stores/{store}/freeze", needs="manage")
@@ -166,7 +186,7 @@ async def scavenge(visit: Visit) -> Question:
             message += " A node may still have the removed data. Scavenge again when all nodes run."
         elif not result.erased:
             message += " The file still has traces of hidden events. Scavenge again with a rewrite."
-        return Done(message, _page_of(visit))
+        return Done(message, _page_of(visit), audit=("StoreScavenged", {"events": result.events}))
 
     hint = "It leaves no trace of the removed events. A small file is always rewritten."
     return Question(

@@ -6,6 +6,7 @@ from starlette.responses import Response
 
 from pyesdb.model import browsing as b
 from pyesdb.model.results import Snapshot, stored_metadata
+from pyesdb.server.console import audited
 from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import Done, Form, Question, View, action, page
@@ -50,8 +51,9 @@ async def delete(visit: Visit) -> Question:
     found, back = await _snapshot(visit), visit.url("/stores/{store}/snapshots")
 
     async def submit(_: Form) -> Done:
+        entry = "SnapshotDeleted", await audited.stream(visit, found.stream, version=found.version)
         await visit.store.delete_snapshot(found.source, found.stream, found.version)
-        return Done("Deleted the snapshot.", back)
+        return Done("Deleted the snapshot.", back, audit=entry)
 
     return Question(
         f"Delete the snapshot of {found.stream} at version {found.version:,}?",

@@ -1,23 +1,26 @@
-"""Read-only SQL on one store. A statement changes nothing, so it is a parameter of the page."""
+"""Read-only SQL on one store. A statement changes nothing, so it is in the address if it fits."""
 
 from __future__ import annotations
 
 import re
 
 import msgspec
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
 
 from pyesdb.model import browsing as b
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.sql import VIEWS, SqlResult, csv_lines, json_rows
 from pyesdb.server.console import payloads
-from pyesdb.server.console.forms import check_started_here
+from pyesdb.server.console.forms import check_started_here, decode
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import Visit, attempt
+from pyesdb.server.web.bodies import read_body
 
 _CELLS_MAX = 5_000
 """A page shows no more cells than this. A download has the whole result."""
+_ADDRESS_MAX = 4_000
+"""The longest address with a statement. By default, nginx refuses a request line above 8 KiB."""
 _POSITION = re.compile(r"(\w+_)?position|(min|max)\(position\)", re.IGNORECASE)
 _IDENTIFIER = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
@@ -54,15 +57,30 @@ async def _run(visit: Visit, statement: str) -> SqlResult:
     return await visit.store.sql(statement)
 
 
-@page("/stores/{store}/sql")
-async def sql(visit: Visit) -> View:
+async def _statement(visit: Visit) -> str:
+    """Return the statement in the form or the address."""
+    if visit.request.method != "POST":
+        return visit.text("sql").strip()
+    fields = await visit.handle.decode(await read_body(visit.request.scope), decode)
+    return fields.get("sql", "").strip()
+
+
+@page("/stores/{store}/sql", takes_post=True)
+async def sql(visit: Visit) -> View | Response:
     """Show the form, and the result of the statement in the parameter `sql`."""
-    statement = visit.text("sql").strip()
+    statement = await _statement(visit)
+    address = visit.url(visit.path, sql=statement[:_ADDRESS_MAX])
+    is_short = len(address) <= _ADDRESS_MAX
+    if is_short and visit.request.method == "POST":
+        return RedirectResponse(address, 303)
     result = await attempt(_run(visit, statement)) if statement else None
     columns = () if result is None or isinstance(result, PyesdbError) else result.columns
     return await store_view(
         visit,
         "sql.html",
+        statement=statement,
+        is_short=is_short,
+        address_max=_ADDRESS_MAX,
         result=result,
         links=["position" if _POSITION.fullmatch(name) else name.lower() for name in columns],
         rows_max=_CELLS_MAX // max(1, len(columns)),
@@ -71,11 +89,11 @@ async def sql(visit: Visit) -> View:
     )
 
 
-@page("/stores/{store}/sql/download")
+@page("/stores/{store}/sql/download", takes_post=True)
 async def download(visit: Visit) -> Response:
     """Run a statement again, and send its result as a file."""
     suffix = visit.choice("format", "csv", "json")
-    result = await _run(visit, visit.required("sql"))
+    result = await _run(visit, await _statement(visit))
     if suffix == "csv":
         content = "".join(f"{line}\r\n" for line in csv_lines(result.columns, result.rows))
     else:

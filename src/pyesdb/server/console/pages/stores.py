@@ -1,4 +1,4 @@
-"""The start page with all stores, and the form that creates a store."""
+"""The start page with all stores, and the forms that create or restore a store."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ from typing import Any, get_args
 
 from pyesdb.config import text
 from pyesdb.model import monitoring as m
-from pyesdb.model.errors import PyesdbError
+from pyesdb.model.errors import Corrupt, NewerFormat, PyesdbError, RequestError
+from pyesdb.model.names import check_store_id
 from pyesdb.server.console import charts
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
+from pyesdb.server.web import backups
 
 _ASCENDING = ("id", "status")
 """The columns whose first click sorts in ascending order."""
@@ -83,3 +85,27 @@ async def create_store(visit: Visit) -> Question:
         fields.append(Field("template", "Template", choices=choices))
     about = "A store has its own events, subscriptions and settings."
     return Question("New store", about, "Create store", submit, visit.url("/"), fields)
+
+
+@action("/restore", needs="manage")
+async def restore(visit: Visit) -> Question:
+    """Create a store from an uploaded backup."""
+
+    async def submit(form: Form) -> Done:
+        store_id = check_store_id(form.trimmed("id"))
+        if form.file is None:
+            raise RequestError("The form has no file, so nothing was restored. Choose a backup.")
+        try:
+            await backups.upload(visit.request.scope, visit.handle, store_id, form.file)
+        except (Corrupt, NewerFormat) as error:  # a proxy may replace a page with a status of 5xx
+            raise RequestError(str(error)) from None
+        address = visit.url("/stores/{store}", store=store_id)
+        return Done(f"Restored the backup as the store {store_id}.", address)
+
+    hint = "It must be unused. To replace a store, remove that store first."
+    fields = [
+        Field("id", "Id of the new store", visit.text("id"), hint, required=True),
+        Field("file", "Backup file", kind="file", required=True),
+    ]
+    about = "The backup is checked, and becomes a new store. Keep this page open until it is done."
+    return Question("Restore a backup", about, "Restore", submit, visit.url("/"), fields)

@@ -43,9 +43,11 @@ async def stream(visit: Visit) -> View:
     """Show the newest events of a stream, or those up to a version."""
     name, clock = visit.required("name"), visit.choice("time", "happened", "recorded")
     info = await visit.store.stream_info(name)
-    version = whole_number(visit.text("q").strip().removeprefix("v"))
+    version = whole_number(visit.trimmed("q").removeprefix("v"))
+    if (whole_number(visit.trimmed("q")) or 0) > info.version:
+        version = None  # a number in the data
     last = visit.number("to") if version is None else version
-    line = visit.text("q") if version is None else ""
+    line = visit.trimmed("q") if version is None else ""
     store, found, oldest, newest = await asyncio.gather(
         visit.handle.administer(a.DescribeStore(visit.store_id)),
         attempt(_search(visit, name, line, last)),
@@ -98,13 +100,12 @@ async def _search(visit: Visit, name: str, line: str, last: int | None) -> b.Pre
     """Read one event more than a page shows, for the gap of the last row."""
     top = visit.number("top")
     query = b.Previews(
-        filter_line.selector(filter_line.parse(line)),
         before=visit.number("before") if top is None else top + 1,
         limit=PAGE_ROWS + 1,
         stream=name,
         last=last,
     )
-    return await visit.ask(query)
+    return await visit.ask(filter_line.search(line, query))
 
 
 def _gap(length: timedelta) -> str:

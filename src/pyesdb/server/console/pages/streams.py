@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from pyesdb.config import text
+from functools import partial
+from typing import Any
+
+from pyesdb.config.text import duration
+from pyesdb.model import administration as a
 from pyesdb.model import browsing as b
-from pyesdb.model.errors import RequestError
 from pyesdb.model.states import StreamState
 from pyesdb.model.wording import counted
+from pyesdb.server.console import audited, hiding
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
-from pyesdb.server.console.setting_fields import duration_text
+from pyesdb.server.console.setting_fields import check_unit, duration_text
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 _UNTIL_SCAVENGE = "The store's list of events shows them until a scavenge removes them."
@@ -17,10 +21,16 @@ _UNTIL_SCAVENGE = "The store's list of events shows them until a scavenge remove
 
 @page("/stores/{store}/streams")
 async def streams(visit: Visit) -> View:
-    """Show one page of streams, by name."""
+    """Show one page of streams, by name. If no name begins with the text, look inside names."""
     show = visit.choice("show", "active", "all")
-    query = b.StreamRows(visit.text("q"), visit.text("after"), PAGE_ROWS, deleted=show == "all")
-    return await store_view(visit, "streams.html", found=await attempt(visit.ask(query)), show=show)
+    text, match = visit.trimmed("q"), visit.choice("match", "start", "anywhere")
+    rows = partial(b.StreamRows, after=visit.text("after"), limit=PAGE_ROWS, deleted=show == "all")
+    if text and not visit.text("match"):
+        first = await attempt(visit.ask(rows(text, after="", limit=1)))
+        match = "anywhere" if first == b.StreamPage([], None) else "start"
+    query = rows(text) if match == "start" else b.StreamSearch(rows(), text)
+    listed = await attempt(visit.ask(query))
+    return await store_view(visit, "streams.html", found=listed, show=show, match=match)
 
 
 def _page_of(visit: Visit) -> str:
@@ -33,15 +43,24 @@ async def retention(visit: Visit) -> Question:
     info = await visit.store.stream_info(visit.required("name"))
 
     async def submit(form: Form) -> Done:
-        age = form.text("max_age").strip()
-        if age.replace(".", "", 1).isdigit():
-            raise RequestError(f"The age {age:.20} has no unit. Add one: d, h, min or s.")
-        await visit.store.set_stream_metadata(
-            info.stream,
-            max_age=text.duration(age, "The age") if age else None,
-            max_count=form.number("max_count"),
+        age = form.trimmed("max_age")
+        check_unit(age, "max_age")
+        old = {
+            "max_age": info.max_age and info.max_age.total_seconds(),
+            "max_count": info.max_count,
+        }
+        new: dict[str, Any] = {
+            "max_age": duration(age, "The age") if age else None,
+            "max_count": form.number("max_count"),
+        }
+        config = (await visit.handle.administer(a.DescribeStore(visit.store_id))).config
+        before, after = (
+            {name: own[name] or getattr(config, name) for name in own} for own in (old, new)
         )
-        return Done("Saved the retention of this stream.", _page_of(visit))
+        hiding.confirm(form, info.stream, before, after)
+        entry = "StreamRetentionChanged", await audited.stream(visit, info.stream, settings=new)
+        await visit.store.set_stream_metadata(info.stream, **new)
+        return Done("Saved the retention of this stream.", _page_of(visit), audit=entry)
 
     age = duration_text(info.max_age.total_seconds()) if info.max_age else ""
     fields = [
@@ -64,8 +83,13 @@ async def truncate(visit: Visit) -> Question:
     async def submit(form: Form) -> Done:
         form.required("version")
         version = form.number("version") or 0
+        entry = "StreamTruncated", await audited.stream(visit, info.stream, before_version=version)
         after = await visit.store.truncate_stream(info.stream, before_version=version)
-        return Done(f"Truncated. The stream has {counted(after.count, 'event')}.", _page_of(visit))
+        return Done(
+            f"Truncated. The stream has {counted(after.count, 'event')}.",
+            _page_of(visit),
+            audit=entry,
+        )
 
     hint = f"The stream has the versions {info.first_version:,} to {info.version:,}."
     return Question(
@@ -85,8 +109,9 @@ async def delete(visit: Visit) -> Question:
     info = await visit.store.stream_info(visit.required("name"))
 
     async def submit(form: Form) -> Done:
+        entry = "StreamDeleted", await audited.stream(visit, info.stream, events=info.count)
         await visit.store.delete_stream(info.stream, expected=info.version)
-        return Done("Deleted the stream.", _page_of(visit))
+        return Done("Deleted the stream.", _page_of(visit), audit=entry)
 
     return Question(
         f"Delete {info.stream} with its {counted(info.count, 'event')}?",
@@ -107,8 +132,9 @@ async def tombstone(visit: Visit) -> Question:
     async def submit(form: Form) -> Done:
         is_unused = info.version < 0
         expected = StreamState.NO_STREAM if is_unused else info.version
+        entry = "StreamTombstoned", await audited.stream(visit, info.stream, events=info.count)
         await visit.store.tombstone_stream(info.stream, expected=expected, missing_ok=is_unused)
-        return Done("Tombstoned the stream.", _page_of(visit))
+        return Done("Tombstoned the stream.", _page_of(visit), audit=entry)
 
     return Question(
         f"Tombstone {info.stream} with its {counted(info.count, 'event')}?",

@@ -16,7 +16,7 @@ from pyesdb.model.errors import PyesdbError
 from pyesdb.model.selectors import Clause, select
 from pyesdb.model.subscriptions import Rules
 from pyesdb.model.wording import counted
-from pyesdb.server.console import filter_line, formats, panel
+from pyesdb.server.console import audited, filter_line, formats, panel
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
 from pyesdb.server.console.setting_fields import duration_text
@@ -76,6 +76,7 @@ async def _rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.Subsc
             lag_s=formats.age_s(state.waiting_since),
             in_flight=info.in_flight,
             parked=info.parked,
+            blocked=state.blocked,
             deferred=info.deferred,
             consumers=info.consumers,
             last_reason=state.last_reason,
@@ -190,7 +191,7 @@ async def create(visit: Visit) -> Question:
     """Create a subscription. Outside a store, the form asks for the store."""
 
     async def submit(form: Form) -> Done:
-        store_id, name = visit.store_id or form.required("store").strip(), form.required("name")
+        store_id, name = visit.store_id or form.required("store").strip(), form.trimmed("name")
         selector = filter_line.selector(filter_line.parse(form.text("q"))) or select.everything
         store = visit.handle.store(store_id)
         await store.save_subscription(name, selector, after=_start(form), **_settings(form))
@@ -242,7 +243,10 @@ async def reset(visit: Visit) -> Question:
 
     async def submit(form: Form) -> Done:
         after = await visit.store.reset_subscription(info.name, after=_start(form))
-        return Done(f"Reset {info.name} to position {after.position:,}.", page_of(visit))
+        entry = "SubscriptionReset", audited.subscription(state, new_position=after.position)
+        return Done(
+            f"Reset {info.name} to position {after.position:,}.", page_of(visit), audit=entry
+        )
 
     return Question(
         f"Reset {info.name}?",
@@ -269,7 +273,8 @@ async def remove(visit: Visit) -> Question:
     async def submit(_: Form) -> Done:
         await visit.store.remove_subscription(info.name)
         back = visit.url("/stores/{store}/subscriptions")
-        return Done(f"Removed the subscription {info.name}.", back)
+        entry = "SubscriptionRemoved", audited.subscription(state)
+        return Done(f"Removed the subscription {info.name}.", back, audit=entry)
 
     return Question(
         f"Remove {info.name}?",

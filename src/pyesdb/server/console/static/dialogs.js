@@ -46,7 +46,7 @@ dialog.addEventListener("submit", async (event) => {
   if (form.ariaBusy) return;
   form.ariaBusy = "true";
   try {
-    const body = fieldsOf(form, event.submitter);
+    const body = form.getAttribute("enctype") ? new FormData(form) : fieldsOf(form, event.submitter);
     const { page, response } = await fetchWithProgress(one(".buttons", form), actionOf(form), { method: "POST", body });
     const sheet = !response.redirected && one(".sheet", page);
     if (sheet) {

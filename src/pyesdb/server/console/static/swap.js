@@ -79,11 +79,13 @@ document.addEventListener("click", async (event) => {
 
 document.addEventListener("submit", (event) => {
   const form = event.target;
-  if (!(form instanceof HTMLFormElement) || form.getAttribute("method") || form.closest("dialog")) return;
+  if (!(form instanceof HTMLFormElement) || form.closest("dialog")) return;
   const address = actionOf(form);
   if (address.pathname !== location.pathname || event.submitter?.hasAttribute("formaction")) return;
-  event.preventDefault();
   address.search = String(fieldsOf(form, event.submitter));
+  // A form with `data-address-max` needs its POST only if its values do not fit in an address.
+  if (form.getAttribute("method") && address.href.length > Number(form.dataset.addressMax ?? 0)) return;
+  event.preventDefault();
   visit(address);
 });
 

@@ -30,7 +30,10 @@ def subscription_state(reader: Reader, name: str) -> b.SubscriptionState:
     info = describe(reader, name, row)
     reasons = reader.all("last_parked_reason", row.number) if info.parked else []
     since = _waiting_since(reader, row.number, info)
-    return b.SubscriptionState(info, since, reasons[0][0] if reasons else "", row.number)
+    blocked = 0
+    if info.parked and info.settings.get("on_poison") == "park_stream":
+        blocked = reader.all("count_all_blocked", row.number, b.BLOCKED_MAX)[0][0]
+    return b.SubscriptionState(info, since, reasons[0][0] if reasons else "", row.number, blocked)
 
 
 def _waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datetime | None:

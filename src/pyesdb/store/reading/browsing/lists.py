@@ -63,10 +63,13 @@ def stream_row(stream: str, row: Row) -> b.StreamRow:
     )
 
 
-def stream_rows(reader: Reader, query: b.StreamRows) -> b.StreamPage:
-    """Answer `StreamRows`."""
+def stream_rows(reader: Reader, query: b.StreamRows, text: str = "") -> b.StreamPage:
+    """Answer `StreamRows`, with only the names that contain `text` in any letter case."""
+    text = text.casefold()
 
     def keep(row: Row) -> bool:
+        if text not in row[0].casefold():
+            return False
         is_system = row[0][0] == "$" and row[0] != "$events"
         return (query.deleted or row[1] == ACTIVE) and (query.system or not is_system)
 

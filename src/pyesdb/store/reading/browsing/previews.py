@@ -1,6 +1,6 @@
 """Searches for events within a time limit, and reads previews of them."""
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import closing
 from uuid import UUID
 
@@ -58,8 +58,10 @@ def search(
         low, high = (low, reached) if backwards else (reached, high)
 
 
-def previews(reader: Reader, query: b.Previews) -> b.PreviewPage:
-    """Answer `Previews`."""
+def previews(
+    reader: Reader, query: b.Previews, accepts: Callable[[int], bool] = lambda _: True
+) -> b.PreviewPage:
+    """Answer `Previews`. `accepts` is a further condition on the event at a position."""
     deadline, limit, page = Deadline(), check_limit(query.limit), Previewer(query.data_bytes)
     selector = Selector((EVERYTHING,)) if query.select is None else check_selector(query.select)
     low, before = check_int(query.after, "after"), check_optional_int(query.before, "before")
@@ -75,7 +77,11 @@ def previews(reader: Reader, query: b.Previews) -> b.PreviewPage:
         end = low + 1 if query.backwards else high - 1
         steps = search(reader, selector, low, high, backwards=query.backwards, system=system)
         for position, is_selected in steps:
-            if is_selected and (query.hidden or reader.all("visible_event", position)):
+            if (
+                is_selected
+                and (query.hidden or reader.all("visible_event", position))
+                and accepts(position)
+            ):
                 if len(page.events) == limit or page.is_full:
                     return b.PreviewPage(page.events, last, page.events[-1].position, False)  # noqa: FBT003
                 page.add(reader, position)

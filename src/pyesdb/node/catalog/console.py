@@ -1,0 +1,36 @@
+"""The catalog's streams that the console writes. Earlier releases ignore them.
+
+`$action-<store>` has the audit of actions inside a store. `$session-<token>` has the logouts in a
+cluster, whose nodes all accept the same cookies.
+"""
+
+from pyesdb.telemetry.clock import now_us
+
+ACTION_PREFIX, SESSION_PREFIX = "$action-", "$session-"
+LOGGED_OUT = "LoggedOut"
+LOGOUTS_MAX = 1000
+"""The most unexpired logouts of one token, so that a reader cannot fill the memory or the disk."""
+
+
+class Logouts:
+    """The sessions that ended before their cookies expire. One thread adds, and any may read."""
+
+    def __init__(self) -> None:
+        self._expiries: dict[str, dict[str, int]] = {}
+
+    def add(self, token: str, session: str, until: int) -> None:
+        """Remember a logout until a time in microseconds. `token` is the token's name."""
+        self._expiries[token] = self._unexpired(token) | {session: until}
+
+    def refuses(self, token: str, session: str) -> bool:
+        """True if a session has ended, or if its token is at the limit and could not end it."""
+        sessions = self._unexpired(token)
+        return session in sessions or len(sessions) >= LOGOUTS_MAX
+
+    def _unexpired(self, token: str) -> dict[str, int]:
+        now = now_us()
+        return {
+            session: until
+            for session, until in self._expiries.get(token, {}).items()
+            if until > now
+        }

@@ -1,0 +1,71 @@
+"""The audit entries of actions inside a store, such as the deletion of a stream.
+
+The audit outlives a scavenge and a purge, which must erase names. So an entry refers to a stream by
+the position of its last event, and to a subscription by its number.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pyesdb.model import browsing as b
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.selectors import select
+from pyesdb.node.catalog.console import ACTION_PREFIX
+from pyesdb.server.console.visit import Visit
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.model.events import RecordedEvent
+    from pyesdb.server.console.routes import Done
+
+FIELDS = ("events", "last_event", "before_version", "version", "position", "new_position")
+"""The numbers of an entry that the audit's page shows."""
+
+
+async def stream(visit: Visit, name: str, **details: object) -> dict[str, object]:
+    """Return the data of an entry about a stream."""
+    page = await visit.ask(b.Previews(select.stream(name), limit=1, data_bytes=0, system=True))
+    return details | ({"last_event": page.events[0].position} if page.events else {})
+
+
+def subscription(state: b.SubscriptionState, **details: object) -> dict[str, object]:
+    """Return the data of an entry about a subscription."""
+    return details | {"subscription": state.number, "position": state.info.position}
+
+
+async def record_action(visit: Visit, done: Done) -> Done:
+    """Write the entry of a finished action. If that fails, the action's message says so."""
+    if done.audit is None:
+        return done
+    kind, data = done.audit
+    try:
+        data = data | {"incarnation": (await visit.handle.backend(visit.store_id)).incarnation}
+        await visit.handle.record(ACTION_PREFIX + visit.store_id, kind, data)
+    except PyesdbError as error:
+        user = visit.handle.identity.name
+        logger.warning("The audit may lack %s in %s by %s: %s", kind, visit.store_id, user, error)
+        return done._replace(message=f"{done.message} The audit may lack this action.")
+    return done
+
+
+async def names(visit: Visit, entries: list[RecordedEvent]) -> dict[int, tuple[str, str]]:
+    """By position of an entry: the kind and name of its object, if the current store has it."""
+    actions = [entry for entry in entries if entry.stream == ACTION_PREFIX + visit.store_id]
+    if not actions:
+        return {}
+    states = await visit.ask(b.SubscriptionStates(limit=b.ROWS_MAX))
+    subscriptions = {state.number: state.info.name for state in states.subscriptions}
+    incarnation = (await visit.handle.backend(visit.store_id)).incarnation
+    objects: dict[int, tuple[str, str]] = {}
+    for entry in actions:
+        data = entry.json()
+        if data["incarnation"] != incarnation:
+            continue
+        if name := subscriptions.get(data.get("subscription")):
+            objects[entry.position] = "subscription", name
+        elif last := data.get("last_event"):
+            query = b.Previews(after=last - 1, before=last + 1, data_bytes=0, system=True)
+            for event in (await visit.ask(query)).events:
+                objects[entry.position] = "stream", event.stream
+    return objects

@@ -1,0 +1,43 @@
+"""Makes the user confirm a change of retention that hides events, after saying so in words."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from pyesdb.model.wording import counted
+
+if TYPE_CHECKING:
+    from pyesdb.server.console.routes import Form
+
+SETTINGS = ("max_age", "max_count")
+Limits = Mapping[str, Any]
+"""Settings by name. None is no limit, and a missing setting is left to the server."""
+
+
+def confirm(form: Form, streams: str, before: Limits, after: Limits) -> None:
+    """Raise Unconfirmed if a limit may become stricter. `streams` says where the limits apply."""
+    sentences: list[str] = []
+    for name in SETTINGS:
+        old, new = before.get(name), after.get(name)
+        if name in before and name not in after:
+            sentences.append(
+                f"If the server has a lower {name}, that limit hides events in {streams}."
+            )
+        elif new and (old is None or new < old):
+            events = (
+                f"all events older than {in_words(new)}"
+                if name == "max_age"
+                else f"all but the newest {counted(new, 'event')}"
+            )
+            sentences.append(f"This hides {events} in {streams}, now and in the future.")
+    if sentences:
+        form.confirm(" ".join([*sentences, "Hidden events never come back."]))
+
+
+def in_words(seconds: float) -> str:
+    """Format a duration exactly, with its unit spelled out: "6 minutes"."""
+    for length, unit in (86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second"):
+        if seconds % length == 0:
+            return counted(int(seconds // length), unit)
+    return f"{seconds:,} seconds"

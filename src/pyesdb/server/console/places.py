@@ -1,0 +1,60 @@
+"""Finds what a typed or pasted text names in a store: streams, a position or an event's id."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+from uuid import UUID
+
+from pyesdb.model import browsing as b
+from pyesdb.model import queries as q
+from pyesdb.model.errors import PyesdbError
+from pyesdb.server.console.visit import Visit, attempt, whole_number
+
+SHOWN_MAX = 6
+"""The most results of one kind."""
+
+
+class Place(NamedTuple):
+    """One result."""
+
+    icon: str
+    name: str
+    note: str
+    url: str
+
+
+async def in_store(visit: Visit, store_id: str, text: str, limit: int = SHOWN_MAX) -> list[Place]:
+    """Return the event that a text names, and up to `limit` streams."""
+    if not store_id or not visit.may("read", store_id):
+        return []
+    page = await attempt(visit.handle.ask(store_id, b.StreamRows(text, limit=limit)))
+    if isinstance(page, PyesdbError):  # the user may still be typing the store's id
+        return []
+    if not page.streams:
+        search = b.StreamSearch(b.StreamRows(limit=limit), text)
+        page = await attempt(visit.handle.ask(store_id, search))
+    places = [
+        Place(
+            "stream",
+            row.stream,
+            f"Stream in {store_id}",
+            visit.url("/stores/{store}/stream", store=store_id, name=row.stream),
+        )
+        for row in ([] if isinstance(page, PyesdbError) else page.streams)
+    ]
+    position = await attempt(_position(visit, store_id, text))
+    if isinstance(position, int) and position:
+        url = visit.url("/stores/{store}", store=store_id, as_of=position, event=position)
+        places.insert(0, Place("event", f"Position {position:,}", f"Event in {store_id}", url))
+    return places
+
+
+async def _position(visit: Visit, store_id: str, text: str) -> int:
+    """Return the position of the event that a number or an id names, or 0."""
+    if position := whole_number(text.removeprefix("#")):
+        return position if position <= await visit.handle.ask(store_id, q.Head()) else 0
+    try:
+        id_ = UUID(text)
+    except ValueError:
+        return 0
+    return await visit.handle.ask(store_id, b.PositionOfId(id_))

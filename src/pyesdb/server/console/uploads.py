@@ -1,0 +1,55 @@
+"""Reads a form with one file (RFC 7578), and passes the file on as it arrives.
+
+Browsers send fields in the order of the document, so the file's input must be the last one.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator
+
+from pyesdb.model.errors import RequestError
+
+FIELDS_BYTES_MAX = 16 << 10
+"""The limit for everything before the file's content."""
+_BOUNDARY = re.compile(r'multipart/form-data;\s*boundary="?([\w\'()+,./:=?-]{1,70})"?', re.ASCII)
+_FIELD = re.compile(rb'; name="(\w+)"[^\r]*\r\n\r\n(.*)', re.DOTALL)
+
+
+async def read(
+    content_type: str, body: AsyncIterator[bytes]
+) -> tuple[dict[str, str], AsyncIterator[bytes]]:
+    """Return the fields of a form, and the content of its file. Both raise RequestError."""
+    boundary = _BOUNDARY.fullmatch(content_type)
+    if boundary is None:
+        raise _unreadable()
+    delimiter, received = b"\r\n--" + boundary[1].encode(), b"\r\n"
+    async for data in body:
+        received += data
+        name_at = received.find(b'"; filename="', 0, FIELDS_BYTES_MAX)
+        end = received.find(b"\r\n\r\n", name_at, FIELDS_BYTES_MAX)
+        if 0 <= name_at < end:
+            matches = filter(None, map(_FIELD.search, received[:end].split(delimiter)))
+            fields = {match[1].decode(): match[2].decode(errors="replace") for match in matches}
+            return fields, _content(received[end + 4 :], body, delimiter + b"--\r\n")
+        if len(received) > FIELDS_BYTES_MAX:
+            break
+    raise _unreadable()
+
+
+async def _content(
+    pending: bytes, body: AsyncIterator[bytes], ending: bytes
+) -> AsyncIterator[bytes]:
+    async for data in body:
+        pending += data
+        yield pending[: -len(ending)]
+        pending = pending[-len(ending) :]
+    if not pending.endswith(ending):
+        raise _unreadable()
+    yield pending.removesuffix(ending)
+
+
+def _unreadable() -> RequestError:
+    return RequestError(
+        "The upload is incomplete or malformed, so nothing was changed. Send the form again."
+    )
