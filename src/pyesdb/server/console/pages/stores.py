@@ -102,7 +102,7 @@ async def restore(visit: Visit) -> Question:
         address = visit.url("/stores/{store}", store=store_id)
         return Done(f"Restored the backup as the store {store_id}.", address)
 
-    hint = "It must be unused. To replace a store, remove that store first."
+    hint = "It must be unused. No existing store is changed."
     fields = [
         Field("id", "Id of the new store", visit.text("id"), hint, required=True),
         Field("file", "Backup file", kind="file", required=True),
