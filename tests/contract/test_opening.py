@@ -278,6 +278,18 @@ def test_what_follows_a_store_keeps_its_database_open(
         del following
 
 
+@pytest.mark.parametrize("use", ["read_all", "read", "load"])
+def test_a_read_keeps_its_database_open(forgetful: Any, data_dir: Path, use: str) -> None:
+    with forgetful.open(data_dir, durability="os") as db:
+        db.store().append("s", [one() for _ in range(100)])
+    arguments = () if use == "read_all" else ("s",)
+    result = getattr(forgetful.open(data_dir).store(), use)(*arguments)
+    events = iter(result.events if use == "load" else result)
+    del result
+    with pytest.warns(ResourceWarning, match="unclosed database"):
+        assert len(list(events)) == 100
+
+
 def test_defaults_of_open_are_written_into_created_stores(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, durability="os", timeout=7)
     db.create_store("a")

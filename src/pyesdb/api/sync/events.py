@@ -13,7 +13,10 @@ if TYPE_CHECKING:
     from pyesdb.api.backend import Read
 
 
-def _pages(read: "Read", page: list[RecordedEvent]) -> Iterator[list[RecordedEvent]]:
+def _pages(
+    read: "Read", page: list[RecordedEvent], _owner: object
+) -> Iterator[list[RecordedEvent]]:
+    """Yield the pages. A `for` loop keeps only this generator, so it must refer to the owner."""
     while page:
         yield page
         page = read.next_page()
@@ -25,10 +28,11 @@ class Events(Iterator[RecordedEvent]):
     The iterator holds neither a connection nor a lock between pages. It is also a context manager.
     """
 
-    def __init__(self, read: "Read") -> None:
+    def __init__(self, read: "Read", owner: object) -> None:
+        """`owner` is the `Database`. This reference keeps it open until the last page."""
         self._read = read
         page = read.open()
-        self._events = iter(page) if read.over else chain.from_iterable(_pages(read, page))
+        self._events = iter(page) if read.over else chain.from_iterable(_pages(read, page, owner))
 
     @property
     def version(self) -> StreamVersion:

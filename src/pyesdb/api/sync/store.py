@@ -366,7 +366,7 @@ class Store(Subscribing):
             backwards=backwards,
             missing_ok=missing_ok,
         )
-        return Events(self._store().read(query))
+        return Events(self._store().read(query), self._owner)
 
     def read_all(
         self,
@@ -393,7 +393,7 @@ class Store(Subscribing):
         query = requests.read_all(
             after, before, as_of, select, limit, backwards=backwards, system=system, hidden=hidden
         )
-        return Events(self._store().read(query))
+        return Events(self._store().read(query), self._owner)
 
     def version(self, stream: str) -> StreamVersion:
         """Return a stream's last version, or NO_STREAM if it is missing, deleted or tombstoned."""
