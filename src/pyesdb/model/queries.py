@@ -378,6 +378,8 @@ class Poll(Query[PollResult | None], frozen=True):
     cursor: int
     scanned: int
     hidden: bool | UnsetType = UNSET
+    shows_after: int | UnsetType = UNSET
+    """`hidden` applies only up to this position. An older server ignores this field."""
 
 
 class WithoutHidden(Query[None], frozen=True):

@@ -136,6 +136,8 @@ class Claims:
         self.page = PageSize()
         self.hidden: bool | UnsetType = UNSET
         """If False, hidden events count as handled, and are not delivered."""
+        self.shows_after: int | UnsetType = UNSET
+        """If set, `hidden` applies only up to this position, and not to redeliveries."""
         self.cursor = self.scanned = cursor
         """The subscription's cursor, and the position up to which the store was examined."""
         self.unknown: list[SentCommand] = []
@@ -239,8 +241,9 @@ class Claims:
         positions = [position for position, _, _ in again]
         events: dict[int, RecordedEvent] = {}
         left: list[int] = sorted(positions)
+        hidden = self.hidden if self.shows_after is UNSET else UNSET
         while left:
-            read: list[RecordedEvent] = yield Ask(q.EventsAt(left, self.hidden))
+            read: list[RecordedEvent] = yield Ask(q.EventsAt(left, hidden))
             if not read:
                 break
             events |= {event.position: event for event in read}

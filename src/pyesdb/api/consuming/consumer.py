@@ -278,7 +278,7 @@ class ConsumerSteps(Claims):
             return max(0.001, in_flight.next_lease_end - time.monotonic())
         page = min(most, self.page.events)
         consumer, unsent = in_flight.lease.consumer, in_flight.unsent
-        place = page, unsent, self.cursor, self.scanned, self.hidden
+        place = page, unsent, self.cursor, self.scanned, self.hidden, self.shows_after
         found: q.PollResult | None = yield Ask(
             q.Poll(self.number, consumer, self._selector, *place), timeout_s
         )
@@ -376,6 +376,12 @@ class ConsumerSteps(Claims):
         self._check_not_closed()
         self.in_flight.ack(events)
         self._warn_if_slow()
+        self._settled()
+
+    def ack_late(self, event: DeliveredEvent) -> None:
+        """Acknowledge an event that this consumer has rejected, like one whose lease has ended."""
+        self._check_not_closed()
+        self.in_flight.ack_late(event)
         self._settled()
 
     def ack_until(self, event: object) -> None:

@@ -196,6 +196,14 @@ class InFlight:
                     self._acks.append(event.position)
             self._note_unsent()
 
+    def ack_late(self, event: DeliveredEvent) -> None:
+        """Acknowledge an event even if it is no longer held. The log decides if the ack counts."""
+        with self._mutex:
+            if self._is_current(event):
+                self._release(event.position)
+                self._acks.append(event.position)
+                self._note_unsent()
+
     def _is_handled_again(self, event: DeliveredEvent) -> bool:
         """Defer the ack and return True if another owner is handling a redelivery of the event."""
         held, before = self.held.get(event.position), self._before.get(event.position)

@@ -101,7 +101,7 @@ class Encoder:
         """Like `encode`, for any event. It reads the target of a link if that is needed."""
         if not self.must_resolve(event):
             return self.encode(event, retries)
-        target = await _target_of(store, event)
+        target = await target_of(store, event)
         link = event if self._virtual_stream is None else self._link_to(event)
         return self._response(target, link, event.position, retries)
 
@@ -165,7 +165,13 @@ class Encoder:
         )
 
 
-async def _target_of(store: AsyncStore, link: RecordedEvent) -> RecordedEvent | None:
+def source_stream_of(event: RecordedEvent) -> str:
+    """Return the stream that a link points to, or the stream of any other event."""
+    link = _LINK_DATA.fullmatch(event.data) if event.type == LINK else None
+    return event.stream if link is None else link[2].decode(errors="replace")
+
+
+async def target_of(store: AsyncStore, link: RecordedEvent) -> RecordedEvent | None:
     """Return the event that a link points to, or None if there is no such event."""
     found = _LINK_DATA.fullmatch(link.data)
     if found is None:

@@ -70,6 +70,11 @@ class Group(msgspec.Struct, frozen=True):
     """The position of the subscription before it has delivered anything."""
     first_version: _Position = 0
     """Past `after`, lower versions are skipped, because the stream was shorter than its start."""
+    live_after: _Position | None = None
+    """The store's head when the group was created. Later events are delivered even if hidden.
+
+    It is None for a group that an import or an earlier release has created.
+    """
 
     @property
     def name(self) -> str:

@@ -4,14 +4,18 @@ The log decides which consumer has an event, so dispatchers of several nodes or 
 without knowing each other. The methods that change members or events never wait.
 
 Invariants:
-- Each event that the consumer has delivered is settled, or belongs to exactly one member.
+- Each event that the consumer has delivered is settled, unassigned, or with exactly one member.
 - An event that was not sent to a client uses none of its retries.
+- Only a nack or a timeout parks an event.
 """
+
+# pyright: reportPrivateUsage=false
 
 from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from contextvars import Context
 from typing import TYPE_CHECKING, Literal
 from weakref import ref
@@ -25,16 +29,20 @@ from pyesdb.model.errors import (
     Unavailable,
     WindowFull,
 )
+from pyesdb.model.kurrent_events import LINK
 from pyesdb.model.queries import from_any_copy
 from pyesdb.server.calls.shares import SMALL_BYTES, STEP_S
+from pyesdb.server.kurrent.encoding import source_stream_of, target_of
 from pyesdb.server.kurrent.group import ALL, dropped, load, missing
+from pyesdb.server.kurrent.group_queue import Delivery, EventQueue
 from pyesdb.server.kurrent.status import Failure, failure_of
 from pyesdb.server.web.exchange import EXCHANGE, SCOPE_KEY, BaseExchange
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from pyesdb.model.subscriptions import DeliveredEvent
+    from pyesdb.api.consuming.consumer import ConsumerSteps
+    from pyesdb.model.subscriptions import DeliveredEvent, Lease
     from pyesdb.server.kurrent.group import Group
     from pyesdb.server.kurrent.group_member import Member
     from pyesdb.server.kurrent.request import Request
@@ -51,7 +59,8 @@ QUEUED_S = 2.0
 QUEUED_BYTES_MAX = 4 << 20
 """No more events are claimed while this much waits to be sent."""
 _AHEAD_MAX = 1000
-"""How many events are claimed beyond the buffers, for a filter that rejects most events."""
+"""How many events are claimed beyond the buffers, to get past rejected or pinned events."""
+_KEY_CHARACTERS_MAX = limits.STREAM_NAME_BYTES_MAX
 
 
 class Dispatcher(BaseExchange):
@@ -74,10 +83,28 @@ class Dispatcher(BaseExchange):
         self._store = self.handle.db.store(first.store_id)
         self._consumer = self._store.consume(group.name, window=1, hidden=group.source == ALL)
         self._owners: dict[int, Member] = {}
-        """The member of each unsettled event, by position."""
+        """The member of each assigned event, by position."""
+        self._unassigned = EventQueue(self)
+        """The events that are not pinned, until a member has room."""
+        self._acked: dict[int, Lease] = {}
+        """Recent acks that the engine may have ignored, because it had taken their events back."""
+        self._blocked: dict[str, int] = {}
+        """For `Pinned`: the first position of each stream that was requeued since `distribute`."""
+        self._has_claimed_ahead = False
         self._changed = asyncio.Event()
         self._turn = self._answer_bytes = self._accepted = self._rejected = 0
         self.task = asyncio.create_task(self._run(list(closing)), context=Context())
+
+    @property
+    def _steps(self) -> ConsumerSteps:
+        return self._consumer._started()
+
+    @property
+    def _is_running(self) -> bool:
+        return self.handle.is_open and not self.has_ended
+
+    def _queues(self) -> list[EventQueue]:
+        return [self._unassigned, *[member.queued for member in self.members]]
 
     def admit(self, traffic: Traffic) -> None:
         """See `BaseExchange`."""
@@ -97,16 +124,23 @@ class Dispatcher(BaseExchange):
         """Add a member."""
         self.members.append(member)
         self._resize()
+        self.distribute()
 
     def leave(self, member: Member) -> None:
-        """Remove a member. The events that were sent to it count as retried."""
+        """Remove a member. The events that were sent to it count as retried, but are not parked."""
         self.members.remove(member)
         self.sent_before += member.sent_total
-        self._return_queued(member)
-        for position in list(member.sent):
-            self.settle(member, position, "retry", "the connection was closed")
+        for position in list(member.queued.deliveries):
+            self._give_back(position)
+        for position, delivery in list(member.sent.items()):
+            # The engine delivers returned events before retries, so a mix would change the order.
+            if self._has_claimed_ahead or self._is_last_attempt(delivery.event):
+                self._give_back(position)
+            else:
+                self._settle(position, "retry", "the connection was closed")
         if self.members:
             self._resize()
+            self.distribute()
         else:
             self.end(dropped(self.group))
 
@@ -116,43 +150,88 @@ class Dispatcher(BaseExchange):
         for member in self.members:
             member.request.call.fail(why)
         self._consumer.stop()
-        self.wake()
-
-    def wake(self) -> None:
-        """Check again whether more events may be claimed."""
         self._changed.set()
 
     def _resize(self) -> None:
-        """Claim only what the members can take, because new events would overtake retries."""
-        size = sum(member.buffer_size for member in self.members)
-        ahead = min(_AHEAD_MAX, size * (self._rejected // (self._accepted + 1)))
+        """Claim what the members can take. Events that must wait do not use up the window."""
+        size = sum(len(m.sent) if m.is_stalled else m.buffer_size for m in self.members)
+        passed_over = sum(max(0, len(m.queued) + len(m.sent) - m.buffer_size) for m in self.members)
+        rejected = size * (self._rejected // (self._accepted + 1))
+        # Doubling gets past the events of a stuck member in a few claims.
+        ahead = min(_AHEAD_MAX, rejected + len(self._unassigned) + 2 * passed_over)
+        self._has_claimed_ahead |= bool(rejected or passed_over)
         self._consumer.set_window(max(1, min(size + ahead, limits.SUBSCRIPTION_WINDOW_MAX)))
-        self.wake()
 
     # -- settling
 
-    def settle(self, member: Member, position: int, action: Action, reason: str = "") -> None:
-        """Acknowledge or reject an event that was sent to a member."""
-        event = self._take_from(member, position)
-        if event is not None and action == "ack":
+    def settle(self, member: Member, sent_id: bytes, action: Action, reason: str) -> None:
+        """Apply an ack or a nack of an event that was sent to a member. Then call `distribute`."""
+        late, position = member.pop_late(sent_id), member.position_of(sent_id)
+        if position is not None:
+            self._settle(position, action, reason)
+        elif late is not None and action != "retry":  # its timeout was the retry
+            self._settle_late(late, action, reason)
+
+    def _settle(self, position: int, action: Action, reason: str) -> None:
+        delivery = self._take(position)
+        event = delivery.event
+        if not self._is_running:
+            return
+        if action == "ack":
             self._consumer.ack(event)
-        elif event is not None and action != "ack":
+        else:
             self._consumer.nack(event, action, reason=reason)
+        if action == "retry" and not self._is_last_attempt(event):
+            self._on_requeued(delivery)
+        elif action in ("ack", "skip") and self._steps.kept.in_order:
+            self._remember_ack(event)
 
-    def _return_queued(self, member: Member) -> None:
-        for position in list(member.queued):
-            if event := self._take_from(member, position):
-                self._give_back(event)
+    def _settle_late(self, event: DeliveredEvent, action: Action, reason: str) -> None:
+        """Settle an event after its timeout. It may be with any member or node, or parked."""
+        if not self._is_running or event._lease != self._steps.in_flight.lease:  # after a reset
+            return
+        if self._holds(event.position):
+            self._settle(event.position, action, reason)
+        elif action != "park":
+            self._steps.ack_late(event)
+            self._remember_ack(event)
+            self._cancel_reservation(event.position)
 
-    def _give_back(self, event: DeliveredEvent) -> None:
-        self._consumer._started().give_back(event, "", 0)  # pyright: ignore[reportPrivateUsage]
+    def _remember_ack(self, event: DeliveredEvent) -> None:
+        self._acked[event.position] = event._lease
+        if len(self._acked) > _AHEAD_MAX:
+            del self._acked[next(iter(self._acked))]
 
-    def _take_from(self, member: Member, position: int) -> DeliveredEvent | None:
-        """Take an event from its member. Return None if it can no longer be settled."""
-        del self._owners[position]
-        event = member.remove(position)
-        self.wake()
-        return event if self.handle.is_open and not self.has_ended else None
+    def _is_last_attempt(self, event: DeliveredEvent) -> bool:
+        return event.attempt > self._steps.kept.max_retries
+
+    def _give_back(self, position: int) -> None:
+        """Return an event to the subscription, without counting this attempt."""
+        delivery = self._take(position)
+        event = delivery.event
+        if self._is_running:
+            self._steps.give_back(event, "", 0)
+            self._on_requeued(delivery)
+
+    def _on_requeued(self, delivery: Delivery) -> None:
+        """Keep the events that are already claimed from overtaking this event."""
+        stream, position = delivery.event.stream, delivery.event.position
+        if self._steps.kept.in_order:
+            self._blocked[stream] = min(position, self._blocked.get(stream, position))
+        if self.members and self._has_claimed_ahead:
+            queue = self._pinned(delivery.key).queued if delivery.key else self._unassigned
+            queue.reserve(position)
+
+    def _cancel_reservation(self, position: int) -> None:
+        for queue in self._queues() if self._has_claimed_ahead else ():
+            queue.cancel_reservation(position)
+
+    def _holds(self, position: int) -> bool:
+        return position in self._owners or position in self._unassigned.deliveries
+
+    def _take(self, position: int) -> Delivery:
+        """Take an event from its member, or from the unassigned events."""
+        return self._owners.pop(position, self._unassigned).remove(position)
 
     # -- delivering
 
@@ -164,6 +243,8 @@ class Dispatcher(BaseExchange):
                 if closing:
                     await asyncio.wait(closing)
                 async with self._consumer:
+                    if self.group.source != ALL and self.group.live_after is not None:
+                        self._steps.shows_after = self.group.live_after
                     await self._deliver()
         except Exception as error:  # noqa: BLE001  (the members' status has it)
             self._fail(error)
@@ -185,9 +266,12 @@ class Dispatcher(BaseExchange):
                 event = await self._next_event()
                 if event is None:
                     await self._changed.wait()
-                elif not self.has_ended:
+                    continue
+                key = await self._key_of(event)
+                if not self.has_ended:
                     began = time.perf_counter()
-                    self._dispatch(event)
+                    self._enqueue(event, key)
+                    self.distribute()
                     spent_s += time.perf_counter() - began
                     if spent_s > STEP_S:
                         await self.handle.give_way(spent_s)
@@ -198,30 +282,63 @@ class Dispatcher(BaseExchange):
 
     async def _next_event(self) -> DeliveredEvent | None:
         """Wait for an event. Return None at once if the members cannot take one."""
-        members = self.members
-        if sum(member.queued_bytes for member in members) >= QUEUED_BYTES_MAX:
+        if sum(queue.bytes for queue in self._queues()) >= QUEUED_BYTES_MAX:
+            self._has_claimed_ahead = True
             return None
-        if sum(member.room for member in members) <= 0:
-            return None
+        if not self._steps.in_flight.ready:
+            self._resize()
+            if not any(member.room for member in self.members):
+                return None
         try:
             return await self._consumer.get()
         except WindowFull:
             return None
 
-    def _dispatch(self, event: DeliveredEvent) -> None:
-        if before := self._owners.pop(event.position, None):  # the engine has taken it back
-            before.remove(event.position)
-        if not self._is_selected(event):
+    def _enqueue(self, event: DeliveredEvent, key: str) -> None:
+        position = event.position
+        self._cancel_reservation(position)
+        if self._holds(position):  # the engine has taken it back
+            if self._is_being_handled(event):
+                return
+            self._take(position)
+        if self._acked.get(position) == event._lease or not self._is_selected(event):
             self._consumer.ack(event)
-            return
-        key = self._key_of(event)
-        member = self._pinned(key) if key else self._next_member()
+        elif key:
+            self._assign(self._pinned(key), Delivery(event, key, time.monotonic()))
+        else:
+            self._unassigned.add(Delivery(event, key, time.monotonic()))
+
+    def _is_being_handled(self, event: DeliveredEvent) -> bool:
+        """True if a client has this attempt, which was taken back only for an earlier event."""
+        member = self._owners.get(event.position)
+        if member is None or (sent := member.sent.get(event.position)) is None:
+            return False
+        return (sent.event.attempt, sent.event._lease) == (event.attempt, event._lease)
+
+    def _assign(self, member: Member, delivery: Delivery) -> None:
+        member.add(delivery)
+        self._owners[delivery.event.position] = member
+
+    def distribute(self) -> None:
+        """Pass events to the members that have room, and check whether more may be claimed."""
+        if self._blocked:
+            self._return_blocked()
         try:
-            member.add(event, key)
+            while (delivery := self._unassigned.first) and (member := self._next_member()):
+                self._assign(member, self._unassigned.remove(delivery.event.position))
         except RateLimited as error:
             self.end(failure_of(error))
-        else:
-            self._owners[event.position] = member
+        for member in self.members:
+            member.wake()
+        self._changed.set()
+
+    def _return_blocked(self) -> None:
+        """Return the unsent events past a requeued event, because their stream may change nodes."""
+        for queue in self._queues():
+            for position, delivery in list(queue.deliveries.items()):
+                if position > self._blocked.get(delivery.event.stream, position):
+                    self._give_back(position)
+        self._blocked.clear()
 
     def _is_selected(self, event: DeliveredEvent) -> bool:
         group = self.group
@@ -232,37 +349,35 @@ class Dispatcher(BaseExchange):
         is_selected = group.selection.matches(event)
         self._accepted += is_selected
         self._rejected += not is_selected
-        if not (self._accepted + self._rejected) % 32:
-            self._resize()
         if self._accepted + self._rejected >= 4 * _AHEAD_MAX:  # recent events count more
             self._accepted, self._rejected = self._accepted // 2, self._rejected // 2
         return is_selected
 
-    def _key_of(self, event: DeliveredEvent) -> str:
+    async def _key_of(self, event: DeliveredEvent) -> str:
         """Return what events of one member have in common, or "" if the strategy pins nothing."""
-        match self.group.settings.strategy:
-            case "Pinned":
-                return event.stream
-            case "PinnedByCorrelation":
-                try:
-                    return str(event.metadata.get("$correlationId") or event.stream)[:200]
-                except InvalidEvent:
-                    return event.stream
-            case _:
-                return ""
+        settings, key = self.group.settings, None
+        if settings.strategy == "PinnedByCorrelation":
+            if settings.resolve_links and event.type == LINK:
+                event = await target_of(self._store, event) or event
+            with suppress(InvalidEvent):
+                key = event.metadata.get("$correlationId")
+        elif settings.strategy != "Pinned":
+            return ""
+        return str(key or source_stream_of(event))[:_KEY_CHARACTERS_MAX]
 
     def _pinned(self, key: str) -> Member:
         """Choose by a hash that moves few keys when members change, and none with open events."""
         return max(self.members, key=lambda member: (key in member.keys, hash((key, id(member)))))
 
-    def _next_member(self) -> Member:
+    def _next_member(self) -> Member | None:
         """Return the first member with room. Round robin begins after the last one chosen."""
         count = len(self.members)
         first = self._turn if self.group.settings.strategy == "RoundRobin" else 0
-        indexes = [(first + step) % count for step in range(count)]
-        index = next((index for index in indexes if self.members[index].room > 0), indexes[0])
-        self._turn = index + 1
-        return self.members[index]
+        for turn in range(first, first + count):
+            if (member := self.members[turn % count]).room:
+                self._turn = turn % count + 1
+                return member
+        return None
 
     # -- timeouts and updates
 
@@ -272,20 +387,31 @@ class Dispatcher(BaseExchange):
         try:
             while True:
                 await asyncio.sleep(CHECK_S)
+                self._check_queues(time.monotonic() - QUEUED_S)
                 for member in self.members:
-                    self._check_member(member, time.monotonic())
+                    self._check_timeouts(member, time.monotonic())
+                self.distribute()
         finally:
             watching.cancel()
 
-    def _check_member(self, member: Member, now: float) -> None:
-        oldest = next(iter(member.queued.values()), None)
-        if oldest is not None and now - oldest.since > QUEUED_S:
-            member.is_stalled = member.is_sending
-            self._return_queued(member)
+    def _check_queues(self, before: float) -> None:
+        """Return the events of each queue that has waited since `before`."""
+        for member in None, *self.members:
+            queue = self._unassigned if member is None else member.queued
+            queue.expire_reservations(before)
+            if any(delivery.since < before for delivery in queue.deliveries.values()):
+                if member is not None:
+                    member.is_stalled = member.is_sending
+                for position in list(queue.deliveries):
+                    self._give_back(position)
+                self._steps.return_ready()
+
+    def _check_timeouts(self, member: Member, now: float) -> None:
         timeout_s = self.group.settings.timeout_ms / 1000
-        if timeout_s > 0:
-            for position in [at for at, one in member.sent.items() if now - one.since > timeout_s]:
-                self.settle(member, position, "retry", "not acknowledged in time")
+        for position, delivery in list(member.sent.items()):
+            if 0 < timeout_s < now - delivery.since:
+                self._settle(position, "retry", "not acknowledged in time")
+                member.remember_late(delivery.event)
 
     async def _watch(self) -> None:
         while True:

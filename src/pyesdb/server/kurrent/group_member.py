@@ -1,18 +1,19 @@
 """One connection to a group: the events that it is given, and its acks and nacks."""
 
-# pyright: reportPrivateUsage=false
-
 from __future__ import annotations
 
 import asyncio
 import time
 from collections import Counter
-from typing import TYPE_CHECKING, NamedTuple
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from pyesdb.model import limits
+from pyesdb.model.errors import RateLimited
 from pyesdb.server.kurrent.encoding import Encoder
+from pyesdb.server.kurrent.group_queue import EVENT_BYTES, Delivery, EventQueue
 from pyesdb.server.kurrent.status import failure_of
 from pyesdb.server.web.exchange import PART_BYTES
 
@@ -24,21 +25,8 @@ if TYPE_CHECKING:
     from pyesdb.server.kurrent.group import Group
     from pyesdb.server.kurrent.request import Request
 
-_EVENT_BYTES = 500
-"""The memory of an event without its data and metadata, roughly."""
-
-
-class Delivery(NamedTuple):
-    """An event of a member. `key` pins it, and `since` is when it was queued or sent."""
-
-    event: DeliveredEvent
-    key: str
-    since: float
-
-    @property
-    def size(self) -> int:
-        """The memory of the event."""
-        return _EVENT_BYTES + len(self.event.data) + len(self.event._metadata)
+_LATE_MAX = 1000
+"""How many timed-out events a member can still acknowledge, in addition to its buffer size."""
 
 
 class Member:
@@ -47,17 +35,19 @@ class Member:
     def __init__(self, request: Request, options: m.JoinOptions, group: Group) -> None:
         self.request = request
         self.buffer_size = max(1, min(options.buffer_size, limits.SUBSCRIPTION_WINDOW_MAX))
-        self.queued: dict[int, Delivery] = {}
+        self.queued = EventQueue(request.call)
         self.sent: dict[int, Delivery] = {}
         """By position, in the order of sending. These events have lost their data."""
         self.keys = Counter[str]()
         """How many queued and sent events have each key."""
-        self.queued_bytes = self.sent_total = 0
+        self.sent_total = 0
         self.is_sending = False
         self.is_stalled = False
         """True while a send waits for a client that does not read."""
         self._positions: dict[bytes, list[int]] = {}
         """The sent events by the id that the client knows. Several events may have one id."""
+        self._late: dict[bytes, DeliveredEvent] = {}
+        """The events that have timed out here, by the id that the client knows."""
         self._can_send = asyncio.Event()
         self._encoder = Encoder(
             ids_as_text=options.uuid_form.HasField("text"),
@@ -68,38 +58,56 @@ class Member:
     @property
     def room(self) -> int:
         """How many more events the member can take without a wait."""
-        return 0 if self.is_stalled else self.buffer_size - len(self.queued) - len(self.sent)
+        sendable = len(self.queued.deliveries) if self.queued.first else 0
+        return 0 if self.is_stalled else max(0, self.buffer_size - sendable - len(self.sent))
 
-    def add(self, event: DeliveredEvent, key: str) -> None:
+    def add(self, delivery: Delivery) -> None:
         """Queue an event. Raises RateLimited if the token has too many bytes in flight."""
-        delivery = Delivery(event, key, time.monotonic())
-        self.request.call.hold(delivery.size)
-        self.queued[event.position] = delivery
-        self.queued_bytes += delivery.size
-        self.keys[key] += 1
-        self._can_send.set()
+        self.queued.add(delivery)
+        self.keys[delivery.key] += 1
+
+    def wake(self) -> None:
+        """Start sending if an event is queued and the client's buffer has room."""
+        if self.queued.first and len(self.sent) < self.buffer_size:
+            self._can_send.set()
+
+    def remember_late(self, event: DeliveredEvent) -> None:
+        """Remember an event that has timed out, if the token's share has room for it."""
+        sent_id = self._encoder.sent_id(event)
+        self.pop_late(sent_id)
+        if len(self._late) >= _LATE_MAX + self.buffer_size:
+            self.pop_late(next(iter(self._late)))
+        with suppress(RateLimited):
+            self.request.call.hold(EVENT_BYTES)
+            self._late[sent_id] = event
+
+    def pop_late(self, sent_id: bytes) -> DeliveredEvent | None:
+        """Forget the timed-out event with this id, and return it."""
+        event = self._late.pop(sent_id, None)
+        if event is not None:
+            self.request.call.release(EVENT_BYTES)
+        return event
 
     def position_of(self, sent_id: bytes) -> int | None:
         """Return the position of the oldest unsettled event that was sent with this id."""
         positions = self._positions.get(sent_id)
         return positions[0] if positions else None
 
-    def remove(self, position: int) -> DeliveredEvent:
+    def remove(self, position: int) -> Delivery:
         """Forget a queued or sent event, and return it."""
-        if delivery := self.queued.pop(position, None):
-            self.queued_bytes -= delivery.size
+        if position in self.queued.deliveries:
+            delivery = self.queued.remove(position)
         else:
             delivery = self.sent.pop(position)
             sent_id = self._encoder.sent_id(delivery.event)
             self._positions[sent_id].remove(position)
             if not self._positions[sent_id]:
                 del self._positions[sent_id]
-            self._can_send.set()
-        self.request.call.release(delivery.size)
+            self.request.call.release(delivery.size)
         self.keys[delivery.key] -= 1
         if not self.keys[delivery.key]:
             del self.keys[delivery.key]
-        return delivery.event
+        return delivery
 
     async def send_events(self, on_sent: Callable[[], object]) -> None:
         """Send the queued events until this task is cancelled. An error ends the call."""
@@ -115,7 +123,7 @@ class Member:
                     await request.call.send(*responses)
                     self.is_sending = self.is_stalled = False
                     on_sent()
-                    if self.queued:
+                    if self.queued.first:
                         await request.handle.give_way()
         except Exception as error:  # noqa: BLE001  (the status has it)
             request.call.fail(failure_of(error))
@@ -124,19 +132,16 @@ class Member:
         """Mark the events of one write as sent, and return them."""
         events: list[DeliveredEvent] = []
         size, now = 0, time.monotonic()
-        for position, delivery in self.queued.items():
-            if len(self.sent) >= self.buffer_size or size >= PART_BYTES:
+        while len(self.sent) < self.buffer_size and size < PART_BYTES:
+            if (delivery := self.queued.first) is None:
                 break
             event = delivery.event
+            self.queued.remove(event.position)
             events.append(event)
             size += delivery.size
-            self.sent[position] = Delivery(
-                replace(event, data=b"", _metadata=b""), delivery.key, now
-            )
-            self._positions.setdefault(self._encoder.sent_id(event), []).append(position)
-        for event in events:
-            del self.queued[event.position]
-        self.queued_bytes -= size
+            bare = replace(event, data=b"", _metadata=b"")
+            self.sent[event.position] = Delivery(bare, delivery.key, now)
+            self._positions.setdefault(self._encoder.sent_id(event), []).append(event.position)
         self.sent_total += len(events)
-        self.request.call.release(size - _EVENT_BYTES * len(events))
+        self.request.call.hold(EVENT_BYTES * len(events))
         return events

@@ -93,7 +93,9 @@ class Groups:
         async def update() -> None:
             store = request.store
             before, info = await load(store, wanted.source, wanted.group)
-            group = replace(wanted, selection=before.selection, after=before.after)
+            group = replace(
+                wanted, selection=before.selection, after=before.after, live_after=before.live_after
+            )
             if group.start != before.start and info.position <= before.after:
                 group = replace(group, after=await _position_before(request, group))
                 await store.reset_subscription(group.name, after=group.after)
@@ -140,23 +142,26 @@ class Groups:
         request.handle.require(request.store_id, "read", "write")  # another call may do the claims
         source = _source_of(options)
         group, _ = await request.run(lambda: load(request.store, source, options.group))
+        if group.live_after is None:
+            group = replace(group, live_after=await request.head())
         member = Member(request, options, group)
         dispatcher = self._dispatcher_for(request, group)
         dispatcher.join(member)
         sending = None
         try:
             await request.send(m.JoinResponse(confirmation={"text": group.name}))
-            sending = asyncio.create_task(member.send_events(dispatcher.wake))
+            sending = asyncio.create_task(member.send_events(dispatcher.distribute))
             while (data := await request.call.receive(_SETTLEMENT_BYTES_MAX)) is not None:
-                if _settle(dispatcher, member, data) > _IDS_PER_STEP:
+                count = _settle(dispatcher, member, data)
+                dispatcher.distribute()
+                if count > _IDS_PER_STEP:
                     await request.handle.give_way()
         finally:
             if sending is not None:
                 sending.cancel()
             with suppress(DecodeError, Failure):
                 for data in request.call.unread():
-                    if member.sent:
-                        _settle(dispatcher, member, data)
+                    _settle(dispatcher, member, data)
             dispatcher.leave(member)
 
     def _dispatcher_for(self, request: Request, group: Group) -> Dispatcher:
@@ -259,7 +264,9 @@ async def _create(request: Request) -> None:
     wanted = requested_group((await request.receive(m.SaveGroupRequest)).options)
 
     async def create() -> None:
-        group = replace(wanted, after=await _position_before(request, wanted))
+        await request.is_past_head(END)  # brings this node up to date
+        head = await request.head()
+        group = replace(wanted, after=await _position_before(request, wanted), live_after=head)
         try:
             await request.store.save_subscription(
                 group.name,
@@ -319,9 +326,9 @@ def _settle(dispatcher: Dispatcher, member: Member, data: bytes) -> int:
     action = _NACKS.get(given.action, "retry") if is_nack else "ack"
     reason = given.reason[: limits.REASON_CHARACTERS_MAX]
     for id_ in given.ids:
-        position = member.position_of(uuid_of(id_).bytes)
-        if action is not None and position is not None:
-            dispatcher.settle(member, position, action, reason)
+        sent_id = uuid_of(id_).bytes
+        if action is not None:
+            dispatcher.settle(member, sent_id, action, reason)
     return len(given.ids)
 
 

@@ -51,7 +51,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.P
         more = False
         if free > 0 and wanted.most > 0 and scanned < last.position:
             most = min(wanted.most, free, CLAIM_EVENTS_MAX)
-            read = q.ReadAll(after=scanned, select=wanted.select, hidden=wanted.hidden)
+            read = _read_after(scanned, wanted)
             here = OneConnection(reader, source.origin, source.names)
             page = AllRead(here, read, page=most)
             events = page.begin()
@@ -63,7 +63,8 @@ def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.P
                 events = events[:most]
                 scanned, more = events[-1].position, True
             else:
-                scanned, more = page.scanned_to, not page.over
+                is_cut = read.before is not None and read.before <= last.position
+                scanned, more = page.scanned_to, is_cut or not page.over
     times = [moment for moment in (next_due, next_late) if moment is not None]
     if deferred is not None:
         times.append(min(deferred, now + _LONGEST_WAIT_US))
@@ -79,6 +80,16 @@ def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.P
         idle=not (rows or events or more or wakes) and free > 0,
         wait_s=clock.wait_us(now, min(times)) / 1_000_000 if times else None,
     )
+
+
+def _read_after(position: int, wanted: q.Poll) -> q.ReadAll:
+    """Return the read for the next events. It ends where the rule for hidden events changes."""
+    read = q.ReadAll(after=position, select=wanted.select, hidden=wanted.hidden)
+    if wanted.shows_after is UNSET:
+        return read
+    if position < wanted.shows_after:
+        return replace(read, before=wanted.shows_after + 1)
+    return replace(read, hidden=UNSET)
 
 
 def _may_have(rows: list[Row], wanted: q.Poll, kept: Kept, in_flight: list[Row]) -> bool:
