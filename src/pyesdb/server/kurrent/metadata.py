@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from pyesdb.model import encoding
 from pyesdb.model import errors as e
-from pyesdb.model.durations import to_us
+from pyesdb.model.durations import SECONDS_MAX, to_us
 from pyesdb.model.kurrent_events import DELETED
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent.encoding import made_up_event
@@ -20,6 +20,10 @@ if TYPE_CHECKING:
     from pyesdb.server.kurrent.request import Request
 
 METADATA_PREFIX = "$$"
+_AGE_MAX_S = (2**63 - 1) // 10**7
+"""The longest $maxAge that KurrentDB can represent. The client for Rust writes milliseconds."""
+_RETENTION_MAX_S = SECONDS_MAX - 1
+"""The longest `max_age` of a store, 316 years. A longer $maxAge is also kept in `custom`."""
 
 
 async def read_metadata(request: Request, name: str) -> RecordedEvent | None:
@@ -40,7 +44,8 @@ def _document_of(info: StreamInfo) -> dict[str, Any]:
     if info.max_count is not None:
         document["$maxCount"] = info.max_count
     if info.max_age is not None:
-        document["$maxAge"] = max(1, round(info.max_age.total_seconds()))
+        age_s = max(1, round(info.max_age.total_seconds()))
+        document["$maxAge"] = document.get("$maxAge", age_s) if age_s == _RETENTION_MAX_S else age_s
     if info.state == "deleted" and info.version >= 0:
         document["$tb"] = DELETED
     elif info.first_version and info.max_count is None and info.max_age is None:
@@ -62,7 +67,7 @@ async def write_metadata(
             "$acl would not be enforced, because tokens have rights on whole stores. Nothing was "
             "changed. Remove $acl from the metadata.",
         )
-    max_count, max_age = _pop_number(custom, "$maxCount", 1), _pop_number(custom, "$maxAge", 1)
+    max_count, max_age = _pop_number(custom, "$maxCount", 1), _pop_max_age(custom)
     before = _pop_number(custom, "$tb", 0)
     if before not in (None, DELETED):
         custom["$tb"] = before  # retention also hides events, so the stream cannot tell it later
@@ -102,8 +107,17 @@ def _parse(events: list[NewEvent]) -> dict[str, Any]:
     return cast("dict[str, Any]", document)
 
 
-def _pop_number(document: dict[str, Any], key: str, least: int) -> int | None:
+def _pop_max_age(document: dict[str, Any]) -> int | None:
+    age_s = _pop_number(document, "$maxAge", 1, _AGE_MAX_S)
+    if age_s is None or age_s <= _RETENTION_MAX_S:
+        return age_s
+    document["$maxAge"] = age_s
+    return _RETENTION_MAX_S
+
+
+def _pop_number(document: dict[str, Any], key: str, least: int, most: int = DELETED) -> int | None:
     value = document.pop(key, None)
-    if value is not None and (type(value) is not int or not least <= value <= DELETED):
-        raise Failure(Code.INVALID_ARGUMENT, f"{key} must be a whole number of at least {least}.")
+    if value is not None and (type(value) is not int or not least <= value <= most):
+        text = f"{key} must be a whole number of at least {least} and at most {most:,}."
+        raise Failure(Code.INVALID_ARGUMENT, text)
     return value
