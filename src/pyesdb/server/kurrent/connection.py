@@ -44,6 +44,7 @@ _MESSAGE_BYTES_MIN = 16
 _STEP_BYTES = 1 << 10
 """How much of an unauthenticated connection is parsed before its frames are counted again."""
 _FRAME_HEAD_BYTES, _DATA, _HEADERS, _PUSH_PROMISE, _CONTINUATION = 9, 0, 1, 5, 9
+_GOAWAY_TYPE, _IGNORED_TYPE = 7, b"\xff"
 _GOAWAY = struct.Struct(">3sBB4xII")
 _STREAM_ID_MAX = (1 << 31) - 1
 _CONFIGURATION = H2Configuration(
@@ -64,19 +65,24 @@ class _FrameCounter:
     """Checks the heads of a client's frames before h2 gets them.
 
     h2 would buffer a frame of 16 MiB before it refuses it, and it reports only some frames.
+    It would also end the open calls at a client's GOAWAY, so that frame gets an unknown type.
     """
 
     def __init__(self) -> None:
         self.idle = 0
         """The number of frames without a message that were not forgiven."""
+        self.has_goaway = False
         self._header_bytes = 0
         self._skip = len(PREFACE)
         """The bytes until the next frame."""
         self._head = b""
         """The start of a frame's head, which the next bytes complete."""
 
-    def count(self, data: bytes, *, counts_data: bool) -> bool:
-        """Count the idle frames. Returns False if a frame or a header block is too large."""
+    def count(self, data: bytes, *, counts_data: bool) -> bytes | None:
+        """Count the idle frames. Return the bytes for h2.
+
+        Return None if a frame or a header block is too large.
+        """
         data, at = self._head + data, self._skip
         while at + _FRAME_HEAD_BYTES <= len(data):
             size, kind = int.from_bytes(data[at : at + 3]), data[at + 3]
@@ -84,10 +90,13 @@ class _FrameCounter:
                 self._header_bytes = size + (self._header_bytes if kind == _CONTINUATION else 0)
             self.idle += counts_data or kind != _DATA or size < _MESSAGE_BYTES_MIN
             if size > FRAME_BYTES_MAX or self._header_bytes > HEADER_BYTES_MAX:
-                return False
+                return None
+            if kind == _GOAWAY_TYPE:
+                self.has_goaway = True
+                data = data[: at + 3] + _IGNORED_TYPE + data[at + 4 :]
             at += _FRAME_HEAD_BYTES + size
         self._skip, self._head = max(0, at - len(data)), data[at:]
-        return True
+        return data[:at]
 
     def forgive(self, count: int) -> None:
         self.idle = max(0, self.idle - count)
@@ -117,6 +126,7 @@ class Http2Connection(asyncio.Protocol):
         self._unparsed = b""
         self._unflushed = self._window_used = 0
         self._heard_at = self._used_at = self._loop.time()
+        self._unused_max_s: float = HEAD_S
         self._paused_at: float | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -148,7 +158,7 @@ class Http2Connection(asyncio.Protocol):
         """
         self._outer.admit(traffic)
         if not self._is_admitted and not self._transport.is_closing():
-            self._is_admitted = True
+            self._is_admitted, self._unused_max_s = True, KEEP_ALIVE_S
             self._h2.increment_flow_control_window(4 * WINDOW_BYTES + self._window_used)
             self._window_used = 0
             self._flush_soon()
@@ -202,19 +212,18 @@ class Http2Connection(asyncio.Protocol):
             self._parse()
 
     def _parse_part(self, data: bytes) -> None:
-        if not self._frames.count(data, counts_data=not self._is_admitted):
+        if (checked := self._frames.count(data, counts_data=not self._is_admitted)) is None:
             self.close(ErrorCodes.FRAME_SIZE_ERROR)
             return
         try:
-            found = self._h2.receive_data(data)
+            found = self._h2.receive_data(checked)
         except Exception:  # noqa: BLE001  (h2 also raises ValueError and others for bad frames)
             self.close(ErrorCodes.PROTOCOL_ERROR)
             return
-        if any(isinstance(event, events.ConnectionTerminated) for event in found):
-            self.close()
-        else:
-            self._handle(found)
-            self._flush_soon()
+        self._handle(found)
+        self._flush_soon()
+        if self._frames.has_goaway:
+            self.go_away()
 
     def _handle(self, found: list[events.Event]) -> None:
         reset = {event.stream_id for event in found if isinstance(event, events.StreamReset)}
@@ -307,6 +316,8 @@ class Http2Connection(asyncio.Protocol):
                 self._h2.reset_stream(call.stream_id, ErrorCodes.NO_ERROR)
             self._flush_soon()
         self.calls.pop(call.stream_id, None)
+        if call.has_sent:  # after gossip or features, a program may prepare its first call for long
+            self._unused_max_s = KEEP_ALIVE_S
         if call.traffic is not None:
             self._used_at = self._loop.time()
             self.forgive(0)
@@ -354,8 +365,9 @@ class Http2Connection(asyncio.Protocol):
             self._transport.abort()
         elif self._last_stream_id is not None and not is_busy:
             self.close()
-        elif not is_busy and now > self._used_at + (KEEP_ALIVE_S if self._is_admitted else HEAD_S):
-            self.go_away()
+        elif not is_busy and now > self._used_at + self._unused_max_s:
+            self._last_stream_id = _STREAM_ID_MAX  # a call that is on its way is still answered
+            self._send_goaway(ErrorCodes.NO_ERROR)
         elif now > self._heard_at + PING_S:
             self._h2.ping(bytes(8))
             self._flush()
@@ -376,7 +388,8 @@ class Http2Connection(asyncio.Protocol):
             highest = self._h2.highest_inbound_stream_id
             self._last_stream_id = _STREAM_ID_MAX if self._is_stopping() else highest
         if not self._transport.is_closing():
-            self._transport.write(_GOAWAY.pack((8).to_bytes(3), 7, 0, self._last_stream_id, code))
+            frame = _GOAWAY.pack((8).to_bytes(3), _GOAWAY_TYPE, 0, self._last_stream_id, code)
+            self._transport.write(frame)
 
     def close(self, code: ErrorCodes = ErrorCodes.NO_ERROR) -> None:
         """Cancel all calls, and close the connection."""
