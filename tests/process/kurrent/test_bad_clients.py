@@ -310,22 +310,31 @@ def test_a_client_without_a_token_cannot_send_more_than_the_first_window(connect
     raw.wait_until_refused()
 
 
+def test_stalled_readers_are_waited_for_in_bounded_memory(
+    connect: Connect, store: pyesdb.Store
+) -> None:
+    for _ in range(5):
+        store.append("a", [NewEvent("Large", bytes(100_000)) for _ in range(20)])
+    crowd = connect()
+    calls = [crowd.start(READ, read_of(stream={"stream": {"name": "a"}})) for _ in range(100)]
+    while not all(response.headers for response in crowd.responses.values()):
+        crowd.read()
+    assert connect().call(BATCH, batch_of(1, proposed())).status == (0, "")
+    crowd.open_windows(calls[0])
+    assert len(list(crowd.response(calls[0]).messages())) >= 100
+    assert [call for call in calls if crowd.responses[call].is_over] == calls[:1]
+
+
 def test_stalled_readers_are_ended_when_their_token_has_too_many_unread_bytes(
     connect: Connect, store: pyesdb.Store
 ) -> None:
-    for _ in range(20):
-        store.append("a", [NewEvent("Large", bytes(100_000)) for _ in range(20)])
-    lone, crowd = connect(), connect()
-    waiting = lone.start(READ, read_of(all={}))
-    while not lone.responses[waiting].body:
-        lone.read()
-    lone.open_windows(waiting)
-    assert len(list(lone.response(waiting).messages())) == 401
+    store.append("a", NewEvent("Large", bytes(1_000_000)))
+    crowd = connect()
     for _ in range(100):
         crowd.start(READ, read_of(stream={"stream": {"name": "a"}}))
-    while not any(r.is_over and r.status[0] == ABORTED for r in crowd.responses.values()):
+    while not any(r.is_over for r in crowd.responses.values()):
         crowd.read()
-    assert {r.status[0] for r in crowd.responses.values() if r.is_over} <= {ABORTED, EXHAUSTED}
+    assert {r.status[0] for r in crowd.responses.values() if r.is_over} == {ABORTED}
 
 
 def test_regular_expressions_that_explode(connect: Connect, store: pyesdb.Store) -> None:

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import re
 import zlib
 from base64 import b64encode
+from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 from urllib.parse import quote
 from weakref import ref
 
+from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited
+from pyesdb.model.events import ANSWER_BYTES
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.kurrent.status import Code, Failure, failure_of
 from pyesdb.server.web.exchange import EXCHANGE, STALLED_S, BaseExchange
@@ -29,6 +33,10 @@ WINDOW_BYTES = 1 << 20
 """How much a client may send on one call before the handler asks for it."""
 CALL_BYTES = 16 << 10
 """The memory that an open call counts in its token's share. It bounds the number of calls."""
+_PAGES_BYTES_MAX = limits.TOKEN_BYTES_MAX * 3 // 4
+"""Readers get no page beyond this part of their token's share. The rest is for its other calls."""
+_CROWDED_BYTES, _CROWDED_S = limits.TOKEN_BYTES_MAX // 4, 0.1
+"""While a token uses this much memory, its readers keep their pages for so long a stall."""
 _DISCOVERY_BYTES_MAX = 1 << 10
 """The largest request of a method that needs no token. Clients send an empty message."""
 _PREFIX_BYTES = 5
@@ -82,6 +90,11 @@ class Call(BaseExchange):
         """True once the client has ended its side of the call."""
         self.handle_ended: asyncio.Future[PyesdbError] | None = None
         """`Handle.ended` of the handle that the call uses."""
+        self.can_pause = False
+        """True if the handler reacts to a refused page with `pause`."""
+        self.lacks_room = False
+        """True if a page was refused since the last pause."""
+        self._is_paused = False
         self._received = bytearray()
         self._window_used = self._receives = self._answer_bytes = 0
         self._arrived, self._has_room = asyncio.Event(), asyncio.Event()
@@ -133,10 +146,17 @@ class Call(BaseExchange):
 
     def hold_answer(self, size: int, *, is_poll: bool) -> None:
         """Count the answer of a query instead of the previous answer. Raises RateLimited."""
-        if not self._is_over and size > SMALL_BYTES:
+        if not (self._is_over or self._is_paused) and size > SMALL_BYTES:
+            if self.can_pause and self._taken - self._answer_bytes + 2 * size > _PAGES_BYTES_MAX:
+                self.lacks_room = True
+                raise RateLimited("The readers of this token have too many pages.", retry_after=1.0)
             self.release_answer()
             self.hold(2 * size)  # the decoded page, and the page that is read ahead
             self._answer_bytes = 2 * size
+
+    @property
+    def _taken(self) -> int:
+        return 0 if self.traffic is None else self.traffic.share.taken
 
     def release_answer(self) -> None:
         """Stop counting the last answer, because all its events have been sent."""
@@ -249,15 +269,48 @@ class Call(BaseExchange):
         Several tasks may send at once. Cancel a send only to end the call, because a part of a
         message may have been sent.
         """
-        data = memoryview(b"".join(map(framed, messages)))
+        data = b"".join(map(framed, messages))
         async with self._sending:
-            if not self.has_sent:
-                self.has_sent = True
-                self.connection.send_headers(self, _HEAD)
-            sent = self.connection.send_data(self, data)
-            if sent < len(data):
-                await self._send_slowly(data[sent:])
+            if rest := self._begin_send(data):
+                await self._send_slowly(rest)
             self.connection.forgive(len(data))
+
+    def _begin_send(self, data: bytes) -> memoryview:
+        """Send what the client has room for, and return the rest."""
+        if not self.has_sent:
+            self.has_sent = True
+            self.connection.send_headers(self, _HEAD)
+        view = memoryview(data)
+        return view[self.connection.send_data(self, view) :]
+
+    async def offer(self, messages: list[bytes]) -> bytes:
+        """Send messages, from the only task that sends. If the client stalls, return the rest.
+
+        The caller must then drop its pages, and pass the rest to `pause`.
+        """
+        data = b"".join(map(framed, messages))
+        if rest := self._begin_send(data):
+            wait_s = _CROWDED_S if self._taken > _CROWDED_BYTES else STALLED_S
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    while rest:
+                        self._has_room.clear()
+                        await self._has_room.wait()
+                        rest = rest[self.connection.send_data(self, rest) :]
+        self.connection.forgive(len(data) - len(rest))
+        return bytes(rest)
+
+    async def pause(self, unsent: bytes) -> None:
+        """Wait without a page until the client has read `unsent` and the token has room."""
+        self.release_answer()
+        self._is_paused = True  # a prefetched page that arrives now is dropped
+        if unsent:
+            await self._send_slowly(self._begin_send(unsent))
+            self.connection.forgive(len(unsent))
+        while self.lacks_room:
+            await asyncio.sleep(random.uniform(1, 5) * _CROWDED_S)  # not all readers at once
+            self.lacks_room = self._taken + 2 * ANSWER_BYTES > _PAGES_BYTES_MAX
+        self._is_paused = False
 
     async def _send_slowly(self, data: memoryview) -> None:
         """Wait for the client as long as it has a token with room for the bytes that wait.

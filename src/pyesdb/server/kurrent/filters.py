@@ -81,10 +81,12 @@ def selection_of_filter(given: m.Filter) -> Selection:
     if len(prefixes) > limits.CLAUSES_MAX:
         text = f"A filter may have {limits.CLAUSES_MAX:,} prefixes. Use shorter, common prefixes."
         raise Failure(Code.INVALID_ARGUMENT, text)
-    if field == "stream" and len(prefixes) == 1 and prefixes[0].startswith("$idx-"):
+    if field == "stream" and any(prefix.startswith("$idx-") for prefix in prefixes):
         index = selection_of_stream("$" + prefixes[0].removeprefix("$idx-"))
-        if index is None:
-            text = "The only indexes are $idx-ce-CATEGORY and $idx-et-TYPE."
+        if index is None or len(prefixes) > 1:
+            text = (
+                "The only indexes are $idx-ce-CATEGORY and $idx-et-TYPE, each as the only prefix."
+            )
             raise Failure(Code.INVALID_ARGUMENT, text)
         return index
     return Selection() if "" in prefixes else Selection(field, prefixes=prefixes)

@@ -10,7 +10,8 @@ from uuid import uuid4
 import msgspec
 
 from pyesdb.model.durations import to_us
-from pyesdb.model.errors import StreamDeleted, StreamNotFound, StreamTombstoned
+from pyesdb.model.errors import RateLimited, StreamDeleted, StreamNotFound, StreamTombstoned
+from pyesdb.model.names import EVENTS
 from pyesdb.model.selectors import select
 from pyesdb.server.calls.shares import STEP_S
 from pyesdb.server.kurrent import messages as m
@@ -23,6 +24,8 @@ from pyesdb.server.web.exchange import PART_BYTES
 from pyesdb.server.web.fetching import CATCHING_UP_S, fetch
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from pyesdb.api.aio.events import AsyncEvents
     from pyesdb.api.aio.follower import AsyncFollower
     from pyesdb.model.events import RecordedEvent
@@ -60,11 +63,33 @@ def _reader_of(request: Request, options: m.ReadOptions) -> _Reader:
     start = END if given.HasField("end") else start
     if (selection := selection_of_stream(given.stream.name)) is not None:
         return _AllReader(request, options, start, selection, given.stream.name)
+    _check_supported(given.stream.name, is_subscription=options.HasField("subscribe"))
     return _StreamReader(request, options, start)
 
 
+def _check_supported(stream: str, *, is_subscription: bool) -> None:
+    """Refuse a system stream that would appear to be empty, although KurrentDB fills it."""
+    if not stream.startswith("$") or stream == EVENTS or stream.startswith(METADATA_PREFIX):
+        return
+    is_missing_in_kurrentdb = stream == "$settings" or stream.startswith(("$ce-", "$et-"))
+    if is_subscription or not is_missing_in_kurrentdb:
+        raise Failure(
+            Code.UNIMPLEMENTED,
+            f"PyESDB does not have the system stream {stream!r:.200}. Use $et-TYPE, $ce-CATEGORY "
+            "(a category ends at the first hyphen), or the client's methods for $all. "
+            "`pyesdb sub parked` lists parked events.",
+        )
+
+
+class _StalledError(Exception):
+    """The client does not read. Unwinding the reader's methods frees their pages."""
+
+
 class _Reader(ABC):
-    """Collects the responses of one call, so that many share a write. `start` None is the start."""
+    """Collects the responses of one call, so that many share a write. `start` None is the start.
+
+    `read` and `subscribe` run again after each pause, so they keep their progress in attributes.
+    """
 
     def __init__(
         self,
@@ -83,14 +108,35 @@ class _Reader(ABC):
         )
         self._responses: list[bytes] = []
         self._size = 0
+        self._unsent = b""
+        self.is_subscription = options.HasField("subscribe")
+        self.has_begun = self.is_live = False
 
     async def run(self) -> None:
-        if self.options.HasField("subscribe"):
+        if self.is_subscription:
             async with self.request.handle.health.until_outage():
-                await self.subscribe()
+                await self._run_with_pauses(self.subscribe)
         else:
-            await self.read()
-        await self.flush()
+            await self._run_with_pauses(self.read)
+        await self.finish()
+
+    async def _run_with_pauses(self, work: Callable[[], Awaitable[None]]) -> None:
+        call = self.request.call
+        call.can_pause = True
+        while True:
+            try:
+                return await work()
+            except _StalledError:
+                pass
+            except RateLimited:
+                if not call.lacks_room:
+                    raise
+            await call.pause(self._unsent)
+            self._unsent = b""
+
+    @abstractmethod
+    def advance(self, event: RecordedEvent) -> None:
+        """Record that the call continues past this event."""
 
     @abstractmethod
     async def read(self) -> None: ...
@@ -105,7 +151,9 @@ class _Reader(ABC):
         self.say(not_found={"stream": {"name": self.stream}})
 
     def confirm(self) -> None:
-        self.say(confirmation={"text": str(uuid4())})
+        if not self.has_begun:
+            self.has_begun = True
+            self.say(confirmation={"text": str(uuid4())})
 
     async def emit(self, event: RecordedEvent) -> None:
         if self._encoder.must_resolve(event):
@@ -114,6 +162,8 @@ class _Reader(ABC):
             response = self._encoder.encode(event)
         self._responses.append(response)
         self._size += len(response)
+        self.count -= 1
+        self.advance(event)
         if self._size >= PART_BYTES:
             await self.flush()
             await self.request.handle.give_way()
@@ -125,7 +175,15 @@ class _Reader(ABC):
     async def flush(self) -> None:
         responses, self._responses, self._size = self._responses, [], 0
         if responses:
-            await self.request.call.send(*responses)
+            self._unsent = await self.request.call.offer(responses)
+            if self._unsent:
+                raise _StalledError
+
+    async def finish(self) -> None:
+        """Send the last responses."""
+        self.request.call.release_answer()
+        if self._responses:
+            await self.request.call.send(*self._responses)
 
     async def fetch(self, follower: AsyncFollower, wait_s: float | None) -> list[RecordedEvent]:
         """Send the responses, wait for an event, and return it with those fetched with it."""
@@ -142,11 +200,24 @@ class _Reader(ABC):
 class _StreamReader(_Reader):
     """Reads one stream, or its metadata."""
 
+    _position = 0
+    """The position after which a live subscription continues."""
+
+    def advance(self, event: RecordedEvent) -> None:
+        if self.is_subscription:
+            self.start, self._position = event.version, event.position
+        elif not self.options.backwards:
+            self.start = event.version + 1
+        elif event.version:
+            self.start = event.version - 1
+        else:
+            self.count = 0
+
     async def run(self) -> None:
         try:
             await super().run()
         except StreamTombstoned:
-            await self.flush()
+            await self.finish()
             raise stream_deleted(self.stream) from None
 
     async def read(self) -> None:
@@ -183,17 +254,13 @@ class _StreamReader(_Reader):
         if self.stream.startswith(METADATA_PREFIX):
             text = "The metadata of a stream has no history, so it cannot be subscribed to."
             raise Failure(Code.UNIMPLEMENTED, text)
-        await self._check_tombstone()
-        first = 0 if self.start is None else min(self.start + 1, END)
-        async with self.store.read(self.stream, from_version=first, missing_ok=True) as events:
-            self.confirm()
-            await self.emit_all(events)
-        last = events.version if isinstance(events.version, int) else None
-        self.say(caught_up={"time": now(), "revision": last})
-        first, active_at = 0 if self.start == END else first, time.monotonic()
+        if not self.is_live:
+            await self._catch_up()
+        first = 0 if self.start is None or self.start == END else self.start + 1
+        active_at = time.monotonic()
         selector = select.stream(self.stream)
         # As in KurrentDB, a new event is sent even if retention or a deletion hides it at once.
-        async with self.store.follow(selector, after=events.head) as follower:
+        async with self.store.follow(selector, after=self._position) as follower:
             while True:
                 wait_s = TOMBSTONE_CHECK_S + (time.monotonic() - active_at) / 10
                 fetched = await self.fetch(follower, min(wait_s, TOMBSTONE_CHECK_MAX_S))
@@ -203,6 +270,16 @@ class _StreamReader(_Reader):
                     active_at = time.monotonic()
                     if event.version >= first:
                         await self.emit(event)
+
+    async def _catch_up(self) -> None:
+        await self._check_tombstone()
+        first = 0 if self.start is None else min(self.start + 1, END)
+        async with self.store.read(self.stream, from_version=first, missing_ok=True) as events:
+            self.confirm()
+            await self.emit_all(events)
+        last = events.version if isinstance(events.version, int) else None
+        self.say(caught_up={"time": now(), "revision": last})
+        self.is_live, self._position = True, events.head
 
     async def _check_tombstone(self) -> None:
         try:
@@ -227,6 +304,16 @@ class _AllReader(_Reader):
         super().__init__(request, options, start, virtual_stream)
         self._selection, self._is_virtual = selection, virtual_stream is not None
         self._needs_test, self._testing_s = selection.needs_test, 0.0
+        self._is_whole = (start or 0) == (END if options.backwards else 0)
+        self._checkpoint = 0
+
+    def advance(self, event: RecordedEvent) -> None:
+        if self.is_subscription:
+            self.start = event.position
+        elif self.options.backwards:
+            self.start = event.position - self._is_virtual
+        else:
+            self.start = event.position + 1
 
     async def _check_start(self) -> None:
         if self.start and self.start != END and await self.request.is_past_head(self.start):
@@ -236,8 +323,8 @@ class _AllReader(_Reader):
                 "The checkpoint probably belongs to another database.",
             )
 
-    async def _emit_selected(self, event: RecordedEvent) -> bool:
-        """Send the event if it passes the test, and return whether it did."""
+    async def _emit_selected(self, event: RecordedEvent) -> None:
+        """Send the event if it passes the test."""
         if self._needs_test:
             began = time.perf_counter()
             is_selected = self._selection.matches(event)
@@ -246,41 +333,40 @@ class _AllReader(_Reader):
                 await self.request.handle.give_way(self._testing_s)
                 self._testing_s = 0.0
             if not is_selected:
-                return False
+                self.advance(event)
+                return
         await self.emit(event)
-        return True
 
-    async def _emit_first_event(self) -> bool:
+    async def _emit_first_event(self) -> None:
         """Send the event at position 0, where clients expect a system event, if it is selected."""
         if self._is_virtual or not self._selection.matches(_FIRST_EVENT):
-            return False
+            return
         info, first = await self.store.info(), _FIRST_EVENT
         data = msgspec.json.encode({"store": info.store_id, "incarnation": info.incarnation})
         await self.emit(made_up_event(first.stream, 0, 0, first.type, data, to_us(info.created)))
-        return True
 
     async def read(self) -> None:
-        backwards, start, left = self.options.backwards, self.start or 0, self.count
-        if not (backwards or self._is_virtual):
+        backwards, start = self.options.backwards, self.start or 0
+        if not (backwards or self._is_virtual or self.has_begun):
             await self._check_start()
-        if left and not (backwards or start):
-            left -= await self._emit_first_event()
+        self.has_begun = True
+        if self.count and not (backwards or start):
+            await self._emit_first_event()
         async with self.store.read_all(
             after=0 if backwards else max(0, start - 1),
             before=start + self._is_virtual if backwards and start != END else None,
             select=self._selection.selector(),
-            limit=None if self._needs_test and left else left,
+            limit=None if self._needs_test and self.count else self.count,
             backwards=backwards,
             hidden=not self._is_virtual,
         ) as events:
             async for event in events:
-                left -= await self._emit_selected(event)
-                if not left:
+                await self._emit_selected(event)
+                if not self.count:
                     break
-        if left and backwards and start:
+        if self.count and backwards and start:
             await self._emit_first_event()
-        is_whole = start == (END if backwards else 0)
-        if self._is_virtual and is_whole and 0 < left == self.count:
+        if self._is_virtual and self._is_whole and 0 < self.count == min(self.options.count, END):
             self.say_not_found()
 
     async def subscribe(self) -> None:
@@ -292,26 +378,28 @@ class _AllReader(_Reader):
             live_wait_s = None if selector is None else CHECKPOINT_CHECK_S
         follower = self.store.follow(selector, after=after or 0, hidden=not self._is_virtual)
         async with follower:
+            if not self.has_begun:
+                self._checkpoint = follower.position
             self.confirm()
             if self.start is None:
                 await self._emit_first_event()
-            checkpoint, is_live = follower.position, False
             while True:
-                if not is_live and follower.caught_up:
-                    is_live = True
-                    if interval != END and follower.position > checkpoint:
-                        checkpoint = self._say_checkpoint(follower.position)
+                self.start = follower.position
+                if not self.is_live and follower.caught_up:
+                    self.is_live = True
+                    self._say_checkpoint(follower.position, END if interval == END else 1)
                     self._say_caught_up(follower.position)
-                for event in await self.fetch(follower, live_wait_s if is_live else CATCHING_UP_S):
+                wait_s = live_wait_s if self.is_live else CATCHING_UP_S
+                for event in await self.fetch(follower, wait_s):
                     await self._emit_selected(event)
-                    if event.position - checkpoint >= interval:
-                        checkpoint = self._say_checkpoint(event.position)
-                if follower.position - checkpoint >= interval:
-                    checkpoint = self._say_checkpoint(follower.position)
+                    self._say_checkpoint(event.position, interval)
+                self._say_checkpoint(follower.position, interval)
 
-    def _say_checkpoint(self, position: int) -> int:
-        self.say(checkpoint={"commit": position, "prepare": position, "time": now()})
-        return position
+    def _say_checkpoint(self, position: int, interval: int) -> None:
+        """Send a checkpoint if the last one is at least `interval` positions old."""
+        if position - self._checkpoint >= interval:
+            self.say(checkpoint={"commit": position, "prepare": position, "time": now()})
+            self._checkpoint = position
 
     def _say_caught_up(self, position: int) -> None:
         if self._is_virtual:
