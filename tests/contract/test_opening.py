@@ -286,8 +286,9 @@ def test_a_read_keeps_its_database_open(forgetful: Any, data_dir: Path, use: str
     result = getattr(forgetful.open(data_dir).store(), use)(*arguments)
     events = iter(result.events if use == "load" else result)
     del result
+    assert [next(events).version for _ in range(100)] == list(range(100))
     with pytest.warns(ResourceWarning, match="unclosed database"):
-        assert len(list(events)) == 100
+        del events
 
 
 def test_defaults_of_open_are_written_into_created_stores(open_db: Any, data_dir: Path) -> None:

@@ -43,7 +43,7 @@ def received(raw: RawClient, call: int, count: int) -> list[int | str]:
 def test_paused_readers_continue_with_the_next_event(
     open_server: KurrentServer, native: Any
 ) -> None:
-    every, live = [*range(1, 31)], {"subscribe": {}}
+    every, live = [*range(1, 31)], {"subscribe": m.Flag()}
     reads: list[tuple[dict[str, Any], list[Any]]] = [
         ({"stream": STREAM}, every),
         ({"stream": STREAM, "count": 4}, every[:4]),
@@ -61,7 +61,7 @@ def test_paused_readers_continue_with_the_next_event(
     ]
     with RawClient(open_server, native.id) as raw:
         expected: dict[int, list[Any]] = {}
-        for source in {"stream": STREAM | {"end": {}}}, {"all": {"end": {}}}:
+        for source in {"stream": STREAM | {"end": {}}}, {"all": {"end": m.Flag()}}:
             call = start_read(raw, **source, **live)
             expected[call] = [*received(raw, call, 2), *every]
         native.append("a-1", [NewEvent(f"T{n % 2}", bytes(20_000)) for n in range(30)])

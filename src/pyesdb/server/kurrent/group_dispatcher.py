@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from pyesdb.api.consuming.consumer import ConsumerSteps
+    from pyesdb.model.events import RecordedEvent
     from pyesdb.model.subscriptions import DeliveredEvent, Lease
     from pyesdb.server.kurrent.group import Group
     from pyesdb.server.kurrent.group_member import Member
@@ -353,7 +354,7 @@ class Dispatcher(BaseExchange):
             self._accepted, self._rejected = self._accepted // 2, self._rejected // 2
         return is_selected
 
-    async def _key_of(self, event: DeliveredEvent) -> str:
+    async def _key_of(self, event: RecordedEvent) -> str:
         """Return what events of one member have in common, or "" if the strategy pins nothing."""
         settings, key = self.group.settings, None
         if settings.strategy == "PinnedByCorrelation":

@@ -98,7 +98,8 @@ class _Reader(ABC):
         start: int | None,
         virtual_stream: str | None = None,
     ) -> None:
-        self.request, self.options, self.start = request, options, start
+        self.request, self.options = request, options
+        self.start: int | None = start
         self.store, self.stream = request.store, options.stream.stream.name
         self.count = min(options.count, END)
         self._encoder = Encoder(
