@@ -15,6 +15,7 @@ from pyesdb.model import limits
 from pyesdb.model.all_fields import with_omitted_fields
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.json_keys import check_keys
+from pyesdb.model.json_text import explain_malformed
 from pyesdb.model.pydantic_models import dumped, is_model, reader
 from pyesdb.model.refusals import over_limit
 
@@ -130,7 +131,7 @@ def not_json(data: bytes) -> str | None:
     try:
         _skip(data.decode())
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        return str(error)
+        return explain_malformed(data, error)
     return None
 
 
@@ -180,7 +181,8 @@ def _readable(metadata: bytes, what: str) -> bytes:
     try:
         found = _decoder.decode(metadata)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise InvalidEvent(f"{what} is not JSON that can be read again: {error}") from error
+        cause = explain_malformed(metadata, error)
+        raise InvalidEvent(f"{what} is not JSON that can be read again: {cause}") from error
     if not isinstance(found, dict):
         raise InvalidEvent(f"{what} must be a JSON object")
     return metadata if found else b""

@@ -5,10 +5,8 @@ from another event store. Invariant: an event with an ambiguous format is an err
 """
 
 import csv
-import json
 import warnings
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from itertools import chain
 from typing import Any, Literal, NamedTuple
 from uuid import UUID
@@ -16,6 +14,7 @@ from uuid import UUID
 import msgspec
 
 import pyesdb
+from pyesdb.model.json_text import explain_malformed
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import (
     Cells,
@@ -110,7 +109,7 @@ class Records:
             return self.lines.truncated("its last line is incomplete")
         _utf8(self.lines, raw)  # a wrong encoding is the more useful error
         copied = b'\\\\"' in raw or b"\\\\\\\\x" in raw
-        return self.lines.invalid(f"{error}{COPIED if copied else _constants(raw)}")
+        return self.lines.invalid(f"{error}{COPIED}" if copied else explain_malformed(raw, error))
 
     def _check_order(self, name: str, number: int, stream: str | None) -> None:
         """Refuse events of another store that are not in their original order."""
@@ -159,15 +158,7 @@ def _fields(lines: Lines, raw: bytes) -> dict[str, msgspec.Raw]:
     try:
         return msgspec.json.decode(raw, type=dict[str, msgspec.Raw])
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise lines.invalid(f"not a file of events: {error}{_constants(raw)}") from None
-
-
-def _constants(raw: bytes) -> str:
-    """The reason why JSON that Python accepts is invalid: constants like NaN."""
-    found: list[str] = []
-    with suppress(ValueError, RecursionError):
-        json.loads(raw, parse_constant=found.append)
-    return f"; {found[0]} is not a JSON number: use null or a text" if found else ""
+        raise lines.invalid(f"not a file of events: {explain_malformed(raw, error)}") from None
 
 
 def _reader(lines: Lines, raw: bytes) -> Read:

@@ -14,6 +14,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.model import encoding
+from pyesdb.model.json_text import escape_separators
 
 VERSION = 1
 LINE_BYTES_MAX = 4 << 20
@@ -133,7 +134,7 @@ def stands_as_json(data: bytes, content_type: str) -> bool:
         return False
     if not data or data[0] == 0x20 or data[-1] == 0x20 or b"\t" in data:
         return False
-    return is_json_text(data)
+    return escape_separators(data) == data and is_json_text(data)
 
 
 def is_json_text(data: bytes) -> bool:

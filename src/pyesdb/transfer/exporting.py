@@ -7,6 +7,7 @@ from typing import Literal
 import msgspec
 
 import pyesdb
+from pyesdb.model.json_text import escape_separators
 from pyesdb.transfer import export_format
 from pyesdb.transfer.files import Place, writing
 from pyesdb.transfer.results import ExportResult
@@ -58,19 +59,23 @@ def export_events(
                 on_progress(position, head)
         if format == "jsonl":
             trailer = export_format.Trailer(events, digest.hexdigest())
-            size += file.write(export_format.encode(trailer) + b"\n")
+            size += file.write(_line(trailer))
     if on_progress is not None:
         on_progress(head, head)
     return ExportResult(events, size, digest.hexdigest(), head, source)
+
+
+def _line(document: object) -> bytes:
+    return escape_separators(export_format.encode(document)) + b"\n"
 
 
 def _jsonl(
     header: export_format.Header, found: Iterable[pyesdb.RecordedEvent]
 ) -> Iterator[tuple[int, bytes]]:
     """Lines with the positions of their events; 0 for the header."""
-    yield 0, export_format.encode(header) + b"\n"
+    yield 0, _line(header)
     for event in found:
-        yield event.position, export_format.encode(export_format.line_of(event)) + b"\n"
+        yield event.position, _line(export_format.line_of(event))
 
 
 def _cloudevents(found: Iterable[pyesdb.RecordedEvent]) -> Iterator[tuple[int, bytes]]:
@@ -83,4 +88,4 @@ def _cloudevents(found: Iterable[pyesdb.RecordedEvent]) -> Iterator[tuple[int, b
             fits = export_format.stands_as_json(event.data, export_format.JSON)
             data = event.data if fits else msgspec.json.format(event.data, indent=-1)
             document["data"] = msgspec.Raw(data)
-        yield event.position, export_format.encode(document) + b"\n"
+        yield event.position, _line(document)

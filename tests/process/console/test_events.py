@@ -67,6 +67,12 @@ def test_an_append_keeps_its_text_and_is_stored_once(admin: Browser, store: pyes
     assert [event.data for event in store.read("a/b #1?")] == [data.encode()] * 2
 
 
+def test_an_append_takes_a_byte_order_mark_and_null(admin: Browser, store: pyesdb.Store) -> None:
+    values = {"stream": "s", "type": "T", "data": '\ufeff"a\u2028b"', "metadata": "\ufeffnull"}
+    admin.act(f"/stores/{store.id}/append", **values)
+    assert [(event.json(), event.metadata) for event in store.read("s")] == [("a\u2028b", {})]
+
+
 def test_a_double_click_runs_an_action_once(admin: Browser) -> None:
     form = admin.get("/new-store")
     with ThreadPoolExecutor(2) as pool:

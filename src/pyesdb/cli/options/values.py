@@ -1,6 +1,8 @@
 """Types of command-line arguments: durations, times, JSON."""
 
+import codecs
 import json
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Literal, cast
 
@@ -9,6 +11,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.config import text
+from pyesdb.model.json_text import explain_malformed
 
 if TYPE_CHECKING:
     ParamType = click.ParamType[Any]
@@ -105,13 +108,23 @@ def warn_of_position(as_of: object, end: int) -> None:
         click.echo(f"--as-of {as_of} is a position, and the last one is {end:,}{year}", err=True)
 
 
+def _utf8(word: str | bytes) -> bytes:
+    """Return text in UTF-8 without a byte order mark, which programs on Windows write."""
+    data = word.encode(errors="surrogateescape") if isinstance(word, str) else word
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        with suppress(UnicodeDecodeError):
+            return data.decode("utf-16").encode()
+    return data.removeprefix(codecs.BOM_UTF8)
+
+
 def json_value(word: str | bytes, what: str) -> Any:
     """Decode a JSON text. The usage error names `what`."""
+    data = _utf8(word)
     try:
-        value = json.loads(word, parse_constant=_refuse)  # its errors name the position
-        msgspec.json.decode(word)  # stricter, like the reader of the event
+        value = json.loads(data, parse_constant=_refuse)  # its errors name the position
+        msgspec.json.decode(data)  # stricter, like the reader of the event
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise click.UsageError(f"{what} is not JSON: {error}") from None
+        raise click.UsageError(f"{what} is not JSON: {explain_malformed(data, error)}") from None
     return value
 
 
@@ -122,7 +135,7 @@ def _refuse(word: str) -> None:
 def json_text(word: str | bytes, what: str) -> msgspec.Raw:
     """Decode a JSON text that is stored as typed: numbers keep their digits."""
     json_value(word, what)
-    return msgspec.json.decode(word, type=msgspec.Raw)
+    return msgspec.json.decode(_utf8(word), type=msgspec.Raw)
 
 
 def json_object(word: str | bytes, what: str) -> dict[str, Any]:
@@ -134,6 +147,8 @@ def json_object(word: str | bytes, what: str) -> dict[str, Any]:
 
 
 def json_fields(word: str | bytes, what: str) -> dict[str, msgspec.Raw]:
-    """Decode the fields of a JSON object, each as typed."""
+    """Decode the fields of a JSON object, each as typed. Null has no fields."""
+    if _utf8(word).strip() == b"null":
+        return {}
     json_object(word, what)
-    return msgspec.json.decode(word, type=dict[str, msgspec.Raw])
+    return msgspec.json.decode(_utf8(word), type=dict[str, msgspec.Raw])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from codecs import BOM_UTF8
 from uuid import uuid5
 
 import msgspec
@@ -9,6 +10,7 @@ import msgspec
 from pyesdb.model.encoding import JSON, is_json, not_json
 from pyesdb.model.errors import InvalidEvent, RequestError
 from pyesdb.model.events import NewEvent
+from pyesdb.model.json_text import explain_malformed
 from pyesdb.model.names import EVENTS
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.console import payloads
@@ -70,15 +72,17 @@ async def append(visit: Visit) -> Question:
 def _event(form: Form, type_: str) -> NewEvent:
     content_type, data = form.text("content_type").strip() or JSON, form.text("data").encode()
     if is_json(content_type):
+        data = data.removeprefix(BOM_UTF8)
         data = data if data.strip() else b"{}"
         if why := not_json(data):
-            raise InvalidEvent(f"The data is not JSON, so nothing was stored. {why}.")
+            raise InvalidEvent(f"The data is not JSON, so nothing was stored: {why}.")
+    text = form.text("metadata").removeprefix("\ufeff").strip() or "null"
     try:
-        text = form.text("metadata").strip() or "{}"
-        metadata = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
+        metadata = msgspec.json.decode(text, type=dict[str, msgspec.Raw] | None)
     except (msgspec.MsgspecError, RecursionError) as error:
+        why = explain_malformed(text.encode(), error)
         raise InvalidEvent(
-            f"The metadata is not a JSON object, so nothing was stored. {error}."
+            f"The metadata is not a JSON object, so nothing was stored: {why}."
         ) from None
     return NewEvent(
         type_,
