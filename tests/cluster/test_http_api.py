@@ -35,6 +35,7 @@ def test_every_node_answers_every_route(cluster: Cluster) -> None:
         until(lambda: all(client.get("/").is_success for client in tenants.values()))
         _across_nodes([Shop(client, "shop-1") for client in tenants.values()], replicas=1)
         _across_nodes([Shop(client, "shop-3") for client in tenants.values()], replicas=3)
+        _repeat_elsewhere([Shop(client, "shop-keys") for client in tenants.values()])
         for client in tenants.values():
             problem(client.get("/stores/tour/events"), 403, "access_denied")
             listed = ok(client.get("/stores?figures=true"))["stores"]
@@ -62,6 +63,24 @@ def _without_a_copy(clients: dict[str, httpx.Client]) -> None:
             client = clients[other]
     (store,) = ok(client.get("/cluster?stores=tour"))["stores"]
     assert [copy["node"] for copy in store["copies"]] == [host]
+
+
+def _repeat_elsewhere(shops: list[Shop]) -> None:
+    """No node runs a change of the catalog again, whether it succeeded or was refused."""
+    early, creation, erasure = ({"idempotency-key": key} for key in "abc")
+    problem(shops[0].send("DELETE", "", None, early), 404, "store_not_found")
+    for shop in shops:
+        assert shop.send("PUT", "", {"replicas": 1}, creation).status_code == 201
+    assert shops[1].send("DELETE", "", None, erasure, purge="true").status_code == 204
+    problem(shops[2].send("PUT", "", {"replicas": 1}, creation), 404, "store_not_found")
+    ok(shops[2].send("PUT", "", {"replicas": 1}))
+    for position, shop in enumerate(shops, 1):
+        problem(shop.send("DELETE", "", None, early), 404, "store_not_found")
+        assert shop.send("DELETE", "", None, erasure, purge="true").status_code == 204
+        problem(shop.send("POST", "/freeze", None, erasure), 422, "command_mismatch")
+        assert ok(shop.append("s", "E"))["position"] == position
+    for shop in shops:
+        assert shop.send("DELETE", "", None, {"idempotency-key": "d"}).status_code == 204
 
 
 def _across_nodes(shops: list[Shop], replicas: int) -> None:

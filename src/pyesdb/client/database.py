@@ -320,6 +320,15 @@ class AsyncRemoteDatabase(RemoteDatabase):
             value = await call_async(self.connection, self._request(request), on_progress)
         return self._answer(request, value)
 
+    async def administer_once(self, request: Request[T], id_: bytes) -> T:
+        """Send a request that may have been sent before under the same id.
+
+        A repeated removal removes nothing, so only the server's notice ends a store's handles.
+        """
+        self.check()
+        sent = msgspec.structs.replace(self._request(request), id=id_)
+        return self._answer(request, await call_async(self.connection, sent))
+
     async def close(self) -> None:
         """Release the events that consumers hold, and close the connection."""
         self._closed = True

@@ -524,7 +524,7 @@ def _not_sent(call: PendingCall, reconnector: Reconnector) -> PyesdbError:
 
 
 def _unknown(sent: OutgoingCall, why: str) -> OutcomeUnknown:
-    command_id = UUID(bytes=sent.id)
+    command_id = UUID(bytes=sent.id[:16])  # the id of a keyed request is longer
     if sent.kind == "request":
         return OutcomeUnknown(
             f"it is unknown whether the request was carried out ({why}). Check with list_stores() "

@@ -112,7 +112,7 @@ BAD_BODIES = {
     "deep after brackets in text": b'{"events": [{"type": "E", "data": ["\\"%b", %b]}]}'
     % (b"]" * 2000, b"[" * 1200 + b"]" * 1200),
     "control character": b'{"events": [{"type": "a\\n"}]}',
-    "both kinds of data": b'{"events": [{"type": "E", "data": null, "data_base64": ""}]}',
+    "both kinds of data": b'{"events": [{"type": "E", "data": 1, "data_base64": ""}]}',
     "bad base64": b'{"events": [{"type": "E", "data_base64": "*"}]}',
     "false JSON": b'{"events": [{"type": "E", "data_base64": "AA==", "content_type": '
     b'"application/json"}]}',

@@ -106,9 +106,13 @@ class Tour:
                 return
             yield BY_NAME[name]
 
-    def send(self, client: httpx.Client, route: Route) -> httpx.Response:
-        """Send the example of a route. An event stream is read until it has caught up."""
+    def send(self, client: httpx.Client, route: Route, **additions: Any) -> httpx.Response:
+        """Send the example of a route. An event stream is read until it has caught up.
+
+        `additions` are merged into its `params`, `json` and `headers`.
+        """
         arguments = self.examples()[route.name]
+        arguments |= {name: arguments.get(name, {}) | more for name, more in additions.items()}
         path = route.path.format(store=arguments.pop("store", self.id), position=1)
         content = b""
         with client.stream(route.method, path, **arguments) as streamed:

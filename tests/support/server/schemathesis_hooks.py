@@ -14,9 +14,10 @@ from random import Random
 from typing import Any
 
 import httpx
+import jsonschema_rs
 import schemathesis
 from schemathesis.checks import ServerError
-from schemathesis.openapi.checks import RejectedPositiveData
+from schemathesis.openapi.checks import AcceptedNegativeData, RejectedPositiveData
 
 _random = Random(0)
 _client = httpx.Client(
@@ -107,9 +108,29 @@ RULES = (
 """The `detail` of each refusal that a request may get although it matches the document."""
 
 
+def _without_nulls(value: Any) -> Any:
+    kind = value.__class__
+    if kind is dict:
+        return {name: _without_nulls(item) for name, item in value.items() if item is not None}
+    return [*map(_without_nulls, value)] if kind is list else value
+
+
+def _has_only_unset_fields(case: Any) -> bool:
+    """True if a request is invalid only by nulls, which the server takes for omitted fields."""
+    invalid = [place.value for place, part in case.meta.components.items() if part.mode.is_negative]
+    if invalid != ["body"] or case.method == "PATCH":
+        return False
+    schema = case.operation.definition.raw["requestBody"]["content"][case.media_type]["schema"]
+    schema = schema | {"components": case.operation.schema.raw_schema["components"]}
+    body = _without_nulls(case.body)
+    return body != case.body and jsonschema_rs.is_valid(schema, body)
+
+
 @schemathesis.hook
 def filter_failure(context: Any, failure: Any, case: Any, response: Any) -> bool:
-    """Return False if the server was right to refuse the request."""
+    """Return False if the server was right to refuse or accept the request."""
+    if isinstance(failure, AcceptedNegativeData):
+        return not _has_only_unset_fields(case)
     if response.status_code == 400 and len(response.request.url) > 16_000:
         return False  # the HTTP parser refuses it in plain text, before the API sees it
     if response.status_code < 400 or not isinstance(failure, ServerError | RejectedPositiveData):

@@ -30,6 +30,11 @@ def checked_by(check: Callable[[], None]) -> Generator[None]:
             raise
 
 
+def is_pending() -> bool:
+    """True inside `checked_by` until an append has succeeded."""
+    return _check.get() is not None
+
+
 @contextmanager
 def apart() -> Generator[None]:
     """Around appends that finish earlier changes, which any call may do on its way.

@@ -28,6 +28,8 @@ class RequestEvent(NamedTuple):
     position: int = 0
     type: str = ""
     store_id: str = ""
+    refusal: str = ""
+    """The code of the error, if the event only records that the request was refused."""
 
 
 def finish_request(node: Node, request: a.Request[Any], event: RequestEvent) -> bool:

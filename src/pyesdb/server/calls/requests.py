@@ -3,7 +3,8 @@
 A client that lost its connection resends a request under the same id, and gets the answer to the
 first attempt, even if that is still running. If it resends to another node, either attempt may win.
 Only one attempt changes the catalog, unless the catalog gains KEPT_MAX events between the two. A
-refused or no-op request leaves no event, so the other node evaluates the request again.
+refused or no-op request leaves no event, so the other node evaluates the request again, unless it
+is `keyed`.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from typing import TYPE_CHECKING, Any
 
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
-from pyesdb.model.errors import StoreStarting, Unavailable
+from pyesdb.model.errors import CommandMismatch, StoreStarting, Unavailable
 from pyesdb.node.catalog import first_event
 from pyesdb.node.catalog.actor import on_behalf_of
-from pyesdb.node.catalog.catalog import PREFIX
+from pyesdb.node.catalog.catalog import CREATE_FAILED, PREFIX
 from pyesdb.node.lifecycle.repeated import FINISH_S, RequestEvent, finish_request
 from pyesdb.server.access.rights import needs
-from pyesdb.server.calls import visible
+from pyesdb.server.calls import keyed, visible
 from pyesdb.server.calls.forwarding import Router, catch_up_for, may_be_forwarded, needs_newer_copy
 from pyesdb.store.reading import answers
 from pyesdb.store.reading.read import AllRead
@@ -119,9 +120,19 @@ def _administer(
 ) -> Any:
     client, identity = call.client, call.client.identity
     with on_behalf_of(identity.name, identity.host, f"pyesdb {client.version}", call.sent.id.hex()):
-        if isinstance(request, files.TransferRequest):
-            return client.shared.transfers.answer(client, request, on_step, is_stale=is_stale)
-        return visible.administer(client.shared, identity, request, on_step)
+        node, is_keyed = client.shared.database.node, keyed.is_keyed(call.sent.id)
+        try:
+            if isinstance(request, files.TransferRequest):
+                answer = client.shared.transfers.answer(client, request, on_step, is_stale=is_stale)
+            else:
+                answer = visible.administer(client.shared, identity, request, on_step)
+        except keyed.REFUSALS as error:
+            if is_keyed and first_event.is_pending():
+                keyed.record_unchanged(node, identity.name, error.code)
+            raise
+        if is_keyed and first_event.is_pending():
+            keyed.record_unchanged(node, identity.name)
+        return answer
 
 
 def _deliver(call: ClientCall, answer: Any, error: BaseException | None) -> None:
@@ -179,8 +190,9 @@ class RecordedRequests:
         `again` is True if the client has sent the request before.
         """
         node, known = self._database.node, RequestEvent()
-        if again:
-            if a.needs_newest_catalog(request) and may_be_forwarded(request):
+        is_keyed = keyed.is_keyed(id_)
+        if again or is_keyed:
+            if is_keyed or (a.needs_newest_catalog(request) and may_be_forwarded(request)):
                 node.system.catch_up(FINISH_S)
             known = self._last_event(id_)
             if known.position and finish_request(node, request, known):
@@ -202,6 +214,7 @@ class RecordedRequests:
         return _answer(self._database, request, found)
 
     def _last_event(self, id_: bytes) -> RequestEvent:
+        """Raises CommandMismatch if another request has succeeded with the same key."""
         system, last = self._database.node.system, self._events
         with self._mutex:
             after = max(self._read_to, system.ask(answers.head) - KEPT_MAX)
@@ -212,15 +225,25 @@ class RecordedRequests:
                     if found := event.metadata.get("request"):
                         last.pop(found, None)
                         store_id = event.stream.removeprefix(PREFIX)
-                        last[found] = RequestEvent(event.position, event.type, store_id)
+                        refusal = event.json()["refusal"] if event.type == keyed.ANSWERED else ""
+                        last[found] = RequestEvent(event.position, event.type, store_id, refusal)
                 self._read_to = events[-1].position
                 events = read.next_page()
             while len(last) > KEPT_MAX:
                 del last[next(iter(last))]
+            if keyed.is_keyed(id_) and id_.hex() not in last:
+                self._check_unused(id_[: keyed.KEY_BYTES].hex())
             return last.get(id_.hex(), RequestEvent())
+
+    def _check_unused(self, key: str) -> None:
+        for other_id, event in self._events.items():
+            if other_id.startswith(key) and not event.refusal and event.type != CREATE_FAILED:
+                raise CommandMismatch
 
 
 def _answer(database: EmbeddedDatabase, request: a.Request[Any], event: RequestEvent) -> Any:
+    if event.refusal:
+        raise keyed.repeated_refusal(event.refusal)
     match request:
         case a.RecoverStore():
             return request.as_ or request.store_id
@@ -286,9 +309,12 @@ class Requests:
         """Return the request with this id, and whether it is new. The caller runs a new request.
 
         A postponed request counts as new, because a forwarding node repeats it under the same id.
+        So does an answered keyed request: the catalog has its result, unless its error may pass.
         """
         with self._mutex:
             found = self._known.get((client, id_))
+            if found is not None and found.answered and keyed.is_keyed(id_):
+                found = None
             if found is not None and not found.is_postponed:
                 return found, False
             self._known.pop((client, id_), None)  # it moves to the end

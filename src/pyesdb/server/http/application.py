@@ -16,6 +16,7 @@ from pyesdb.model.versions import Token
 from pyesdb.server.http import decoding
 from pyesdb.server.http.fields import JSON, Keyed, Parameters, Reading
 from pyesdb.server.http.problems import PROBLEM, problem_of, with_status
+from pyesdb.server.http.repetitions import Repetitions
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import PATH_PARAMETERS, PREFIX, Route
 from pyesdb.server.http.table import ROUTES
@@ -29,7 +30,9 @@ if TYPE_CHECKING:
 _GRACE_S = 0.25
 """A command gets this much time after the deadline to report that it was not stored."""
 _ALWAYS = [(b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff")]
-_PRECONDITIONS = "If-Match", "If-None-Match"
+_PRECONDITIONS = "If-Match", "If-None-Match", "Content-Range"
+_NO_CONTENT = re.compile(rb'\s*+(\{\s*+\}|null|"")?\s*+')
+"""What clients send if their library demands a body."""
 
 
 class Api:
@@ -37,6 +40,7 @@ class Api:
 
     def __init__(self, handles: Handles) -> None:
         self._handles = handles
+        self._repetitions = Repetitions()
         by_path: dict[str, dict[str, Route]] = {}
         for route in ROUTES:
             by_path.setdefault(route.path, {})[route.method] = route
@@ -44,7 +48,7 @@ class Api:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
-        request = Request(scope)
+        request = Request(scope, self._repetitions)
         try:
             response = await self._answer(request)
         except Exception as error:  # noqa: BLE001  (`problem_of` logs a defect)
@@ -79,6 +83,8 @@ class Api:
         request.handle = self._handles.use(scope, identity, linearizable=not is_local)
         if "body" in route.arguments:
             arguments["body"] = await request.read(partial(_body, route, request))
+        elif not route.takes and _has_body(request):
+            await request.read(partial(_refuse_body, route))
         result = await request.handle.run(lambda: _call(route, request, query, arguments))
         return _response(route, request, result)
 
@@ -114,7 +120,21 @@ def _body(route: Route, request: Request, body: bytes) -> Any:
     if not body and route.is_body_optional:
         return None
     request.require(route.takes)
-    return decoding.decode_body(route.takes[JSON], body)
+    return decoding.decode_body(route.takes[JSON], body, is_patch=route.method == "PATCH")
+
+
+def _has_body(request: Request) -> bool:
+    headers = request.headers
+    return headers.get("content-length", "0") != "0" or "transfer-encoding" in headers
+
+
+def _refuse_body(route: Route, body: bytes) -> None:
+    """Refuse the body of a route that takes none, because it may have a guard or a filter."""
+    if not _NO_CONTENT.fullmatch(body):
+        raise RequestError(
+            "This route takes no body, so nothing was done. Its parameters belong in the URL: "
+            f"{', '.join(route.query.__struct_encode_fields__)}."
+        )
 
 
 async def _call(

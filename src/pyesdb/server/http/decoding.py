@@ -14,6 +14,8 @@ from msgspec.structs import astuple
 from pyesdb.model import limits
 from pyesdb.model.encoding import deeper_than
 from pyesdb.model.errors import LimitExceeded, RequestError
+from pyesdb.model.json_text import explain_malformed
+from pyesdb.server.http.fields import NULL
 from pyesdb.server.web.steps import in_steps
 
 T = TypeVar("T")
@@ -178,18 +180,26 @@ class _Shape(NamedTuple):
     """If the value may be an object: the shapes of its fields."""
     is_array: bool
     item: "_Shape | None"
+    omissible: frozenset[str]
+    """The optional fields for which null has no meaning of its own."""
+
+
+def _is_omissible(field: inspect.Field) -> bool:
+    nullable = inspect.NoneType, inspect.RawType, inspect.AnyType
+    return not (field.required or any(isinstance(kind, nullable) for kind in _members(field.type)))
 
 
 def _shape(kind: inspect.Type) -> _Shape | None:
-    fields, is_array, item = None, False, None
+    fields, is_array, item, omissible = None, False, None, frozenset[str]()
     for member in _members(kind):
         if isinstance(member, inspect.StructType | inspect.TypedDictType):
             fields = {field.encode_name: _shape(field.type) for field in member.fields}
+            omissible = frozenset(each.encode_name for each in member.fields if _is_omissible(each))
         elif isinstance(member, inspect.DictType):
             fields = dict[str, _Shape | None]()
         elif isinstance(member, inspect.CollectionType):
             is_array, item = True, _shape(member.item_type)
-    return _Shape(fields, is_array, item) if is_array or fields is not None else None
+    return _Shape(fields, is_array, item, omissible) if is_array or fields is not None else None
 
 
 class _Name(str):
@@ -199,6 +209,7 @@ class _Name(str):
 
 
 _decode_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
+_decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 @cache
@@ -272,21 +283,45 @@ def _is_too_deep(body: bytes) -> bool:
     return deeper_than(b"".join(structure.replace(b'""', b"").split(b'"')[::2]), _DEPTH_MAX)
 
 
-def decode_body(kind: type[T], body: bytes) -> T:
-    """Decode a JSON body. Raises RequestError."""
+def _without_nulls(shape: _Shape | None, text: msgspec.Raw) -> Any:
+    """Return checked JSON without the omissible fields that are null. Users' JSON is unchanged."""
+    first = bytes(memoryview(text)[:1])
+    if shape is not None and first == b"[" and shape.item is not None:
+        return [_without_nulls(shape.item, item) for item in in_steps(_decode_array(text))]
+    if shape is not None and first == b"{" and shape.fields:
+        return {
+            name: _without_nulls(shape.fields.get(name), value)
+            for name, value in _decode_fields(text).items()
+            if name not in shape.omissible or value != NULL
+        }
+    return text
+
+
+def decode_body(kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
+    """Decode a JSON body. Raises RequestError.
+
+    Many serializers write null for an unset field, so it counts as omitted. In a patch it asks for
+    a reset, so a field that cannot be reset refuses it.
+    """
     if not body:
         raise RequestError("The body is empty, but this route needs JSON.")
-    decoder, shape = _decoder(kind)
+    (decoder, shape), body = _decoder(kind), body.lstrip(b" \t\r\n")
     try:
         if shape is not None:
-            _Check().check(shape, body.lstrip(), "$")
-        decoded = decoder.decode(body)
+            _Check().check(shape, body, "$")
+        try:
+            decoded = decoder.decode(body)
+        except msgspec.ValidationError:
+            if is_patch or b"null" not in body:
+                raise
+            decoded = decoder.decode(msgspec.json.encode(_without_nulls(shape, msgspec.Raw(body))))
         if not _is_too_deep(body):
             return decoded
     except msgspec.ValidationError as error:
         raise RequestError(f"The body is invalid: {_explained(error)}.") from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise RequestError(f"The body is not JSON in UTF-8: {_explained(error)}.") from None
+        cause = explain_malformed(body, error)
+        raise RequestError(f"The body is not JSON in UTF-8: {cause}.") from None
     except RecursionError:
         pass
     raise RequestError("The JSON of the body is nested too deeply.")

@@ -1,7 +1,7 @@
 """The JSON of events, in both directions. Data and metadata are never decoded and encoded again."""
 
 from datetime import datetime
-from typing import Annotated, Any, Literal, cast
+from typing import Annotated, Any, Literal
 from uuid import UUID
 
 import msgspec
@@ -10,7 +10,18 @@ from msgspec import UNSET, Meta, Raw, UnsetType
 from pyesdb.model import encoding, limits
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import NewEvent, RecordedEvent, exact_cloudevent, raw_metadata
-from pyesdb.server.http.fields import JsonObject, JsonValue, Strict, Tag, TypeName, absent, doc
+from pyesdb.model.json_text import escape_separators
+from pyesdb.server.http.fields import (
+    JsonObject,
+    JsonObjectOrNull,
+    JsonValue,
+    Strict,
+    Tag,
+    TypeName,
+    absent,
+    doc,
+    unless_null,
+)
 
 Format = Annotated[Literal["json", "cloudevents"], doc("The form of each event.")]
 Time = Annotated[datetime, Meta(tz=True)]
@@ -92,8 +103,8 @@ def encode_event(event: RecordedEvent, form: Format = "json") -> bytes:
 
 
 def one_line(text: bytes) -> bytes:
-    """Replace the line breaks in JSON with spaces. JSON has them only between its tokens."""
-    return text.translate(_SPACES)
+    """Put JSON on one line. It has CR and LF only between its tokens, so they become spaces."""
+    return escape_separators(text.translate(_SPACES))
 
 
 class EventToAppend(Strict, kw_only=True):
@@ -106,7 +117,7 @@ class EventToAppend(Strict, kw_only=True):
         Annotated[str, Meta(min_length=1, max_length=limits.CONTENT_TYPE_BYTES_MAX)] | None,
         doc("By default `application/json`, or `application/octet-stream` for `data_base64`."),
     ] = None
-    metadata: Annotated[JsonObject, doc("It is stored as written.")] = absent()
+    metadata: Annotated[JsonObjectOrNull, doc("It is stored as written.")] = absent()
     tags: Annotated[tuple[Tag, ...], Meta(max_length=limits.TAGS_MAX)] = ()
     id: Annotated[UUID | None, doc("By default, it is derived from the request.")] = None
     time: Annotated[Time | None, doc("When it happened.")] = None
@@ -121,12 +132,12 @@ class EventToAppend(Strict, kw_only=True):
                     f"`data` is JSON, but the content type is {content_type!r}. Send other data "
                     "as `data_base64`."
                 )
-        elif self.data:
+        elif unless_null(self.data):
             raise InvalidEvent("An event has `data` or `data_base64`, not both.")
         return NewEvent(
             self.type,
             data,
-            metadata=cast(Any, self.metadata or None),
+            metadata=unless_null(self.metadata),
             tags=self.tags,
             id=self.id or default_id,
             time=self.time,

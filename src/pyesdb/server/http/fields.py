@@ -46,6 +46,7 @@ Expected = Number | Literal["any", "no_stream", "exists"]
 
 JsonValue = msgspec.Raw
 """Any JSON, kept as written. Give such a field the default `absent()`."""
+NULL = msgspec.Raw(b"null")
 _OBJECT = {"type": "object", "additionalProperties": True}
 """Without `additionalProperties`, generated TypeScript allows only an empty object."""
 JsonObject = Annotated[msgspec.Raw, Meta(extra_json_schema=_OBJECT)]
@@ -58,6 +59,11 @@ JsonObjectOrNull = Annotated[
 def absent() -> Any:
     """Return the default of a `JsonValue` or `JsonObject` field: an empty, and so false, `Raw`."""
     return msgspec.field(default_factory=msgspec.Raw)
+
+
+def unless_null(value: msgspec.Raw) -> Any:
+    """Return a `JsonValue` or `JsonObjectOrNull`, or None if it is absent or null."""
+    return value if value and value != NULL else None
 
 
 class Strict(msgspec.Struct, forbid_unknown_fields=True):
@@ -102,7 +108,7 @@ class OfStream(Parameters, kw_only=True):
 
 
 class Keyed(Strict, kw_only=True):
-    """The header of a write that can be repeated safely. `Request.command_id` applies it."""
+    """The header of every write, with which it can be repeated safely. `Request` applies it."""
 
     key: Annotated[
         Key | None,

@@ -3,26 +3,32 @@
 from __future__ import annotations
 
 import re
+from codecs import BOM_UTF8
 from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
 from msgspec.structs import replace
 from starlette.datastructures import Headers
 
+from pyesdb.model import queries as q
+from pyesdb.model.encoding import is_json
 from pyesdb.model.errors import RequestError
 from pyesdb.model.ids import derived_uuid, uuid7_bytes
+from pyesdb.server.calls import keyed
 from pyesdb.server.http.fields import KEY_BYTES_MAX
 from pyesdb.server.http.problems import with_status
 from pyesdb.server.web.bodies import read_body
+from pyesdb.wire import codec
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 
     from pyesdb.api.aio.store import AsyncStore
+    from pyesdb.model import administration as a
     from pyesdb.model.commands import Command
     from pyesdb.model.outcomes import Outcome
-    from pyesdb.model.queries import Query
     from pyesdb.server.asgi import Scope
+    from pyesdb.server.http.repetitions import Repetitions
     from pyesdb.server.web.handles import Handle
 
 T = TypeVar("T")
@@ -37,8 +43,9 @@ class Request:
 
     handle: Handle
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: Scope, repetitions: Repetitions) -> None:
         self.scope = scope
+        self._repetitions = repetitions
         self.headers = Headers(raw=scope["headers"])
         self.path: dict[str, Any] = {}
         """The parameters in the path."""
@@ -63,14 +70,52 @@ class Request:
         """Return the store's incarnation. It may be outdated until a call has reached the store."""
         return (await self.handle.backend(self.store_id)).incarnation
 
-    async def ask(self, query: Query[T]) -> T:
+    async def ask(self, query: q.Query[T]) -> T:
         """Run a query on the store in the path."""
         return await self.handle.ask(self.store_id, query, self.timeout)
 
-    async def submit(self, command: Command) -> Outcome:
-        """Submit a command under the request's key. The route must have the headers `Keyed`."""
-        keyed = replace(command, id=self.command_id().bytes)
-        return await self.handle.submit(self.store_id, keyed, self.timeout)
+    async def submit(self, command: Command, step: int = 0) -> Outcome:
+        """Submit a command under the request's key. `step` numbers the commands of one request."""
+        command = replace(command, id=self.command_id(step).bytes)
+        return await self.handle.submit(self.store_id, command, self.timeout)
+
+    async def administer(
+        self,
+        change: a.Request[T],
+        store_id: str = "",
+        *,
+        step: int = 0,
+        content: a.Request[T] | None = None,
+    ) -> T:
+        """Change the catalog, at most once for the request's key.
+
+        The key belongs to `store_id`, or else to the store in the path, if there is one. If
+        `change` has random parts, `content` is what a repetition has in common with it.
+        """
+        if self.key is None:
+            return await self.handle.administer(change)
+        id_ = keyed.request_id(
+            self.command_id(step).bytes,
+            store_id or self.path.get("store", ""),
+            codec.encode_request(content or change),
+        )
+        return await self.handle.administer_once(change, id_)
+
+    async def run_once(
+        self,
+        content: object,
+        run: Callable[[], Awaitable[T]],
+        valid_s: Callable[[T], float] | None = None,
+    ) -> T:
+        """Run a write whose result is kept in memory for the request's key; see `repetitions`."""
+        if self.key is None:
+            return await run()
+        incarnation = None
+        if "store" in self.path:
+            await self.ask(q.Head())  # the cached store may have been removed
+            incarnation = await self.incarnation()
+        key = self.handle.identity._replace(host=""), incarnation, self.command_id()
+        return await self._repetitions.run_once(key, content, run, valid_s)
 
     async def in_steps(self, items: Iterable[T]) -> AsyncIterator[T]:
         """Yield events that the caller converts, and yield to other clients between steps."""
@@ -79,11 +124,12 @@ class Request:
             if count % STEP_EVENTS == 0:
                 await self.handle.give_way()
 
-    def command_id(self) -> UUID:
+    def command_id(self, step: int = 0) -> UUID:
         """Return the command id for the request's key. Make a key if the client sent none."""
         if self.key is None:
             self.key = str(UUID(bytes=uuid7_bytes()))
-        return command_id_of(self.key)
+        first = command_id_of(self.key)
+        return derived_id(f"{first}\n{step}") if step else first  # no key has a line break
 
     def accepts(self, media_type: str) -> bool:
         """True if the Accept header names this media type. Wildcards do not count."""
@@ -108,7 +154,10 @@ class Request:
 
     async def read(self, convert: Callable[[bytes], T]) -> T:
         """Read the body, and return `convert(body)`. A large body is converted on a thread."""
-        return await self.handle.decode(await read_body(self.scope), convert)
+        body = await read_body(self.scope)
+        if body.startswith(BOM_UTF8) and is_json(self.media_type):  # RFC 8259 allows ignoring it
+            body = body.removeprefix(BOM_UTF8)
+        return await self.handle.decode(body, convert)
 
 
 def _base(media_type: str) -> str:

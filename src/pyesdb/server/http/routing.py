@@ -10,6 +10,9 @@ The annotations of a handler declare its input and its answer, and its docstring
 
 `query`, `headers` and `body` are optional parameters. A `body` whose type includes None may be
 omitted. A handler returns a struct, None for status 204, or a Starlette `Response`.
+
+A route that writes takes an `Idempotency-Key`, so its handler must write through `Request.submit`,
+`Request.administer` or `Request.run_once`.
 """
 
 import inspect
@@ -22,9 +25,9 @@ from typing import Annotated, Any, Literal, TypeVar, get_args, get_type_hints
 from msgspec import Meta
 from starlette.responses import Response
 
-from pyesdb.model.errors import PyesdbError
+from pyesdb.model.errors import CommandMismatch, PyesdbError
 from pyesdb.model.limits import POSITION_MAX
-from pyesdb.server.http.fields import JSON, Parameters, StoreId, Strict, doc
+from pyesdb.server.http.fields import JSON, Keyed, Parameters, StoreId, Strict, doc
 
 PREFIX = "/api/v1"
 STORE = "/stores/{store}"
@@ -113,6 +116,9 @@ class Routes(list[Route]):
         reads itself. `answers`: the responses that it builds itself. `statuses`: the first one
         applies unless the handler sets `request.status`. `answer_headers`: their descriptions.
         """
+        is_write = method != "GET" if writes is None else writes
+        if is_write and CommandMismatch not in errors:
+            errors = [*errors, CommandMismatch]
 
         def decorate(handler: Handler) -> Handler:
             hints = get_type_hints(handler, include_extras=True)
@@ -126,14 +132,14 @@ class Routes(list[Route]):
                 handler=handler,
                 right=right,
                 query=hints.get("query", Parameters),
-                headers=hints.get("headers"),
+                headers=hints.get("headers", Keyed if is_write else None),
                 takes=takes or ({} if body is None else {JSON: body}),
                 is_body_optional=body is not None and body != hints["body"],
                 answers=answered,
                 statuses=statuses or [200 if answered else 204],
                 answer_headers=answer_headers or {},
                 errors=errors,
-                writes=method != "GET" if writes is None else writes,
+                writes=is_write,
                 arguments=frozenset(hints),
             )
             self.append(route)

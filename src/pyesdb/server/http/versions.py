@@ -1,11 +1,11 @@
 """Expected versions: the field `expected`, and the ETag of a stream as a precondition."""
 
+import re
 from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Annotated, Literal
 
 import msgspec
-from msgspec import Meta
 
 from pyesdb.model import queries as q
 from pyesdb.model.errors import (
@@ -22,6 +22,8 @@ from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import Failure
 
 ETAG = {"ETag": "The version of the stream, for `If-Match`. A missing stream has none."}
+_ETAG = re.compile(r'(?:W/)?"([0-9]{1,19})\.([0-9]{1,18})(?:[-;:]+[a-z]+)*"')
+"""A proxy that compresses a response makes its ETag weak, or appends the name of the encoding."""
 _FAILED = WrongExpectedVersion, StreamDeleted, StreamNotFound
 PRECONDITION_ERRORS: list[Failure] = [(kind, 412) for kind in (*_FAILED, HistoryChanged)]
 
@@ -30,8 +32,7 @@ class Conditional(Keyed, kw_only=True):
     """The headers of a write that depends on the version of a stream."""
 
     if_match: Annotated[
-        # A proxy that compresses a response makes its ETag weak.
-        Annotated[str, Meta(pattern=r'^(\*|(W/)?"[0-9]{1,19}\.[0-9]{1,18}")$')] | None,
+        str | None,
         doc("The stream must have this ETag. `*`: it must exist."),
     ] = msgspec.field(default=None, name="If-Match")
     if_none_match: Annotated[Literal["*"] | None, doc("The stream must not exist.")] = (
@@ -50,7 +51,13 @@ class Conditional(Keyed, kw_only=True):
             return expected_of(given)
         if self.if_match == "*":
             return StreamState.EXISTS
-        incarnation, version = map(int, self.if_match.split('"')[1].split("."))
+        etag = _ETAG.fullmatch(self.if_match)
+        if etag is None:
+            raise RequestError(
+                f"The header 'If-Match' is invalid: {self.if_match[:80]!r} does not match the form "
+                "of an ETag. Send * or one ETag of this stream, with its quotes."
+            )
+        incarnation, version = map(int, etag.groups())
         if incarnation != await request.incarnation():
             # This raises StoreRemoved if only the cached store is outdated. Any writer may ask it.
             await request.ask(q.CommandOutcome(bytes(16)))

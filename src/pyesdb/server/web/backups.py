@@ -6,11 +6,13 @@ import asyncio
 from base64 import b64encode
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import suppress
+from hashlib import blake2b
 from typing import TYPE_CHECKING
 from uuid import uuid4
 
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.names import check_store_id
+from pyesdb.server.calls import keyed
 from pyesdb.server.web.bodies import body_parts
 from pyesdb.server.web.exchange import exchange_of
 from pyesdb.server.web.streamed import Streamed
@@ -44,12 +46,21 @@ def _new_transfer(scope: Scope, handle: Handle) -> bytes:
 
 
 async def upload(
-    scope: Scope, handle: Handle, store_id: str, content: AsyncIterator[bytes] | None = None
+    scope: Scope,
+    handle: Handle,
+    store_id: str,
+    content: AsyncIterator[bytes] | None = None,
+    *,
+    key: bytes | None = None,
 ) -> None:
-    """Restore a backup as a new store. By default, its `content` is the body of the request."""
+    """Restore a backup as a new store. By default, its `content` is the body of the request.
+
+    With the same `key`, the same backup is restored only once.
+    """
     handle.require(store_id, "manage")  # before the body is read
     transfer, offset, pending = _new_transfer(scope, handle), 0, bytearray()
     total = min(int(dict(scope["headers"]).get(b"content-length", 0)), _SIZE_MAX)
+    digest = blake2b()
 
     async def send() -> int:
         part = files.part(offset, bytes(pending[: files.PART_BYTES]))
@@ -58,11 +69,17 @@ async def upload(
 
     async for data in content or body_parts(scope):
         pending += data
+        if key is not None:
+            digest.update(data)
         while len(pending) >= files.PART_BYTES:
             offset = await send()
     if pending or not offset:
         await send()
-    await handle.administer(files.RestoreSent(transfer, store_id, "the uploaded file"))
+    restore = files.RestoreSent(transfer, store_id, "the uploaded file")
+    if key is None:
+        await handle.administer(restore)
+    else:
+        await handle.administer_once(restore, keyed.request_id(key, store_id, digest.digest()))
 
 
 async def download(scope: Scope, handle: Handle, store_id: str) -> Streamed:

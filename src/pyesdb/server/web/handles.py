@@ -141,6 +141,10 @@ class Handle:
         self._client.share.waiting.put(work)
         await asyncio.wrap_future(future)
 
+    async def administer_once(self, request: Request[T], id_: bytes) -> T:
+        """Send an administrative request under an id from `calls.keyed.request_id`."""
+        return await self._backend.administer_once(request, id_)
+
     async def give_way(self, spent_s: float = 0.0) -> None:
         """Yield to other clients. Call this between steps of about 100 events.
 

@@ -140,6 +140,18 @@ class NewSecret(msgspec.Struct):
     secret: str
 
 
+async def _set_secret(request: Request, change: a.AddToken | a.RotateToken) -> None:
+    """Store the digest of a new secret. A repetition has another secret, which is not stored."""
+    await request.administer(change, content=msgspec.structs.replace(change, digest=bytes(32)))
+    if request.key is not None:
+        catalog = await request.handle.administer(a.SummarizeCatalog())
+        if all(token.digest != change.digest for token in catalog.tokens or ()):
+            raise e.ConflictError(
+                "An earlier request with this Idempotency-Key has set the secret, which cannot be "
+                "shown again. Nothing was changed. If it is lost, rotate the token with a new key."
+            )
+
+
 @routes.add("PUT", "/token", right="admin", statuses=[201], errors=[e.ConflictError])
 async def add_token(request: Request, query: OfToken, body: Grant) -> NewSecret:
     """Add an access token, and return its secret once. If the answer is lost, rotate the token."""
@@ -149,7 +161,7 @@ async def add_token(request: Request, query: OfToken, body: Grant) -> NewSecret:
         body.calls_per_second,
     )
     grant = model.check_grant(body.stores, body.may, rate)
-    await request.handle.administer(a.AddToken(name, model.digest_of(secret), *grant, rate))
+    await _set_secret(request, a.AddToken(name, model.digest_of(secret), *grant, rate))
     return NewSecret(name, str(secret))
 
 
@@ -168,11 +180,11 @@ def _other_token(request: Request, name: str) -> str:
 async def rotate_token(request: Request, query: OfToken) -> NewSecret:
     """Replace the secret of another token. The old secret stops working at once."""
     name, secret = _other_token(request, query.name), model.new_secret()
-    await request.handle.administer(a.RotateToken(name, model.digest_of(secret)))
+    await _set_secret(request, a.RotateToken(name, model.digest_of(secret)))
     return NewSecret(name, str(secret))
 
 
 @routes.add("DELETE", "/token", right="admin", errors=[e.NotFound, e.ConflictError])
 async def delete_token(request: Request, query: OfToken) -> None:
     """Remove another token. Its connections, event streams and long polls end."""
-    await request.handle.administer(a.RemoveToken(_other_token(request, query.name)))
+    await request.administer(a.RemoveToken(_other_token(request, query.name)))

@@ -1,6 +1,6 @@
 """The routes that describe and operate a cluster."""
 
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from msgspec import Meta
 
@@ -12,15 +12,13 @@ from pyesdb.server.http.fields import Parameters, doc
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import Routes
 
-T = TypeVar("T")
 routes = Routes("Cluster")
 
 
-async def _administer(request: Request, wanted: a.Request[T]) -> T:
+def _require_cluster(request: Request) -> None:
     request.handle.require(SYSTEM, "admin")
     if not request.handle.is_cluster:
         raise NotFound("This server is not a node of a cluster.")
-    return await request.handle.administer(wanted)
 
 
 class ClusterQuery(Parameters):
@@ -34,7 +32,8 @@ class ClusterQuery(Parameters):
 @routes.add("GET", "/cluster", right="admin", errors=[NotFound])
 async def get_cluster(request: Request, query: ClusterQuery) -> ClusterState:
     """Return the state of the nodes, and of their copies of the stores."""
-    return await _administer(request, a.DescribeCluster(query.stores))
+    _require_cluster(request)
+    return await request.handle.administer(a.DescribeCluster(query.stores))
 
 
 class DrainQuery(Parameters, kw_only=True):
@@ -50,11 +49,13 @@ async def drain_node(request: Request, query: DrainQuery) -> ClusterState:
 
     The answer describes only the nodes. The node can be removed once its `left` is 0.
     """
-    await _administer(request, a.DrainNode(query.node, query.drained))
-    return await _administer(request, a.DescribeCluster(""))
+    _require_cluster(request)
+    await request.administer(a.DrainNode(query.node, query.drained))
+    return await request.handle.administer(a.DescribeCluster(""))
 
 
 @routes.add("POST", "/cluster/upgrade", right="admin", errors=[NotFound, ConflictError])
 async def upgrade_cluster(request: Request) -> ClusterUpgrade:
     """Raise the cluster to the newest machine version, if all of its nodes support it."""
-    return await _administer(request, a.UpgradeCluster())
+    _require_cluster(request)
+    return await request.run_once("upgrade", lambda: request.handle.administer(a.UpgradeCluster()))

@@ -17,7 +17,6 @@ from pyesdb.model import errors as e
 from pyesdb.model import limits
 from pyesdb.model import queries as q
 from pyesdb.model.durations import delay_us, to_us
-from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.outcomes import Done
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Event, Time, event_of
@@ -26,6 +25,7 @@ from pyesdb.server.http.problems import with_status
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes.subscriptions import PATH, OfSubscription
 from pyesdb.server.http.routing import Failure, Routes
+from pyesdb.telemetry.clock import now_us
 
 routes = Routes("Subscriptions")
 WAIT_MAX_S = 55
@@ -129,7 +129,7 @@ async def _settle(request: Request, name: str, settlement: Settlement) -> int:
             "Claim again without it."
         )
     holder = row.number, lease.epoch, lease.consumer
-    command = c.with_digest(c.Settle, uuid7_bytes(), *holder, settlement.ack, nacks)
+    command = c.with_digest(c.Settle, request.command_id().bytes, *holder, settlement.ack, nacks)
     try:
         outcome = await store.submit(command, request.timeout)
     except e.NewerFormat as error:  # a cluster cannot defer events before its upgrade
@@ -181,14 +181,26 @@ async def claim_events(
     """Claim the next events of a subscription, and wait for them if necessary.
 
     With the order `stream`, no other claim gets events of the same streams until these are settled.
-    A claim of large events has fewer than `limit`. If its answer is lost, the events are delivered
-    again after `ack_timeout`.
+    A claim of large events has fewer than `limit`. If its answer is lost, repeat it with the same
+    `Idempotency-Key` on the same node; otherwise the events are delivered again after
+    `ack_timeout`.
     """
     request.handle.require(request.store_id, "read", "write")  # an empty claim sends no command
     name, wanted = requests.check_subscription(query.name), body or ClaimRequest()
+    return await request.run_once(
+        ("claim", name, wanted), lambda: _claim(request, name, wanted), _lease_left_s
+    )
+
+
+def _lease_left_s(claimed: Claimed) -> float:
+    """Return how long a claim is valid. Afterwards, its events may belong to another consumer."""
+    return 0 if claimed.expires is None else claimed.expires.timestamp() - now_us() / 1e6
+
+
+async def _claim(request: Request, name: str, wanted: ClaimRequest) -> Claimed:
     settled = UNSET if wanted.settle is None else await _settle(request, name, wanted.settle)
     store = await request.handle.backend(request.store_id)
-    wait_s = min(wanted.wait, query.timeout / 2) if query.timeout else wanted.wait
+    wait_s = min(wanted.wait, request.timeout / 2) if request.timeout else wanted.wait
     async with request.handle.health.until_outage():
         found = await batch.claim(store, name, wanted.limit, wait_s, hidden=wanted.hidden)
     if found is None:

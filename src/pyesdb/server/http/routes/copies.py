@@ -5,6 +5,7 @@ from typing import Annotated
 import msgspec
 from starlette.responses import Response
 
+from pyesdb.model import administration as a
 from pyesdb.model import errors as e
 from pyesdb.model.encoding import OCTETS
 from pyesdb.model.names import check_store_id
@@ -44,7 +45,7 @@ async def copy_store(request: Request, body: Copy) -> Store:
     This needs `manage` on the new store, and only `read` on the source.
     """
     selector = selector_of(body.select) if body.select else None
-    await request.handle.db.copy_store(request.store_id, body.to, select=selector, as_of=body.as_of)
+    await request.administer(a.CopyStore(request.store_id, body.to, selector, body.as_of), body.to)
     return await described(request, body.to)
 
 
@@ -88,8 +89,8 @@ async def recover_store(request: Request, query: RecoveryQuery) -> Store:
 
     With `as`, this needs `manage` on both ids.
     """
-    store = await request.handle.db.recover_store(request.store_id, as_=query.as_)
-    return await described(request, store.id)
+    store_id = await request.administer(a.RecoverStore(request.store_id, query.as_))
+    return await described(request, store_id)
 
 
 class ErasureQuery(Parameters):
@@ -104,7 +105,7 @@ async def erase_from_trash(request: Request, query: ErasureQuery) -> None:
 
     A live store with the same id is not affected.
     """
-    await request.handle.db.erase_from_trash(request.store_id, incarnation=query.incarnation)
+    await request.administer(a.EraseFromTrash(request.store_id, query.incarnation))
 
 
 @routes.add(
@@ -138,7 +139,8 @@ async def restore_backup(request: Request) -> Store:
     """
     store_id = check_store_id(request.store_id)
     try:
-        await backups.upload(request.scope, request.handle, store_id)
+        key = None if request.key is None else request.command_id().bytes
+        await backups.upload(request.scope, request.handle, store_id, key=key)
     except (e.Corrupt, e.NewerFormat) as error:
         raise with_status(error, 422) from None
     return await described(request, store_id)

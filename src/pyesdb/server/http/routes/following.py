@@ -110,7 +110,7 @@ async def _messages(
                     unsent.clear()
                     await request.handle.give_way()
     except Exception as error:  # noqa: BLE001  (the status was sent, so a message has the error)
-        problem = msgspec.json.encode(problem_of(error))
+        problem = one_line(msgspec.json.encode(problem_of(error)))
         yield b"".join(unsent) + b"event: problem\ndata: %b\n\n" % problem
 
 

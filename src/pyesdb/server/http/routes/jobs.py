@@ -3,12 +3,14 @@
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Annotated, Any, Generic, TypeVar
 
 import msgspec
 from starlette.responses import Response
 
 from pyesdb.api.backend import OnProgress
+from pyesdb.server.http.events import one_line
 from pyesdb.server.http.fields import EVENT_STREAM, Parameters, doc
 from pyesdb.server.http.problems import Problem, problem_of
 from pyesdb.server.http.request import Request
@@ -78,7 +80,7 @@ class _Job(Generic[T]):
 
 
 def _message(name: bytes, data: Any) -> bytes:
-    return b"event: %b\ndata: %b\n\n" % (name, msgspec.json.encode(data))
+    return b"event: %b\ndata: %b\n\n" % (name, one_line(msgspec.json.encode(data)))
 
 
 async def _answer(
@@ -160,7 +162,8 @@ async def scavenge_store(request: Request, query: ScavengeQuery) -> Scavenged | 
     """
 
     async def run(on_progress: OnProgress | None) -> Scavenged:
-        found = await request.store.scavenge(on_progress=on_progress, rewrite=query.rewrite)
-        return msgspec.convert(found, Scavenged, from_attributes=True)
+        scavenge = partial(request.store.scavenge, on_progress=on_progress, rewrite=query.rewrite)
+        result = await request.run_once(("scavenge", query.rewrite), scavenge)
+        return msgspec.convert(result, Scavenged, from_attributes=True)
 
     return await _answer(request, run)

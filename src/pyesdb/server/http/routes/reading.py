@@ -165,7 +165,8 @@ async def _lines(request: Request, query: Paged, fill: _Fill, page: _Page) -> As
         except Exception as error:  # noqa: BLE001  (the status was sent, so the last line has it)
             problem = problem_of(error)
             break
-    yield msgspec.json.encode(LastLine(fields["next"] is None, problem=problem, **fields)) + b"\n"
+    last = LastLine(fields["next"] is None, problem=problem, **fields)
+    yield one_line(msgspec.json.encode(last)) + b"\n"
 
 
 class _Rest(msgspec.Struct, array_like=True):

@@ -1,10 +1,11 @@
 """The routes of snapshots."""
 
-from typing import Annotated, Any, cast
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from pyesdb.api import requests
 from pyesdb.model import browsing as b
 from pyesdb.model import errors as e
 from pyesdb.model import results
@@ -13,6 +14,7 @@ from pyesdb.server.http import paging
 from pyesdb.server.http.events import Time, data_fields, raw_object
 from pyesdb.server.http.fields import (
     JsonObject,
+    JsonObjectOrNull,
     JsonValue,
     Label,
     Number,
@@ -22,6 +24,7 @@ from pyesdb.server.http.fields import (
     Strict,
     absent,
     doc,
+    unless_null,
 )
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Failure, Routes
@@ -117,7 +120,7 @@ class NewSnapshot(Strict):
 
     data: Annotated[JsonValue, doc("Any JSON. It is stored as written.")] = absent()
     data_base64: Annotated[bytes | None, doc("Data that is not JSON.")] = None
-    metadata: Annotated[JsonObject, doc("It is stored as written.")] = absent()
+    metadata: Annotated[JsonObjectOrNull, doc("It is stored as written.")] = absent()
 
 
 @routes.add(
@@ -135,11 +138,12 @@ class NewSnapshot(Strict):
 )
 async def record_snapshot(request: Request, query: RecordingQuery, body: NewSnapshot) -> Snapshot:
     """Record the state of a stream at a version. An identical repetition changes nothing."""
-    if bool(body.data) == (body.data_base64 is not None):
+    data = body.data if body.data_base64 is None else unless_null(body.data)
+    if bool(data) == (body.data_base64 is not None):
         raise e.InvalidEvent("A snapshot has either `data` or `data_base64`.")
     key = query.source, query.stream, query.version
-    data, metadata = body.data or body.data_base64, cast(Any, body.metadata or None)
-    return _snapshot_of(await request.store.record_snapshot(*key, data, metadata))
+    command = requests.snapshot(*key, data or body.data_base64, unless_null(body.metadata))
+    return _snapshot_of(requests.snapshotted(command, await request.submit(command)))
 
 
 class SnapshotDeletion(OfStream, kw_only=True):
@@ -152,4 +156,4 @@ class SnapshotDeletion(OfStream, kw_only=True):
 @routes.add("DELETE", _PATH, right="read and write", errors=_MISSING)
 async def delete_snapshot(request: Request, query: SnapshotDeletion) -> None:
     """Delete one snapshot of a source and a stream, or all of them."""
-    await request.store.delete_snapshot(query.source, query.stream, query.version)
+    await request.submit(requests.snapshot_deletion(query.source, query.stream, query.version))

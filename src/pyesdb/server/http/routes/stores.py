@@ -200,16 +200,17 @@ async def get_store(request: Request) -> Store:
 async def create_store(request: Request, body: NewStore | None) -> Store:
     """Create a store.
 
-    The status is 200 if the store already exists with these settings. So a repetition is safe, and
-    needs no `Idempotency-Key`.
+    The status is 200 if the store already exists with these settings.
     """
-    db, settings = request.handle.db, given(body)
+    settings = given(body)
+    template = settings.pop("template", None)
+    creation = a.CreateStore(request.store_id, settings, template=template)
     try:
-        await db.create_store(request.store_id, **settings)
+        await request.administer(creation)
     except StoreAlreadyExists:
         request.status = 200
         try:
-            await db.create_store(request.store_id, exist_ok=True, **settings)
+            await request.administer(msgspec.structs.replace(creation, exist_ok=True), step=1)
         except InvalidConfig as error:  # the first call found the settings valid, so they differ
             raise StoreAlreadyExists(str(error)) from None
     return await described(request, request.store_id)
@@ -218,7 +219,7 @@ async def create_store(request: Request, body: NewStore | None) -> Store:
 @routes.add("PATCH", STORE, right="manage", errors=[InvalidConfig])
 async def update_store(request: Request, body: StoreChanges) -> Store:
     """Change the settings or the template of a store."""
-    await request.handle.db.update_store(request.store_id, **given(body))
+    await request.administer(a.UpdateStore(request.store_id, given(body)))
     return await described(request, request.store_id)
 
 
@@ -233,18 +234,18 @@ class RemovalQuery(Parameters):
 @routes.add("DELETE", STORE, right="manage")
 async def delete_store(request: Request, query: RemovalQuery) -> None:
     """Move a store to the trash, or erase it."""
-    await request.handle.db.remove_store(request.store_id, purge=query.purge)
+    await request.administer(a.RemoveStore(request.store_id, missing_ok=False, purge=query.purge))
 
 
 @routes.add("POST", f"{STORE}/freeze", right="manage")
 async def freeze_store(request: Request) -> Store:
     """Make a store read-only."""
-    await request.handle.db.freeze_store(request.store_id)
+    await request.administer(a.SetFrozen(request.store_id, frozen=True))
     return await described(request, request.store_id)
 
 
 @routes.add("POST", f"{STORE}/thaw", right="manage")
 async def thaw_store(request: Request) -> Store:
     """Let a frozen store accept writes again."""
-    await request.handle.db.thaw_store(request.store_id)
+    await request.administer(a.SetFrozen(request.store_id, frozen=False))
     return await described(request, request.store_id)

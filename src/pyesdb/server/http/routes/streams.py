@@ -15,7 +15,6 @@ from pyesdb.server.http.fields import (
     Expected,
     JsonObject,
     JsonObjectOrNull,
-    Keyed,
     Number,
     OfStream,
     Reading,
@@ -127,9 +126,7 @@ class UpdateQuery(OfStream):
     errors=[*_OF_CHANGES, e.InvalidEvent, e.WrongExpectedRevision],
     answer_headers=ETAG,
 )
-async def update_stream(
-    request: Request, query: UpdateQuery, headers: Keyed, body: StreamChanges
-) -> Stream:
+async def update_stream(request: Request, query: UpdateQuery, body: StreamChanges) -> Stream:
     """Change the retention or the custom metadata of a stream."""
     custom: Any = None if bytes(body.custom) == b"null" else body.custom or UNSET
     values = (body.max_age, body.max_count, custom)
@@ -182,9 +179,7 @@ class Truncation(Strict):
 
 
 @routes.add("POST", f"{_PATH}/truncate", right="manage", errors=_OF_CHANGES, answer_headers=ETAG)
-async def truncate_stream(
-    request: Request, query: OfStream, headers: Keyed, body: Truncation
-) -> Stream:
+async def truncate_stream(request: Request, query: OfStream, body: Truncation) -> Stream:
     """Hide the oldest events of a stream."""
     await request.submit(requests.truncate(query.stream, body.before_version))
     return await _described(request, query.stream)

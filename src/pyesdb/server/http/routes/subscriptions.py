@@ -1,6 +1,5 @@
 """The routes that manage persistent subscriptions and their parked events."""
 
-from collections.abc import Awaitable, Callable
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -11,13 +10,13 @@ from pyesdb.model import browsing as b
 from pyesdb.model import encoding, limits
 from pyesdb.model import errors as e
 from pyesdb.model import queries as q
+from pyesdb.model.outcomes import Done
 from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Event, Time, event_of, raw_object
 from pyesdb.server.http.fields import (
     JsonObject,
     JsonObjectOrNull,
-    Keyed,
     Label,
     Number,
     Parameters,
@@ -190,7 +189,18 @@ async def create_subscription(
         request.status = 200
     except e.SubscriptionNotFound:
         request.status = 201
-    return _subscription_of(await request.store.save_subscription(query.name, selector, **fields))
+    after, exclusive, custom = (fields.pop(name, None) for name in ("after", "exclusive", "custom"))
+    command = requests.save_subscription(
+        query.name,
+        selector,
+        after,
+        exist_ok=False,
+        settings=fields,
+        exclusive=exclusive,
+        custom=custom,
+    )
+    await request.submit(command)
+    return _subscription_of(await request.store.subscription_info(query.name))
 
 
 @routes.add(
@@ -200,13 +210,16 @@ async def update_subscription(
     request: Request, query: OfSubscription, body: SubscriptionChanges
 ) -> Subscription:
     """Change the settings of a subscription. They also apply to the events in flight."""
-    return _subscription_of(await request.store.update_subscription(query.name, **body.arguments()))
+    settings = body.arguments()
+    custom = settings.pop("custom", requests.UNCHANGED)
+    await request.submit(requests.update_subscription(query.name, settings, custom))
+    return _subscription_of(await request.store.subscription_info(query.name))
 
 
 @routes.add("DELETE", PATH, right="read and write", errors=_MISSING)
 async def delete_subscription(request: Request, query: OfSubscription) -> None:
     """Remove a subscription. Its events stay in the store."""
-    await request.store.remove_subscription(query.name)
+    await request.submit(requests.remove_subscription(query.name))
 
 
 class Reset(Strict):
@@ -216,9 +229,7 @@ class Reset(Strict):
 
 
 @routes.add("POST", f"{PATH}/reset", right="read and write", errors=[*_MISSING, e.CommandMismatch])
-async def reset_subscription(
-    request: Request, query: OfSubscription, headers: Keyed, body: Reset
-) -> Subscription:
+async def reset_subscription(request: Request, query: OfSubscription, body: Reset) -> Subscription:
     """Restart a subscription after a position.
 
     Its parked and deferred events are dropped, and all leases end.
@@ -284,21 +295,23 @@ class Unparked(msgspec.Struct):
     count: Annotated[int, doc("How many of the events were parked.")]
 
 
-async def _unpark(
-    unpark: Callable[[str, tuple[int, ...] | None], Awaitable[int]], name: str, choice: ParkedChoice
-) -> Unparked:
+async def _unpark(request: Request, name: str, choice: ParkedChoice, *, replay: bool) -> Unparked:
     if choice.all == (choice.positions is not None):
         raise e.RequestError('Send either `positions` or `"all": true`. Nothing was changed.')
-    return Unparked(await unpark(name, choice.positions))
+    unparking = requests.Unparking(name, choice.positions, replay=replay)
+    for step, command in enumerate(iter(unparking.next, None)):
+        outcome = await request.submit(command, step)
+        unparking.done(outcome.value if isinstance(outcome, Done) else (0, None))
+    return Unparked(unparking.count)
 
 
 @routes.add("POST", f"{PATH}/replay", right="read and write", errors=_MISSING)
 async def replay_parked(request: Request, query: OfSubscription, body: ParkedChoice) -> Unparked:
     """Deliver parked events again, from the first attempt."""
-    return await _unpark(request.store.replay_parked, query.name, body)
+    return await _unpark(request, query.name, body, replay=True)
 
 
 @routes.add("POST", f"{PATH}/discard", right="read and write", errors=_MISSING)
 async def discard_parked(request: Request, query: OfSubscription, body: ParkedChoice) -> Unparked:
     """Discard parked events, so that their streams continue. They stay in the store."""
-    return await _unpark(request.store.discard_parked, query.name, body)
+    return await _unpark(request, query.name, body, replay=False)

@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 
+from pyesdb.model import administration as a
 from pyesdb.model.errors import InvalidConfig, NotFound
 from pyesdb.model.names import check_template_name
 from pyesdb.server.http import paging
@@ -53,7 +54,7 @@ class OfTemplate(Parameters, kw_only=True):
 @routes.add("PUT", "/template", right="admin", errors=[InvalidConfig])
 async def save_template(request: Request, query: OfTemplate, body: TemplateSettings) -> None:
     """Create or replace a template. This changes all stores that use it."""
-    await request.handle.db.save_template(query.name, **given(body))
+    await request.administer(a.SaveTemplate(query.name, given(body)))
 
 
 @routes.add("DELETE", "/template", right="admin", errors=[InvalidConfig, NotFound])
@@ -61,6 +62,6 @@ async def delete_template(request: Request, query: OfTemplate) -> None:
     """Remove a template. The stores that use it keep its settings."""
     name = check_template_name(query.name)
     try:
-        await request.handle.db.remove_template(name)
+        await request.administer(a.RemoveTemplate(name))
     except InvalidConfig as error:  # the name is valid, so the template is missing
         raise NotFound(str(error)) from None

@@ -1,0 +1,55 @@
+"""Administrative requests whose id comes from a client's idempotency key.
+
+An ordinary request has a random id of 16 bytes, and its client repeats it only after a lost
+connection. A keyed id has 16 bytes for the key and 16 for the content. A repetition may arrive much
+later, so the catalog also records a keyed request that was refused or had nothing to change.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import TYPE_CHECKING
+
+from pyesdb.model.errors import ConflictError, InvalidConfig, NotFound, PyesdbError, error_for
+from pyesdb.model.versions import ANY
+from pyesdb.node.catalog.catalog import append_to_catalog
+
+if TYPE_CHECKING:
+    from pyesdb.node.node import Node
+
+PREFIX, ANSWERED = "$request-", "RequestAnswered"
+KEY_BYTES = 16
+REFUSALS = ConflictError, NotFound, InvalidConfig
+"""The errors that depend on the catalog's state. After other errors, a repetition runs again."""
+_RECORDED_SINCE = 4
+"""The machine version. An older node would take a recorded refusal for a success."""
+
+
+def request_id(key: bytes, store_id: str, content: bytes) -> bytes:
+    """Return the id of a request. Each store id has its own keys."""
+    parts = store_id.encode(), content
+    return b"".join(blake2b(part, digest_size=KEY_BYTES, key=key).digest() for part in parts)
+
+
+def is_keyed(id_: bytes) -> bool:
+    """True for a result of `request_id`."""
+    return len(id_) == 2 * KEY_BYTES
+
+
+def record_unchanged(node: Node, client: str, refusal: str = "") -> None:
+    """Record that the current request has changed nothing. `refusal` is the code of its error.
+
+    The error's text is left out, because it may quote settings that are erased with their store.
+    """
+    if node.machine() >= _RECORDED_SINCE:
+        append_to_catalog(node.system, PREFIX + client, ANY, ANSWERED, {"refusal": refusal})
+
+
+def repeated_refusal(code: str) -> PyesdbError:
+    """Return the error for the repetition of a refused request."""
+    return error_for(
+        code,
+        f"The first request with this Idempotency-Key was refused ({code}), so nothing was "
+        "changed. Use a new key to try again.",
+        {},
+    )

@@ -1,0 +1,75 @@
+"""Keeps the results of keyed writes that neither a store nor the catalog records.
+
+These are claims, scavenges and upgrades. They may safely run twice, so memory is enough: after a
+restart or an eviction, and on another node, a repetition runs again.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Hashable
+from hashlib import blake2b
+from typing import Any, NamedTuple, TypeVar
+
+import msgspec
+
+from pyesdb.model.errors import CommandMismatch
+
+T = TypeVar("T")
+KEPT_S = 900.0
+BYTES_MAX = 32 << 20
+_OVERHEAD_BYTES = 2048
+"""Added to the size of each result, which limits their number."""
+
+
+class _Entry(NamedTuple):
+    digest: bytes
+    result: Any
+    size: int
+    expiry: asyncio.TimerHandle
+
+
+class Repetitions:
+    """The recent results of one server, oldest first. Errors are not kept."""
+
+    def __init__(self) -> None:
+        self._entries: OrderedDict[Hashable, _Entry] = OrderedDict()
+        self._running: dict[Hashable, asyncio.Event] = {}
+        self._bytes = 0
+
+    async def run_once(
+        self,
+        key: Hashable,
+        content: object,
+        run: Callable[[], Awaitable[T]],
+        valid_s: Callable[[T], float] | None = None,
+    ) -> T:
+        """Return the first result for `key`. Raises CommandMismatch if it had another `content`.
+
+        `valid_s` returns how many seconds a result stays valid.
+        """
+        digest = blake2b(msgspec.json.encode(content)).digest()
+        while running := self._running.get(key):
+            await running.wait()
+        if entry := self._entries.get(key):
+            if entry.digest != digest:
+                raise CommandMismatch
+            return entry.result
+        self._running[key] = asyncio.Event()
+        try:
+            result = await run()
+        finally:
+            self._running.pop(key).set()
+        seconds = KEPT_S if valid_s is None else min(KEPT_S, valid_s(result))
+        if seconds > 0:
+            size = len(msgspec.json.encode(result)) + _OVERHEAD_BYTES
+            expiry = asyncio.get_running_loop().call_later(seconds, self._forget, key)
+            self._entries[key] = _Entry(digest, result, size, expiry)
+            self._bytes += size
+            while self._bytes > BYTES_MAX:
+                self._forget(next(iter(self._entries)))
+        return result
+
+    def _forget(self, key: Hashable) -> None:
+        entry = self._entries.pop(key)
+        entry.expiry.cancel()
+        self._bytes -= entry.size
