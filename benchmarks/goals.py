@@ -19,6 +19,8 @@ from benchmarks import (
     results,
     server,
     sleeping_stores,
+    tenants,
+    tenants_worker,
 )
 from benchmarks.results import Result
 
@@ -184,6 +186,37 @@ def _sleeping() -> list[Goal]:
     ]
 
 
+def _tenants() -> list[Goal]:
+    """Thousands of active stores beside fifty, and what they cost a server."""
+    t, row = tenants, "tenants"
+    ratios = [
+        ("append", t.APPEND, t.MANY, t.FEW, 0.5),
+        ("handle", t.HANDLE, t.MANY, t.FEW, 0.5),
+        ("zipf", t.APPEND, t.ZIPF, t.FEW, 0.2),
+        ("busy", t.BUSY, t.MANY, t.ONE, 0.9),
+    ]
+    costs = [
+        ("memory", t.MEMORY, t.MANY, 1200),
+        ("log", t.LOG, t.MANY, 1000),
+        ("stop", t.STOP, t.MANY, 20_000),
+        ("budget", t.MEMORY, t.LITTLE_MEMORY, 512),
+        ("descriptors", t.DESCRIPTORS, t.FEW_FILES, 1024),
+    ]
+    delay = tenants_worker.DELAY
+    return [
+        *(
+            Goal(f"tenants-{setup}-{key}", row, t.case_name(setup, load), ours, theirs, factor)
+            for setup in (t.DIRECTORY, t.SERVER)
+            for key, load, ours, theirs, factor in ratios
+        ),
+        *(
+            Goal(f"tenants-{key}", row, t.case_name(t.SERVER, cost), who, None, most, at_most=True)
+            for key, cost, who, most in costs
+        ),
+        Goal("tenants-worker", "tenants_worker", delay, t.MANY, None, 1000, at_most=True),
+    ]
+
+
 GOALS = [
     Goal("single-apsw", "single_writer", "1 event", "pyesdb", "apsw", 0.8),
     Goal("single-umadb", "single_writer", "1 event", "pyesdb", "umadb", 1.5),
@@ -223,6 +256,7 @@ GOALS = [
     Goal("many-start", "many_stores", many_stores.START, "pyesdb", None, 5_000, at_most=True),
     Goal("many-resident", "many_stores", many_stores.RESIDENT, "pyesdb", None, 400, at_most=True),
     Goal("many-reopen", "many_stores", many_stores.REOPEN, "pyesdb", None, 5_000, at_most=True),
+    *_tenants(),
     *_growth("growth-slices", growth.SLICES),
     *_growth("growth-replay", growth.REPLAY),
     *_growth("growth-single", growth.SINGLE),

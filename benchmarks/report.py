@@ -59,6 +59,11 @@ LABELS = {
     "pyesdb stream": "PyESDB, 1M events in one stream",
     "pyesdb 50 stores": "PyESDB, 50 stores",
     "pyesdb 300 stores": "PyESDB, 300 stores",
+    "pyesdb 400 stores": "PyESDB, 400 stores",
+    "pyesdb 2k stores": "PyESDB, 2,000 stores",
+    "pyesdb 10k stores": "PyESDB, 10,000 stores by Zipf's law",
+    "pyesdb 512 MB": "PyESDB, 2,000 stores, budget of 512 MB",
+    "pyesdb 1024 files": "PyESDB, 2,000 stores, 1,024 descriptors",
 }
 _HEAD = """# Benchmark results
 

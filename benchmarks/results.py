@@ -25,6 +25,8 @@ ROWS = (
     "console",
     "cluster",
     "many_stores",
+    "tenants",
+    "tenants_worker",
     "growth",
     "disk_usage",
     "recovery",

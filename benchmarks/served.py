@@ -3,7 +3,7 @@
 import json
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -22,11 +22,14 @@ def serving(folder: Path) -> Iterator[str]:
 
 
 @contextmanager
-def server_process(folder: Path, *options: str) -> Iterator[tuple[str, int]]:
-    """As serving; the address and the process id."""
+def server_process(
+    folder: Path, *options: str, prefix: Sequence[str] = ()
+) -> Iterator[tuple[str, int]]:
+    """As serving; the address and the process id. `prefix`: a command that runs the server."""
     data = str(folder / "data")
+    command = [sys.executable, "-c", _SERVE, "serve", "--data", data, "--port", "0", "--json"]
     child = subprocess.Popen(
-        [sys.executable, "-c", _SERVE, "serve", "--data", data, "--port", "0", "--json", *options],
+        [*prefix, *command, *options],
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
     )
@@ -39,7 +42,7 @@ def server_process(folder: Path, *options: str) -> Iterator[tuple[str, int]]:
     finally:
         child.terminate()
         try:
-            child.wait(20)
+            child.wait(60)
         except subprocess.TimeoutExpired:
             child.kill()
             child.wait()

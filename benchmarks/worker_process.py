@@ -1,11 +1,12 @@
 """The application that `benchmarks.worker` runs: a consumer and a projection for each store.
 
-For each event of type `Probe`, both print a line, so that the benchmark can time them.
+For each event of type `Probe`, both print the seconds since it was stored.
 """
 
 import logging
 import os
 import sqlite3
+import time
 
 from pyesdb import DeliveredEvent, RecordedEvent, Store, select
 from pyesdb.projections import Projection
@@ -22,7 +23,7 @@ def _handle(event: RecordedEvent) -> None:
     if event.store == FAILING:
         raise RuntimeError("this tenant's handlers always raise")
     if event.type == "Probe":
-        os.write(1, b"probe\n")
+        os.write(1, b"%f\n" % (time.time() - event.created.timestamp()))
 
 
 @worker.consumer("reactions", select.event_type("Placed", "Probe"))
