@@ -29,7 +29,7 @@ def test_an_idle_copy_stays_closed_until_an_entry_comes(nodes: Nodes) -> None:
 def test_nodes_have_more_stores_than_may_be_open(nodes: Nodes) -> None:
     names = [f"tenant-{number}" for number in range(8)]
     for database in nodes.databases:
-        node_of(database).opened.most = 2
+        node_of(database).opened.budget.stores = 2
     for name in names:
         nodes.databases[0].create_store(name)
     for version, database in enumerate(nodes.databases):

@@ -136,10 +136,10 @@ def test_max_stores_belongs_to_the_handle(open_db: Any, data_dir: Path) -> None:
 
 def test_max_open_stores_belongs_to_the_directory_in_this_process(data_dir: Path) -> None:
     def most(db: pyesdb.Database) -> int:
-        return db._backend.node.opened.most
+        return db._backend.node.opened.budget.stores
 
     with pyesdb.open(data_dir, durability="os") as db:
-        assert 1 <= most(db) <= 512
+        assert most(db) == 20_000
         with pyesdb.open(data_dir, config={"max_open_stores": 7}):
             assert most(db) == 7
             with pyesdb.open(data_dir, config={"max_open_stores": 9}), pyesdb.open(data_dir):

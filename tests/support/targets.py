@@ -33,7 +33,8 @@ KINDS: dict[str, tuple[str, ...]] = {
 """Kinds of stores, and the faces on which the contract is tested. Both faces share the code that
 creates a store, so one is enough for most kinds. To a client, all kinds are alike. An idle one
 closes its files before each call. The writes of a replicated one go through a simulated log
-(tests/support/replicated/nodes.py)."""
+(tests/support/replicated/nodes.py). A created one has the small caches of a quiet store among many,
+and reads with its write connection."""
 
 if chosen.kind:
     KINDS = {kind: KINDS[kind] for kind in chosen.kind}

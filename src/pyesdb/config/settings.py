@@ -209,8 +209,15 @@ PROCESS = (
         "max_open_stores",
         _number("max_open_stores", 1, 1_000_000),
         None,
-        "stores kept open at once; by default an eighth of the files that a process may open, at "
-        "most 512",
+        "stores kept open at once; by default as many as the memory budget and the limit on open "
+        "files allow, at most 20,000",
+    ),
+    Setting(
+        "memory_budget_bytes",
+        _number("memory_budget_bytes", 10**7, _MANY),
+        None,
+        "memory for all open stores and their caches; by default a quarter of the memory of the "
+        "machine or container",
     ),
     Setting(
         "max_awake_stores",

@@ -2,7 +2,7 @@
 
 import warnings
 from collections.abc import Generator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from os import PathLike
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -135,9 +135,6 @@ class EmbeddedDatabase:
         """See `api.backend.WatchedDatabase`."""
         node = self.node
         if (runtime := node.running(store_id)) is not None:
-            if runtime.open:  # otherwise the node keeps the store, to open it again for this check
-                with suppress(PyesdbError):
-                    runtime.check_max_age()
             node.opened.close(runtime)
 
     def _answer(self, request: a.Request[Any], on_progress: "OnProgress | None") -> Any:  # noqa: C901, PLR0911, PLR0912 (one case for each request)

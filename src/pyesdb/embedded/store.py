@@ -21,7 +21,7 @@ from pyesdb.node.node import Node
 from pyesdb.sqlite.forking import detect_fork
 from pyesdb.store.checking import verify as checking
 from pyesdb.store.reader import NameCache, Reader
-from pyesdb.store.reading.answers import answer
+from pyesdb.store.reading.answers import BRIEF, answer
 from pyesdb.store.reading.read import AllRead, Source, StreamRead, read_of
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.store.writing.pending import PostedCall
@@ -45,9 +45,9 @@ class TypedSource:
         """The store's names of streams and types. The store replaces them when it was idle."""
         return self._runtime.names
 
-    def ask(self, question: Callable[[Reader], Any]) -> Any:
+    def ask_briefly(self, question: Callable[[Reader], Any]) -> Any:
         """Call a question with a read connection."""
-        return self._runtime.ask(question)
+        return self._runtime.ask_briefly(question)
 
 
 class EmbeddedStore:
@@ -117,7 +117,8 @@ class EmbeddedStore:
         if query.__class__ is Sql:
             return cast(T, self.sql(cast(Sql, query), timeout_s))
         runtime = self.runtime
-        found = runtime.ask(partial(answer, self._source, runtime.clock, query))
+        ask = runtime.ask_briefly if query.__class__ in BRIEF else runtime.ask
+        found = ask(partial(answer, self._source, runtime.clock, query))
         if query.__class__ is Poll and found is not None:
             # The file may still have an older machine version. The claim will raise it.
             found = replace(found, defers=runtime.applier.defers)

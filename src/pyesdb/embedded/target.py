@@ -22,7 +22,7 @@ from pyesdb.node.lifecycle.settings import check_replicas
 from pyesdb.node.node import Node
 from pyesdb.node.registry import open_memory, open_node
 from pyesdb.node.replication import Replication
-from pyesdb.node.upkeep.open_stores import default_most
+from pyesdb.node.upkeep.budget import STORES_MAX, default_memory
 
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?(?:/|$)")
 
@@ -105,7 +105,9 @@ def open_target(
             replication=replication,
         )
     if "max_open_stores" in loaded.given:  # of the directory in this process: the last one counts
-        node.opened.most = loaded.process("max_open_stores") or default_most()
+        node.opened.budget.stores = loaded.process("max_open_stores") or STORES_MAX
+    if "memory_budget_bytes" in loaded.given:
+        node.opened.budget.memory = loaded.process("memory_budget_bytes") or default_memory()
     if node.periods is not None:
         node.periods.awake_max = loaded.process("max_awake_stores")
     return Opened(node, keys, server, max_stores)

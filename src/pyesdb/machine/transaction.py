@@ -183,8 +183,24 @@ class Tx:
     def publish(self) -> None:
         """After COMMIT: clear the cache if it has become too large."""
         if len(self.streams) + len(self.types) + len(self.tags) > CACHE_MAX:
-            for names in (self.streams, self.types, self.tags, self.newest):
-                names.clear()
+            self.clear_names()
+
+    @property
+    def cached_names(self) -> int:
+        """The size of the cache. Four ids of records take about as much memory as a name."""
+        return len(self.streams) + len(self.types) + len(self.tags) + len(self._carried or ()) // 4
+
+    def clear_names(self) -> None:
+        """Between entries: forget the cached streams, types and tags."""
+        for names in (self.streams, self.types, self.tags, self.newest):
+            names.clear()
+
+    def limit_cache(self, names_max: int) -> None:
+        """Between entries: clear the cache if it is larger than this many names."""
+        if self.cached_names > names_max:
+            self.clear_names()
+            if self.cached_names > names_max // 2:
+                self._carried = None
 
     def begin(self, seq: int, time: int) -> None:
         """Start a new entry. The log's clock never goes back."""

@@ -42,6 +42,7 @@ class ServerSettings(StoreSettings, total=False):
     """Settings of open(config=), its file and `PYESDB_...` variables: defaults of stores, limits.
 
     `max_stores`: stores in the directory at most; `max_open_stores`: stores kept open at most.
+    `memory_budget_bytes`: memory for all open stores and their caches.
     `max_awake_stores`: stores of a cluster that have a stream, before idle ones go to sleep.
     `file_system`: "any" also accepts a directory on a network or shared file system.
     `backup_...`, `scavenge_every`, `max_transfer_bytes`, `keep_free_bytes` and `kurrent` are for
@@ -50,6 +51,7 @@ class ServerSettings(StoreSettings, total=False):
 
     max_stores: int
     max_open_stores: int
+    memory_budget_bytes: int
     max_awake_stores: int
     file_system: Literal["local", "any"]
     backup_to: str

@@ -156,13 +156,9 @@ def _applied(node: Node, record: Record) -> int:
 
 def _peek(node: Node, record: Record, status: StoreStatus) -> StoreSample:
     """Read a store, and close it again if only this read has opened it."""
-    runtime = node.runtime(record.store_id, 0.0)
-    was_open, used = runtime.open, runtime.used
-    try:
-        return runtime.peek(lambda reader: _read(reader, record.store_id, status))
-    finally:
-        if not was_open and runtime.used == used:
-            node.opened.close(runtime, was_used=False)
+    with node.opened.visit(record.store_id):
+        runtime = node.runtime(record.store_id, 0.0)
+        return runtime.peek(lambda reader: _read(reader, record.store_id, status), is_brief=True)
 
 
 def _read(reader: Reader, store_id: str, status: StoreStatus) -> StoreSample:

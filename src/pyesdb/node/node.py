@@ -63,7 +63,7 @@ from pyesdb.store.writing.applier import Control
 from pyesdb.store.writing.pool import WritePool
 from pyesdb.telemetry.log import logger
 
-IDLE_EVERY_S, REFRESH_EVERY_S = 10.0, 10.0
+RESIZE_EVERY_S, IDLE_EVERY_S, REFRESH_EVERY_S = 1.0, 10.0, 10.0
 AGE_EVERY_S, TRASH_EVERY_S = 30.0, 60.0
 _COPY_S = 600.0
 """How long the copy of a large store from another node may take."""
@@ -101,7 +101,7 @@ class Node(Context):
         """Open handles, and how many of them are being closed now."""
         self.ended: PyesdbError | None = None
         self.duties = Duties()
-        self.poller = Poller(needed=not exclusive)
+        self.poller = Poller(needed=not exclusive, visit=self.opened.visit)
         self.watch = StoreWatch(self)
         self.reconciler: Reconciler | None = None
         self.is_stopped_node = of_stopped_node
@@ -173,13 +173,17 @@ class Node(Context):
 
         An idle store reads the catalog before it opens its files again.
         """
+        position = self.catalog.count()[1]
         for runtime in self.opened.all():
+            if runtime.catalog_position == position:
+                continue
             record = self._existing_record(runtime)
             if record is None:
                 self._moved(runtime)
                 continue
             try:
                 self.apply_record(runtime, record)
+                runtime.catalog_position = position
             except (
                 PyesdbError
             ) as error:  # only this store is affected: its next command applies them
@@ -267,9 +271,10 @@ class Node(Context):
 
     def _configure(self, runtime: StoreRuntime) -> None:
         """Give a store the settings of the catalog. Its next command records them."""
-        record = self._existing_record(runtime)
-        if record is not None:
+        position = self.catalog.count()[1]
+        if position != runtime.catalog_position and (record := self._existing_record(runtime)):
             runtime.configure(*self.wanted(record))
+            runtime.catalog_position = position
 
     def _opening(self, runtime: StoreRuntime) -> None:
         """Called when a store opens a file, on that thread. `$system` always stays open."""
@@ -290,6 +295,7 @@ class Node(Context):
 
     def start_duties(self) -> None:
         """Start the periodic tasks of this node."""
+        self.duties.add("resize", self.opened.resize, RESIZE_EVERY_S)
         self.duties.add("idle", self.opened.close_idle, IDLE_EVERY_S)
         self.duties.add("refresh", self.refresh, REFRESH_EVERY_S)
         if not self.read_only:
@@ -460,6 +466,7 @@ class Node(Context):
         if self.reconciler:
             self.reconciler.stop()
             self.file_states.save()
+        self.opened.close_in_parallel()
         system = getattr(self, "system", None)
         for runtime in [*self.runtimes(), *([system] if system else [])]:
             runtime.close(error)

@@ -65,7 +65,8 @@ class BackupSchedule:
         for store_id, info in stores.items():
             if self._stop.is_set() or self._due[info.incarnation] > now_us() / 1e6:
                 continue
-            row, _ = back_up_one(self._db, self._directory, store_id, self._keep, self._going)
+            with node_of(self._db).opened.visit(store_id, keep_if_used=False):
+                row, _ = back_up_one(self._db, self._directory, store_id, self._keep, self._going)
             done.append(store_id)
             if row.error:
                 logger.error("The backup of store %s failed: %s", store_id, row.error)

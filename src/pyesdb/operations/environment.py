@@ -71,7 +71,7 @@ def _open_files() -> Iterator[Finding]:
         return
     yield Finding(
         "environment", "hint",
-        f"a process may open {soft:,} files: at most {soft // 8:,} stores stay open at once",
+        f"a process may open {soft:,} files: about {soft // 9:,} stores stay open at once",
         f"raise the limit: `ulimit -n {min(65536, hard) if hard > 0 else 65536}`, or "
         "LimitNOFILE= of the service",
     )  # fmt: skip

@@ -60,8 +60,9 @@ class ScavengeSchedule:
             if info.status == pyesdb.StoreStatus.FROZEN or not is_due:
                 continue
             try:
-                if self._scavenge(info.store_id, has_failed=has_failed):
-                    done.append(info.store_id)
+                with node_of(self._db).opened.visit(info.store_id, keep_if_used=False):
+                    if self._scavenge(info.store_id, has_failed=has_failed):
+                        done.append(info.store_id)
             except pyesdb.DatabaseClosed:
                 raise
             except pyesdb.PyesdbError as error:

@@ -8,7 +8,6 @@ displaces only its own connections. No connection needs a timer.
 from __future__ import annotations
 
 import contextlib
-import resource
 import socket
 import time
 from asyncio import BaseTransport
@@ -16,6 +15,7 @@ from typing import Any
 
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import CONNECTIONS_MAX
+from pyesdb.node.upkeep.resources import raise_descriptor_limit
 
 STRANGERS_MAX = 1000
 AT_ONCE = 4
@@ -80,13 +80,4 @@ def listen(host: str, port: int) -> Listener:
 
 def raise_descriptors() -> int:
     """Raise the limit on open files. Returns the number of clients that the limit allows."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = 4 * CONNECTIONS_MAX
-    wanted = most if hard == resource.RLIM_INFINITY else min(hard, most)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        with contextlib.suppress(OSError, ValueError):  # macOS enforces less than it reports
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-            soft = wanted
-    if soft == resource.RLIM_INFINITY:
-        return CONNECTIONS_MAX
-    return min(CONNECTIONS_MAX, soft // 4)  # stores use up to two thirds of the limit
+    return min(CONNECTIONS_MAX, raise_descriptor_limit() // 4)  # stores use up to two thirds

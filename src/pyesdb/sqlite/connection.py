@@ -122,6 +122,8 @@ class Connection(apsw.Connection):
 
     def __init__(self, *args: Any, **named: Any) -> None:
         self._left = False
+        self._compiled = self.statement_bytes = 0
+        """The memory of the cached statements, when it was last measured."""
         self.may_migrate = True
         """False if the file is known to have the newest format."""
         self.rollback_is_silent = False
@@ -220,15 +222,26 @@ class Connection(apsw.Connection):
         """Do not move the log into the file when this connection closes."""
         self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
 
-    def prepare_close(self) -> None:
+    def empty_log(self) -> None:
         """Move the log into the file and truncate it, as the last connection does when it closes.
 
         apsw closes with the interpreter lock held, so all threads would wait for the two syncs.
+        This does not wait for readers, which may therefore keep the log from being truncated.
         """
         with in_sqlite():
             if not self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, -1):
-                self.set_busy_timeout(0)
-                self.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+                try:
+                    self.set_busy_timeout(0)
+                    self.execute("PRAGMA wal_checkpoint(TRUNCATE)", can_cache=False).fetchall()
+                finally:
+                    self.set_busy_timeout(BUSY_MS)
+
+    def measure_statements(self) -> None:
+        """Update `statement_bytes` if statements were compiled. The caller is `in_sqlite`."""
+        compiled = self.cache_stats()["misses"]
+        if compiled != self._compiled:
+            self._compiled = compiled
+            self.statement_bytes = self.status(apsw.SQLITE_DBSTATUS_STMT_USED)[0]
 
     def release(self) -> None:
         """Call before `shut`: the last connection may need exclusive access to the file."""

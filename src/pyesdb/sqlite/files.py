@@ -49,6 +49,12 @@ version that `cluster.admin.upgrade` has set.
 VFS = "cksmvfs"
 CHECKSUM_BYTES = 8
 STATEMENTS = 400
+WRITER_KIB, READER_KIB = 2000, 1000
+"""The page cache with which a connection begins."""
+LOG_PAGES = 4000
+"""Length of a log at which a checkpoint runs."""
+LOG_KEPT = 64 << 20
+"""Size of a log that is reused; a longer one is truncated when it restarts."""
 _LOG_HEADER = 32
 _INDEX_S, _INDEX_POLL_S = 2.0, 0.005
 """How long a read-only connection waits while a writer fills the index of the log."""
@@ -113,18 +119,18 @@ def _writer(path: Path, key: Key | None, durability: str) -> Connection:
             _keep_plans(connection)
             connection.set_busy_timeout(BUSY_MS)
             synchronous = "FULL" if durability == "fsync" else "NORMAL"
-            for pragma in (
+            set_pragmas(
+                connection,
                 f"synchronous={synchronous}",
                 "fullfsync=1",
                 "checkpoint_fullfsync=1",
-                "wal_autocheckpoint=4000",
+                f"wal_autocheckpoint={LOG_PAGES}",
                 f"journal_size_limit={LOG_KEPT}",
-                "cache_size=-2000",
+                f"cache_size=-{WRITER_KIB}",
                 "temp_store=MEMORY",
                 "secure_delete=FAST",
                 "trusted_schema=0",
-            ):
-                connection.execute(f"PRAGMA {pragma}").fetchall()
+            )
             check_format(connection, path)
             if key is None:
                 _require_checksums(connection, path)
@@ -147,8 +153,10 @@ def ensure_log(connection: Connection, path: Path) -> None:
         logger.warning("%s: restored the write-ahead log that another program had removed", path)
 
 
-LOG_KEPT = 64 << 20
-"""Size of a log that is reused; a longer one is truncated when it restarts."""
+def set_pragmas(connection: Connection, *pragmas: str) -> None:
+    """Change settings of a connection, without keeping the statements in its memory."""
+    script = ";".join([f"PRAGMA {pragma}" for pragma in pragmas])
+    connection.execute(script, can_cache=False).fetchall()
 
 
 def open_reader(
@@ -239,8 +247,9 @@ def _reader(path: Path, key: Key | None, mode: str, *, checked: bool = True) -> 
             connection.set_busy_timeout(BUSY_MS)
             if not checked:
                 connection.execute("PRAGMA checksum_verification=OFF").fetchall()
-            for pragma in ("query_only=1", "cache_size=-1000", "temp_store=MEMORY"):
-                connection.execute(f"PRAGMA {pragma}").fetchall()
+            set_pragmas(
+                connection, "query_only=1", f"cache_size=-{READER_KIB}", "temp_store=MEMORY"
+            )
             check_format(connection, path)
             if key is None and checked:
                 _require_checksums(connection, path)

@@ -126,6 +126,11 @@ class LockFile:
         own = os.fstat(self._fd)
         return (found.st_dev, found.st_ino) == (own.st_dev, own.st_ino)
 
+    @property
+    def is_open(self) -> bool:
+        """Whether the file has a descriptor."""
+        return self._fd >= 0
+
     def owned(self, owner: object) -> bool:
         """Whether `owner` has the lock."""
         return self._owner is owner

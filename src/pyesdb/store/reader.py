@@ -10,6 +10,7 @@ from pyesdb.sqlite import files
 from pyesdb.sqlite.cipher import Keys
 from pyesdb.sqlite.errors import FAILURES, ClosedError
 from pyesdb.sqlite.statements import ROWS, rows, texts
+from pyesdb.store.cache_sizes import LARGE
 
 T = TypeVar("T")
 NAMES_MAX = 200_000
@@ -38,6 +39,7 @@ class Reader:
             self.connection.held(adapting=True)
         self.execute = self.connection.cursor().execute
         self._texts = texts()
+        self.sizes = LARGE
         self.inode: tuple[int, int] | None = None
         """Device and inode of the file, if the file can be replaced."""
         self.reusable = not self.immutable and (read_only or not self.connection.readonly("main"))
@@ -109,6 +111,11 @@ class NameCache:
         self.types: dict[int, str] = {}
         self.type_counts: dict[int, tuple[int, int, int]] = {}
         """By type: the events that were scavenged, a position, and the type's events up to it."""
+
+    @property
+    def count(self) -> int:
+        """The number of cached names."""
+        return len(self.streams) + len(self.types)
 
     def load(self, reader: Reader, stream_ids: set[int], type_ids: set[int]) -> None:
         """Load the names of these streams and types, and no others: there may be any number.

@@ -28,14 +28,17 @@ from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Done, Outcome
 from pyesdb.sqlite import files
 from pyesdb.sqlite.cipher import Keys
-from pyesdb.sqlite.errors import typed_errors
+from pyesdb.sqlite.errors import FAILURES, typed_errors
+from pyesdb.sqlite.forking import in_sqlite
 from pyesdb.sqlite.locks import LockFile, NoLockFile
 from pyesdb.store import damage
 from pyesdb.store.barrier_run import BarrierRun
+from pyesdb.store.cache_sizes import LARGE, NAME_BYTES, SMALL, STORE_BYTES, CacheSizes
 from pyesdb.store.copied_directory import CopyCheck
 from pyesdb.store.reader import NameCache, Reader
 from pyesdb.store.reading import answers
-from pyesdb.store.reading.connections import ReaderPool
+from pyesdb.store.reading.connections import NotAtOnceError, ReaderPool
+from pyesdb.store.reading.lending import read_with_writer
 from pyesdb.store.writing.applier import Applier, Control
 from pyesdb.store.writing.group_commit import WriteQueue
 from pyesdb.store.writing.pending import PostedCall, RemoteCall
@@ -49,6 +52,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _SWEEP_FIRST, _SWEEP, _SWEEP_BYTES = 32, 500, 4 << 20
+_READER_KEPT_S = 10.0
+"""How long a small store keeps a read connection that it needed beside its write connection."""
 _OF_THE_FILE = Corrupt, NewerFormat, StoreFailed
 
 
@@ -96,12 +101,18 @@ class StoreRuntime:
         self.used = time.monotonic()
         """When a caller last used it (monotonic seconds). Background work does not count."""
         self._made = self.used
-        self._used_at_close = self.used
-        """What `used` was when `close_if_idle` was called last."""
+        self._reads = 0
+        self.sizes = LARGE
+        self._must_close = False
+        """Whether it is to be small, but holds resources that only a close frees."""
+        self._collided = -_READER_KEPT_S
+        """When a read last found the write connection in use (monotonic seconds)."""
         self.has_max_age: bool | None = None
         """Whether it has streams with a max_age; None: not known yet."""
         self.configured = False
         """Whether its settings were compared with the catalog since its files were opened."""
+        self.catalog_position = -1
+        """The position of the catalog with which its settings were last compared."""
         self._expired = 0.0
         """When `expire_if_used` ran last (monotonic seconds)."""
         self._tidying: PostedCall | None = None
@@ -376,15 +387,43 @@ class StoreRuntime:
     def ask(self, question: Callable[[Reader], T]) -> T:
         """Call a question with a read connection. An error of the file is remembered."""
         self.used = time.monotonic()
+        answer = self.peek(question)
+        self._must_close = self.sizes is SMALL  # see `shrink`
+        self._reads += 1
+        return answer
+
+    def ask_briefly(self, question: Callable[[Reader], T]) -> T:
+        """Do the same for a question that reads one page at most, and runs no code of the user.
+
+        A small store answers it with the write connection, and so needs no second connection.
+        """
+        self.used = time.monotonic()
+        self._reads += 1
         try:
-            return self.readers.read(question)
+            return self.readers.read(question, self._lend if self.sizes is SMALL else None)
         except _OF_THE_FILE as error:
             self._set_failure(error)
             raise
 
+    def _lend(self, question: Callable[[Reader], T]) -> list[T]:
+        """See `Lend`."""
+        if not (self.applier.open and isinstance(self.queue, WriteQueue)):
+            return []
+        results = read_with_writer(self.queue, self.applier, self.path, question)
+        if not results:
+            self._collided = time.monotonic()
+        return results
+
     def ask_at_once(self, question: Callable[[Reader], T], value_bytes: int) -> T:
         """Do the same, or raise NotAtOnceError; see `ReaderPool.read_at_once`."""
         self.used = time.monotonic()
+        self._reads += 1
+        if self.sizes is SMALL:
+            try:
+                if results := self._lend(lambda reader: reader.at_once(question, value_bytes)):
+                    return results[0]
+            except PyesdbError:
+                raise NotAtOnceError from None
         return self.readers.read_at_once(question, value_bytes)
 
     def check_log(self) -> None:
@@ -395,10 +434,11 @@ class StoreRuntime:
             self._set_failure(error)
             raise
 
-    def peek(self, question: Callable[[Reader], T]) -> T:
-        """Do the same, but not as a use of the store: an idle one is closed soon."""
+    def peek(self, question: Callable[[Reader], T], *, is_brief: bool = False) -> T:
+        """Like `ask` or `ask_briefly`, but not as a use of the store: an idle one closes soon."""
+        lend = self._lend if is_brief and self.sizes is SMALL else None
         try:
-            return self.readers.read(question)
+            return self.readers.read(question, lend)
         except _OF_THE_FILE as error:
             self._set_failure(error)
             raise
@@ -416,7 +456,7 @@ class StoreRuntime:
     def poll(self) -> None:
         """Find what other processes committed, and notify waiters. Raises what reads raise."""
         applied, position = self.peek(
-            lambda reader: (answers.applied(reader), answers.head(reader))
+            lambda reader: (answers.applied(reader), answers.head(reader)), is_brief=True
         )
         self.changes.head.seen(position)
         if applied > self._polled:
@@ -458,17 +498,19 @@ class StoreRuntime:
         if self.ended is not None:
             return
         began = time.monotonic()
-        self.check_max_age()
+        self._check_max_age()
         expired = partial(answers.has_expired, now=now_us(), max_age=self.config.max_age)
-        if self.has_max_age and self.peek(expired):
+        if self.has_max_age and self.peek(expired, is_brief=True):
             with suppress(StoreFrozen):  # in a frozen store nothing expires
                 self.expire(self.config.timeout)
         self._expired = began
 
-    def check_max_age(self) -> None:
+    def _check_max_age(self) -> None:
         """Set `has_max_age`. Another process may have given a stream its max_age."""
         if not self.has_max_age:
-            self.has_max_age = self.config.max_age is not None or self.peek(answers.has_retention)
+            self.has_max_age = self.config.max_age is not None or self.peek(
+                answers.has_retention, is_brief=True
+            )
 
     def scavenge(
         self,
@@ -516,37 +558,90 @@ class StoreRuntime:
 
     @property
     def descriptors(self) -> int:
-        """About how many it has: the log's index, lock files, and file and log per connection."""
-        return 6 + 2 * self.readers.peak
+        """How many it has: file and log per connection, the log's index, and those for locks."""
+        of_readers = self.readers.peak + self.readers.open
+        has_lock = self._lock is not None and (self.sizes is LARGE or self._lock.is_open)
+        return 3 + max(2, 2 * self.applier.open + of_readers) + has_lock + 3 * self._must_close
+
+    @property
+    def memory(self) -> int:
+        """An estimate of the bytes that it takes while it is open."""
+        return (
+            STORE_BYTES + self.applier.memory + self.readers.memory + self.names.count * NAME_BYTES
+        )
+
+    @property
+    def operations(self) -> int:
+        """The number of its commits and of its callers' reads, in this process."""
+        return self.applier.commits + self._reads
+
+    def set_sizes(self, sizes: CacheSizes) -> None:
+        """Set the sizes of the caches, from the next commit or read on."""
+        if sizes is not self.sizes:
+            self._must_close = sizes is SMALL and self.open
+        self.sizes = self.applier.sizes = self.readers.sizes = sizes
+        self.applier.must_resize = True
+
+    def shrink(self) -> bool:
+        """Free what exceeds the sizes. Returns False if this must be repeated later.
+
+        A store that was large is closed, because only that frees its statements and descriptors.
+        So is a store after long work such as a backup, whose descriptors SQLite keeps until then.
+        """
+        if self.sizes is LARGE:
+            return True
+        if self._must_close:
+            return self.close_if_idle()
+        if self.names.count > self.sizes.names:
+            self.names = NameCache()
+        if self._shares_log or not (self.readers.open and self.applier.open):
+            return True
+        return time.monotonic() > self._collided + _READER_KEPT_S and self.readers.close_if_idle()
 
     @property
     def was_used(self) -> bool:
         """Whether a caller has ever used it. Otherwise it has only followed its log."""
         return self.used > self._made
 
-    @property
-    def idle(self) -> bool:
-        """Whether no caller has used it since `close_if_idle` was called last."""
-        return self._used_at_close == self.used
-
     def close_if_idle(self) -> bool:
         """Close the files if they are not in use; returns whether none is open.
 
         The next call opens them again.
         """
-        self._used_at_close = self.used
         self.queue.run_if_idle(self._close_files)
         return not self.open
 
     def _close_files(self) -> None:
+        self._learn_max_age()
         if self.readers.close_if_idle():
-            self.configured = False
-            if self._shares_log:  # so no other process writes
-                self.applier.prepare_close()
+            self.configured = self._must_close = False
+            if self.applier.open and (self._shares_log or self.sizes is SMALL):
+                self._empty_log()
             self.applier.close()
             if self._lock is not None:
                 self._lock.close_if_unused()
+            self.readers.peak = self.readers.open
             self.names = NameCache()
+
+    def _learn_max_age(self) -> None:
+        """As the leader: set `has_max_age`, so that expiry need not open the store for that."""
+        if self.has_max_age or self.config.max_age is not None:
+            return
+        with suppress(NotAtOnceError, PyesdbError, *FAILURES), in_sqlite():
+            if (reader := self.applier.as_reader()) is not None:
+                self.has_max_age = answers.has_retention(reader)
+            else:
+                self.has_max_age = self.readers.read_at_once(answers.has_retention, 1 << 20)
+
+    def _empty_log(self) -> None:
+        """As the leader: do the syncs of a close first, without holding the interpreter lock."""
+        lock = self._lock or NoLockFile()
+        try:
+            with suppress(PyesdbError):  # the store must close even without a free descriptor
+                if lock.try_acquire(self.applier):
+                    self.applier.empty_log()
+        finally:
+            lock.release(self.applier)
 
     # -- the end
 

@@ -274,7 +274,7 @@ def test_an_interrupted_read_passes_nothing_over(
         store.append("a", new_events(1000))
     runtime = runtime_of(store)
     follow = following(store._store())
-    ask, calls = runtime.ask, iter(range(100))
+    ask, calls = runtime.ask_briefly, iter(range(100))
 
     def interrupted(question: Any) -> Any:
         count = next(calls)
@@ -283,7 +283,7 @@ def test_an_interrupted_read_passes_nothing_over(
             raise KeyboardInterrupt
         return ask(question) if found is None else found
 
-    monkeypatch.setattr(runtime, "ask", interrupted)
+    monkeypatch.setattr(runtime, "ask_briefly", interrupted)
     found: list[Any] = []
     with pytest.raises(KeyboardInterrupt):
         drained(follow, found)
@@ -593,7 +593,7 @@ def test_a_removal_is_told_without_a_poller(tmp_path: Path) -> None:
 
 def test_a_store_at_rest_rests_again_behind_a_look(store: pyesdb.Store, tmp_path: Path) -> None:
     store.append("a", one())
-    watched = poller.Watched(runtime_of(store), 0.0)
+    watched = poller.Watched(runtime_of(store), 0.0, store._store().node.opened.visit)
     watched.poll(0.0)
     assert store_files(tmp_path / "data") != []
     let_rest(store)
@@ -606,7 +606,7 @@ def test_a_store_that_came_to_rest_within_a_look_rests_behind_it(
 ) -> None:
     store.append("a", one())
     runtime = runtime_of(store)
-    watched = poller.Watched(runtime, 0.0)
+    watched = poller.Watched(runtime, 0.0, store._store().node.opened.visit)
     real = runtime.poll
 
     def look() -> None:
@@ -625,7 +625,7 @@ def test_a_store_that_came_to_rest_within_a_look_rests_behind_it(
 class Told:
     """A store as the poller sees it."""
 
-    idle = False
+    store_id = "told"
     may_be_written = False
 
     def __init__(self, path: Path) -> None:

@@ -74,7 +74,7 @@ def test_a_store_that_rests_costs_no_descriptor(crowd: Path) -> None:
 def test_many_readers_of_a_store_count_as_what_they_cost(crowd: Path) -> None:
     """Below the limit of stores, descriptors are the limit: the process needs some, too."""
     with pyesdb.open(crowd) as db:
-        node_of(db).opened._descriptors = 60
+        node_of(db).opened.budget.descriptors = 60
 
         def nested(store: Any, left: int) -> int:
             """So many readers at once."""

@@ -81,18 +81,16 @@ def test_an_error_behind_the_opening_closes_the_file_again(
     store, node = db.store("acme"), node_of(db)
     runtime = store._store().runtime
     let_rest(store)
-    real = node.catalog.get
-    asked: list[str] = []
+    positions = [node.catalog.count()]
 
-    def get(store_id: str) -> Any:
-        asked.append(store_id)
-        if len(asked) == 1:
+    def count() -> Any:
+        if positions:
             node.opened.close(runtime)  # a duty: it has nothing open yet
-            return real(store_id)
+            return positions.pop()
         raise pyesdb.Unavailable("the disk hiccups")
 
     with monkeypatch.context() as patch:
-        patch.setattr(node.catalog, "get", get)
+        patch.setattr(node.catalog, "count", count)
         with pytest.raises(pyesdb.Unavailable):
             store.append("s", NewEvent("E")) if use == "append" else store.version("s")
         assert not runtime.open
@@ -219,7 +217,7 @@ def test_others_close_for_a_store_before_it_takes_its_lane(
     store, other = db.store("acme"), db.create_store("other")
     let_rest(store)
     other.append("s", NewEvent("E"))
-    node.opened.most = 1
+    node.opened.budget.stores = 1
     queue = store._store().runtime.queue
     real, free = node.opened.close, []
 

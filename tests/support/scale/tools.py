@@ -7,7 +7,9 @@ import time
 from pathlib import Path
 from typing import Any
 
+from pyesdb import NewEvent
 from pyesdb.node.node import Node
+from pyesdb.store.runtime import StoreRuntime
 
 
 def node_of(database: Any) -> Node:
@@ -66,3 +68,20 @@ class Idle:
             return value(*args, **kwargs)
 
         return call
+
+
+def runtime_of(store: Any) -> StoreRuntime:
+    return store._store().runtime
+
+
+def written_stores(database: Any, count: int, **settings: Any) -> list[Any]:
+    """New stores that have got one event each, in this order."""
+    stores = [database.create_store(f"tenant-{n}", **settings) for n in range(count)]
+    for store in stores:
+        store.append("s", NewEvent("E"))
+    return stores
+
+
+def open_ids(database: Any) -> list[str]:
+    """The stores that have files open, the least recently used first."""
+    return [runtime.store_id for runtime in node_of(database).opened.all() if runtime.open]

@@ -226,6 +226,6 @@ def test_preparing_a_close_empties_the_log_unless_it_must_be_kept(
         if is_kept:
             connection.keep_log()
         before = path.read_bytes()
-        connection.prepare_close()
+        connection.empty_log()
         assert (path.read_bytes() == before) == is_kept
         assert (Path(f"{path}-wal").stat().st_size > 0) == is_kept

@@ -86,7 +86,7 @@ def test_the_event_loop_closes_no_store(database: Any, monkeypatch: pytest.Monke
     names = ("a", "b", "c")
     for name in names:
         database.create_store(name)
-    database._backend.node.opened.most = 1
+    database._backend.node.opened.budget.stores = 1
     with serving(database, open_to_all=True) as server, pyesdb.open(server.url()) as db:
         stores = [db.store(name) for name in names]
         for store in stores:

@@ -1,17 +1,17 @@
 """Keeps a node with thousands of stores small, by closing the files of idle stores early.
 
 An open store takes far more memory than a stream does. A cluster with no more stores than may be
-awake is not affected: there only `idle_close_after` and `max_open_stores` apply.
+awake is not affected: there only `idle_close_after` and the limits on open stores apply.
 """
 
 from __future__ import annotations
 
-import ctypes
 import time
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
 from pyesdb.concurrency.background import repeating
+from pyesdb.node.upkeep.resources import return_free_memory
 
 if TYPE_CHECKING:
     from pyesdb.node.context import Context
@@ -56,11 +56,4 @@ class Memory:
                 self._entries[runtime.incarnation] = entry, since
         if self._has_closed and now - self._returned >= RETURN_EVERY_S:
             self._has_closed, self._returned = False, now
-            _return_free_memory()
-
-
-def _return_free_memory() -> None:
-    """The allocator of glibc keeps what each thread has freed, unless it is asked to return it."""
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    if trim is not None:
-        trim(ctypes.c_size_t(0))
+            return_free_memory()

@@ -1,44 +1,69 @@
-"""The stores of a node that have files open, and which of them may be closed.
+"""The stores of a node that have files open: which of them close, and which get large caches.
 
 An *idle* store has its files closed, but its runtime stays for those that have a handle of it, and
 opens the files again at the next call. So a call never races with a close.
 
 Invariants: a store in use is not closed; no lock is held while a store opens or closes its files;
-an error of one store is not raised in a call of another one.
+an error of one store is not raised in a call of another one; opening a store takes constant time
+on average, however many are open.
 """
 
-import resource
 import time
+from collections.abc import Generator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 
 from pyesdb.model.mutexes import new_lock
+from pyesdb.node.upkeep.budget import LARGE_BYTES, LARGE_MAX, Budget, Usage
+from pyesdb.node.upkeep.resources import return_free_memory
+from pyesdb.store.cache_sizes import LARGE, SMALL
 from pyesdb.store.runtime import StoreRuntime
 from pyesdb.telemetry.log import logger
 
-_MOST = 512
-_SHARE = 8
-"""Part of the process's descriptors that may be used: a store needs about eight."""
+BUSY = 20.0
+"""A store is busy from this many commits and reads between two calls of `resize`, on average."""
+_WEIGHT = 0.3
+"""The weight of the last interval in that average."""
+_HYSTERESIS = 4
+"""A store with large caches counts as this many times as busy, so that sizes rarely change."""
+_CLOSERS = 8
+"""Threads that close stores at shutdown. They mostly wait for the disk."""
+_NOTHING = Usage()
 
 
-def _descriptors() -> int:
-    """The limit of open descriptors of this process."""
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return 2**31 if soft == resource.RLIM_INFINITY else soft
+@dataclass(slots=True)
+class _Account:
+    """What is known about one open store."""
+
+    operations: int
+    """Its count of commits and reads at the last `resize`."""
+    rate: float = 0.0
+    usage: Usage = _NOTHING
+    has_changed: bool = True
+    """Whether the next `resize` must examine the store, even if it was not used."""
 
 
-def default_most() -> int:
-    """How many stores may be open at once if `max_open_stores` is not set."""
-    return max(1, min(_MOST, _descriptors() // _SHARE))
+@dataclass(slots=True)
+class _Visit:
+    """The work of a periodic task on one store."""
+
+    began: float = field(default_factory=time.monotonic)
+    opened: StoreRuntime | None = None
+    """The store, if it was closed before."""
 
 
 class OpenStores:
     """The set of stores that have files open; a store that just closed may still be in it."""
 
     def __init__(self, *, read_only: bool) -> None:
-        self.most = default_most()
-        self._descriptors = _descriptors() * 2 // 3
+        self.budget = Budget()
         self._read_only = read_only
         self._mutex = new_lock()
-        self._open: set[StoreRuntime] = set()
+        self._open: dict[StoreRuntime, _Account] = {}
+        self._candidates: dict[StoreRuntime, float] = {}
+        """Stores to evict, from the end, each with its `used` at the time they were sorted."""
+        self._visits: dict[str, _Visit] = {}
         self._closed: set[StoreRuntime] = set()
         """Stores that closed since the last expiry run, which must still expire their events."""
         self._failed: set[StoreRuntime] = set()
@@ -50,8 +75,8 @@ class OpenStores:
     def all(self) -> list[StoreRuntime]:
         """The open stores, the least recently used first."""
         with self._mutex:
-            found = list(self._open)
-        return sorted(found, key=lambda runtime: runtime.used)
+            runtimes = list(self._open)
+        return sorted(runtimes, key=lambda runtime: runtime.used)
 
     def add(self, runtime: StoreRuntime) -> bool:
         """Register a store that opens a file; returns whether it is its first one.
@@ -60,27 +85,69 @@ class OpenStores:
         to make room, and again after, because a concurrent close may have removed the store again.
         """
         with self._mutex:
-            first = runtime not in self._open
-            self._open.add(runtime)
+            first, visit = runtime not in self._open, self._visits.get(runtime.store_id)
+            if first:
+                runtime.set_sizes(LARGE if len(self._open) < self.budget.large_stores else SMALL)
+                self._open[runtime] = _Account(runtime.operations)
+                if visit is not None:
+                    visit.opened = runtime
+            self._open[runtime].has_changed = True
+            self._count(runtime)
+        if first and visit is None:
+            self.budget.on_opened(runtime.incarnation)
         self.trim(runtime)
         return first
 
-    def _too_many(self) -> bool:
-        """Whether stores or descriptors exceed their limit: many readers take more than eight."""
-        if len(self._open) > self.most:
-            return True
-        with self._mutex:
-            return sum([runtime.descriptors for runtime in self._open]) > self._descriptors
+    def _count(self, runtime: StoreRuntime) -> None:
+        """Under the mutex: update what a store uses of the budget."""
+        account, visit = self._open.get(runtime), self._visits.get(runtime.store_id)
+        if account is not None and not (visit and visit.opened is runtime):
+            usage = Usage(1, runtime.descriptors, runtime.memory)
+            if usage != account.usage:
+                self.budget.replace(account.usage, usage)
+                account.usage = usage
+
+    def _remove(self, runtime: StoreRuntime) -> None:
+        self._candidates.pop(runtime, None)
+        if (account := self._open.pop(runtime, None)) is not None:
+            self.budget.replace(account.usage, _NOTHING)
 
     def trim(self, but: StoreRuntime | None = None) -> None:
-        """Close idle stores, except `but`, until the limits are met."""
-        if not self._too_many():
-            return
-        for runtime in self.all():
-            if runtime is not but:
-                self.close(runtime)
-                if not self._too_many():
+        """Evict idle stores, except `but`, until the limits are met."""
+        is_sorted = False
+        while (limit := self.budget.exceeded()) is not None:
+            try:
+                runtime, used = self._candidates.popitem()
+            except KeyError:
+                if is_sorted:
                     return
+                self._candidates = {store: store.used for store in reversed(self.all())}
+                is_sorted = True
+                continue
+            if runtime is not but and runtime.used == used and self.close(runtime):
+                with self._mutex:
+                    self.budget.on_evicted(runtime.incarnation, limit)
+
+    @contextmanager
+    def visit(self, store_id: str, *, keep_if_used: bool = True) -> Generator[None]:
+        """Let a periodic task open a closed store without evicting another, and close it again.
+
+        A task passes `keep_if_used=False` if its own calls count as a use of the store.
+        """
+        visit = _Visit()
+        try:
+            self._visits.setdefault(store_id, visit)
+            yield
+        finally:
+            with self._mutex:
+                if self._visits.get(store_id) is visit:
+                    del self._visits[store_id]
+            if (runtime := visit.opened) is not None:
+                is_kept = keep_if_used and runtime.was_used and runtime.used >= visit.began
+                if is_kept or not self.close(runtime, was_used=False):
+                    with self._mutex:
+                        self._count(runtime)
+                    self.trim(runtime)
 
     def close(self, runtime: StoreRuntime, *, was_used: bool = True) -> bool:
         """Close the files of a store if it is idle; returns whether all are closed now.
@@ -94,7 +161,7 @@ class OpenStores:
         with self._mutex:
             if runtime.open:
                 return False
-            self._open.discard(runtime)
+            self._remove(runtime)
             if runtime.failure:
                 self._failed.add(runtime)
             elif was_used and runtime.needs_expiry and not self._read_only:
@@ -104,18 +171,73 @@ class OpenStores:
     def discard(self, runtime: StoreRuntime) -> None:
         """Drop a store that has ended."""
         with self._mutex:
-            for stores in (self._open, self._closed, self._failed):
+            self._remove(runtime)
+            for stores in (self._closed, self._failed):
                 stores.discard(runtime)
 
+    def close_in_parallel(self) -> None:
+        """At shutdown: close idle stores on several threads, because each close syncs twice."""
+        if len(self._open) > LARGE_MAX:
+            # If no thread can be started, the node closes the stores one after another.
+            with suppress(RuntimeError), ThreadPoolExecutor(_CLOSERS) as closers:
+                closers.map(self.close, self.all())
+
     # -- periodic tasks
+
+    def resize(self) -> None:
+        """Give the large caches to the busiest stores, and count what all stores use now."""
+        with self._mutex:
+            accounts = list(self._open.items())
+        for runtime, account in accounts:
+            if operations := runtime.operations - account.operations:
+                account.operations += operations
+                account.has_changed = True
+            account.rate += _WEIGHT * (operations - account.rate)
+        large = self._choose_large(accounts)
+        for runtime, account in accounts:
+            sizes = LARGE if runtime in large else SMALL
+            if account.has_changed or sizes is not runtime.sizes:
+                account.has_changed, was_open = False, runtime.open
+                runtime.set_sizes(sizes)
+                try:
+                    if not runtime.shrink():
+                        account.has_changed = True
+                except Exception as error:  # noqa: BLE001  (the other stores must shrink)
+                    logger.warning("shrinking store %s failed: %s", runtime.store_id, error)
+                if was_open and not runtime.open:
+                    self.close(runtime)
+                with self._mutex:
+                    self._count(runtime)
+        self.trim()
+
+    def _choose_large(self, accounts: list[tuple[StoreRuntime, _Account]]) -> set[StoreRuntime]:
+        places, memory = self.budget.large_stores, self.budget.memory // 2
+        least = BUSY if len(accounts) > places else 0.0
+        scores = {
+            runtime: score
+            for runtime, account in accounts
+            if (score := account.rate * (_HYSTERESIS if runtime.sizes is LARGE else 1)) >= least
+        }
+        large: set[StoreRuntime] = set()
+        for runtime in sorted(scores, key=scores.__getitem__, reverse=True)[:places]:
+            if (needed := max(runtime.memory, LARGE_BYTES)) <= memory:
+                memory -= needed
+                large.add(runtime)
+        return large
 
     def close_idle(self, now: float | None = None) -> None:
         """Close stores that were idle for their `idle_close_after`; `now` is monotonic."""
         now = time.monotonic() if now is None else now
+        closed = 0
         for runtime in self.all():
             if now - runtime.used >= runtime.config.idle_close_after:
-                self.close(runtime)
+                closed += self.close(runtime)
+        with self._mutex:  # a signal may have interrupted a change of the sums
+            usages = [account.usage for account in self._open.values()]
+            self.budget.used = Usage(*map(sum, zip(*usages, strict=True)))
         self.trim()
+        if closed > LARGE_MAX:
+            return_free_memory()
 
     def expire(self) -> None:
         """Apply max_age in the stores that were open since the last run.
@@ -123,13 +245,13 @@ class OpenStores:
         Any process may do this, and repeating it changes nothing.
         """
         with self._mutex:
-            closed = self._closed - self._open
+            closed = self._closed.difference(self._open)
             self._closed.clear()
         for runtime in [*self.all(), *closed]:
-            was_closed = not runtime.open  # a worker may have closed it since the list was made
             try:
-                runtime.expire_if_used()
+                with self.visit(runtime.store_id):
+                    runtime.expire_if_used()
             except Exception as error:  # noqa: BLE001  (only this store; the next run tries again)
                 logger.warning("the expiry check of store %s failed: %s", runtime.store_id, error)
-            if runtime in closed or was_closed:
-                self.close(runtime)
+                if not runtime.open:
+                    self.close(runtime)

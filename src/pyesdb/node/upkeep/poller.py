@@ -20,6 +20,8 @@ import random
 import sys
 import threading
 import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
 from pyesdb.model.errors import PyesdbError, Unavailable
@@ -49,6 +51,8 @@ LAST_QUERY_S = 120.0
 Then that process still holds the store's lock file."""
 
 _Stamp = tuple[int, int, int, int] | None
+Visit = Callable[[str], AbstractContextManager[object]]
+"""See `OpenStores.visit`."""
 
 
 @dataclass(eq=False)
@@ -58,6 +62,7 @@ class Watched:
     runtime: StoreRuntime
     due: float
     """The time of the next poll (monotonic seconds)."""
+    visit: Visit = nullcontext
     stamp: object = None
     """State of the files before the store was last queried; None: it was not queried yet."""
     unchanged: int = 0
@@ -104,9 +109,8 @@ class Watched:
 
     def _query(self) -> None:
         try:
-            self.runtime.poll()
-            if self.runtime.idle:
-                self.runtime.close_if_idle()
+            with self.visit(self.runtime.store_id):
+                self.runtime.poll()
         except PyesdbError:
             self.runtime.changes.check_failed()  # the waiting call raises the error itself
         except Exception:  # noqa: BLE001  (the other stores must be polled)
@@ -142,7 +146,8 @@ def _stamp(path: str) -> _Stamp:
 class Poller:
     """The watched stores of a node, and the thread that polls them."""
 
-    def __init__(self, *, needed: bool) -> None:
+    def __init__(self, *, needed: bool, visit: Visit = nullcontext) -> None:
+        self._visit = visit
         self._needed = needed
         self._watched: dict[StoreRuntime, Watched] = {}
         self._due = 0.0
@@ -166,7 +171,7 @@ class Poller:
         with self._mutex:
             if self._stopped:
                 return
-            self._watched.setdefault(runtime, Watched(runtime, time.monotonic()))
+            self._watched.setdefault(runtime, Watched(runtime, time.monotonic(), self._visit))
             self._added = True
             self._changed.notify()
             if not self._running:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from prometheus_client import Metric
 
     from pyesdb.embedded.database import EmbeddedDatabase
+    from pyesdb.node.upkeep.budget import Budget
     from pyesdb.server.access.rights import Identity
 
 STORES_MAX = 1000
@@ -153,14 +154,15 @@ def answer(
     from prometheus_client.exposition import choose_encoder
 
     own = database.figures(identity.sees)
-    clients = awake = None
+    clients = awake = budget = None
     if identity.sees_all:
         meter.forget({store.store_id for store in own})
         clients, periods = len(meter.connected), database.node.periods
         awake = periods and periods.awake()
+        budget = database.node.opened.budget
     encode, content_type = choose_encoder(accept)
-    found: Any = Metrics(meter, own, str(database), clients=clients, awake=awake)
-    return encode(found), content_type
+    metrics: Any = Metrics(meter, own, str(database), clients=clients, awake=awake, budget=budget)
+    return encode(metrics), content_type
 
 
 class Metrics:
@@ -174,12 +176,14 @@ class Metrics:
         *,
         clients: int | None,
         awake: int | None = None,
+        budget: Budget | None = None,
     ) -> None:
         """`clients` is the number of connections, or None to omit the server's own metrics.
 
         `awake` is the number of awake stores in a cluster.
         """
         self._awake = awake
+        self._budget = budget
         self._meter = meter
         self._figures = list(figures)
         self._base = base
@@ -195,6 +199,8 @@ class Metrics:
         yield from _of_subscriptions(shown)
         if self._clients is not None:
             yield from _of_server(self._figures, self._meter, self._base, self._clients)
+        if self._budget is not None:
+            yield from _of_open_stores(self._budget)
         if self._awake is not None:
             from prometheus_client.core import GaugeMetricFamily
 
@@ -282,6 +288,25 @@ def _of_subscriptions(shown: list[StoreFigures]) -> Iterator[Metric]:
         if found.next_deferred is not None:
             gauge.add_metric([store_id, found.name], found.next_deferred.timestamp())
     yield gauge
+
+
+def _of_open_stores(budget: Budget) -> Iterator[Metric]:
+    from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
+    used = budget.used
+    yield GaugeMetricFamily("pyesdb_stores_open", "Stores whose files are open.", used.stores)
+    yield GaugeMetricFamily(
+        "pyesdb_memory_budget_bytes", "Memory that open stores may use.", budget.memory
+    )
+    yield GaugeMetricFamily(
+        "pyesdb_memory_budget_used_bytes", "Estimated memory of the open stores.", used.memory
+    )
+    evictions = CounterMetricFamily(
+        "pyesdb_evictions", "Stores that were closed to stay within a limit.", labels=["limit"]
+    )
+    for limit, count in budget.evictions.items():
+        evictions.add_metric([limit], count)
+    yield evictions
 
 
 def _of_server(

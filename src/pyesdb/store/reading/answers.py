@@ -305,3 +305,6 @@ _ANSWERS: dict[type, _Answer] = {
 }
 """How each query is answered. A table, because `match` asks the metaclass of structs for each case,
 and a short query took a quarter longer."""
+
+BRIEF = frozenset(kind for kind in _ANSWERS if kind.__module__ == q.__name__) - {q.Snapshots}
+"""The queries that read one page at most. Browsing continues until its deadline instead."""

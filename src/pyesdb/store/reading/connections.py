@@ -13,11 +13,12 @@ from pyesdb.sqlite.cipher import KeyCheck, Keys
 from pyesdb.sqlite.errors import FAILURES, MovedError, index_is_not_ready, translate, typed_errors
 from pyesdb.sqlite.forking import in_sqlite
 from pyesdb.sqlite.other_programs import Pages
+from pyesdb.store.cache_sizes import CONNECTION_BYTES, LARGE, STATEMENTS_BYTES
 from pyesdb.store.reader import Reader
 
 T = TypeVar("T")
-KEPT = 4
-"""Idle connections that are kept open."""
+Lend = Callable[[Callable[[Reader], T]], list[T]]
+"""Calls a question with the write connection. Returns [answer], or [] if that is in use."""
 
 
 class NotAtOnceError(Exception):
@@ -59,8 +60,9 @@ class ReaderPool:
         self._all: WeakSet[Reader] = WeakSet()
         """All open connections. Weak, so that one that an interrupt lost is closed."""
         self.peak = 0
-        """The most connections that were open at once since there was none. SQLite closes their
-        descriptors only when the last one is closed."""
+        """The most connections that were open at once since the store opened. SQLite closes their
+        descriptors of the file only with the store's last connection."""
+        self.sizes = LARGE
         self.synced = True
         """Whether each COMMIT is synced. Only then can damage in the write-ahead log be told from a
         COMMIT that a power cut interrupted."""
@@ -70,7 +72,7 @@ class ReaderPool:
         self._mutex = new_lock()
         self._closed: PyesdbError | None = None
 
-    def read(self, question: Callable[[Reader], T]) -> T:
+    def read(self, question: Callable[[Reader], T], lend: Lend[T] | None = None) -> T:
         """Call `question` with a connection that no other thread uses meanwhile.
 
         It may be called twice, so it must not change its own inputs, or it belongs to a
@@ -78,6 +80,8 @@ class ReaderPool:
         takes its bounds (head, last version) from the first, because nothing below them changes.
         """
         try:
+            if lend is not None and self._closed is None and (answers := lend(question)):
+                return answers[0]
             return self._read(question)
         except Corrupt as error:
             pages = self._repaired()
@@ -173,7 +177,8 @@ class ReaderPool:
         fits = (
             reader.reusable and reader.inode == self._inode and reader.read_only == self._read_only
         )
-        if len(self._idle) < KEPT and self._closed is None and fits:
+        has_room = reader.sizes is self.sizes and len(self._idle) < self.sizes.idle_readers
+        if has_room and self._closed is None and fits:
             self._idle.append(reader)
             if self._closed is not None:  # closed meanwhile, which may have missed this connection
                 self._close_idle()
@@ -265,6 +270,9 @@ class ReaderPool:
         try:
             self._on_open()  # again: it may have been counted as closed since the first call
             with typed_errors(self._path), in_sqlite():
+                reader.sizes = self.sizes
+                if reader.sizes is not LARGE:
+                    files.set_pragmas(reader.connection, f"cache_size=-{reader.sizes.reader_kib}")
                 identity = files.identity_of(reader.connection)
                 # read the pages that another SQLite program would have changed, to notice it here
                 reader.all("last_event_state")
@@ -306,13 +314,16 @@ class ReaderPool:
         """How many connections are open, borrowed ones included."""
         return len(self._all)
 
+    @property
+    def memory(self) -> int:
+        """An estimate of the bytes that the connections take."""
+        return self.open * (CONNECTION_BYTES + STATEMENTS_BYTES + (self.sizes.reader_kib << 10))
+
     def close_if_idle(self) -> bool:
         """Close all connections unless one is borrowed; returns whether it did."""
         if self.open > len(self._idle):
             return False
         self._close_idle()
-        if not self.open:
-            self.peak = 0
         return True
 
     def _close_idle(self) -> None:

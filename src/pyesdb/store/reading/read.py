@@ -178,7 +178,7 @@ class Source(Protocol):
         """The cached names of streams and types."""
         ...
 
-    def ask(self, question: Callable[[Reader], Any]) -> Any:
+    def ask_briefly(self, question: Callable[[Reader], Any]) -> Any:
         """Call a question with a read connection."""
         ...
 
@@ -191,7 +191,7 @@ class OneConnection:
         self.origin = origin
         self.names = names or NameCache()
 
-    def ask(self, question: Callable[[Reader], Any]) -> Any:
+    def ask_briefly(self, question: Callable[[Reader], Any]) -> Any:
         """Call a question with the connection."""
         return question(self.reader)
 
@@ -299,13 +299,13 @@ class Read(Repeatable):
 
     def begin(self) -> list[RecordedEvent]:
         """Fix the end and return the first piece. It may be empty although the read is not over."""
-        events = self._source.ask(self._first)
+        events = self._source.ask_briefly(self._first)
         self._saved = None
         return events
 
     def piece(self) -> list[RecordedEvent]:
         """The next piece, which may be empty. Only after `begin`, and while not `over`."""
-        events = self._source.ask(self._next)
+        events = self._source.ask_briefly(self._next)
         self._saved = None
         return events
 

@@ -41,10 +41,18 @@ from pyesdb.sqlite import files, tail
 from pyesdb.sqlite.cipher import Keys
 from pyesdb.sqlite.errors import FAILURES, MovedError, system_errno, translate, typed_errors
 from pyesdb.sqlite.forking import in_sqlite
+from pyesdb.store.cache_sizes import (
+    CONNECTION_BYTES,
+    LARGE,
+    NAME_BYTES,
+    STATEMENTS_BYTES,
+    CacheSizes,
+)
+from pyesdb.store.reader import Reader
 from pyesdb.telemetry import clock as machine_clock
 from pyesdb.telemetry.log import logger
 
-_LOG_GROWN = 4000 * 4096
+_LOG_GROWN = files.LOG_PAGES * 4096
 """Size at about which a checkpoint lets SQLite begin the log again, in the same file."""
 _FEW_BYTES = 64 << 10
 """What a COMMIT of a single append adds to the log at most, usually."""
@@ -81,7 +89,7 @@ class CommitInDoubtError(Exception):
 class Applier:
     """The write connection of one store, and the machine on it. Only the leader uses it."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0915  (one statement for each attribute)
         self,
         path: Path,
         durability: str,
@@ -119,7 +127,9 @@ class Applier:
         """The table `meta` and the state when the file was last closed."""
         self._inode: tuple[int, int] = (0, 0)
         self._log_inode = 0
-        """The inode of the write-ahead log. 0: there is none; -1: the file must be opened anew."""
+        """The inode of the write-ahead log; 0 if there is none."""
+        self.must_reopen = False
+        """Whether the next transaction needs a new connection."""
         self._log_grows = False
         """Whether COMMITs are synced, and still make the log longer."""
         self._log_size: int = 0
@@ -130,6 +140,11 @@ class Applier:
         """When to check the write-ahead log again (monotonic seconds), and the interval."""
         self.on_new_log: Callable[[], None] = lambda: None
         """Called when the connections of this process must be opened again."""
+        self.sizes: CacheSizes = LARGE
+        self._sizes_in_effect: CacheSizes = LARGE
+        self.must_resize = False
+        """Whether the next transaction first applies `sizes`."""
+        self.commits = 0
         self._data_version = -1
         self.newest = 0
         """The number of the last entry known to this process. Kept while the file is closed."""
@@ -216,7 +231,7 @@ class Applier:
         if connection is not None and (
             self._found_inode() != self._inode
             or self._opened_with != self.durability
-            or self._log_inode < 0
+            or self.must_reopen
         ):
             self.close()
             connection = None
@@ -226,6 +241,8 @@ class Applier:
         if connection is None:
             connection = self._open()
         try:
+            if self.must_resize:
+                self._resize(connection)
             connection.execute("BEGIN IMMEDIATE")
             tx = self._tx
             if tx is None:
@@ -306,7 +323,7 @@ class Applier:
             "open, and has saved its content. Never delete the files beside a store",
             self._log_name,
         )
-        self._log_inode = -1
+        self.must_reopen = True
         self.on_new_log()
 
     def _open(self) -> files.Connection:
@@ -330,8 +347,9 @@ class Applier:
                 tail.write_again(self._connection, self._path)
             # these locks stop SQLite programs; a log deleted with `rm` is still open here
             self._log_check_s = LOG_CHECK_S if self._connection.hold() else 0.0
-            self._log_inode = self._found_log()
+            self._log_inode, self.must_reopen = self._found_log(), False
             self._log_grows, self._zeros_end = self._opened_with == "fsync", 0
+            self._sizes_in_effect, self.must_resize = LARGE, True
         except BaseException:
             self.close()
             raise
@@ -508,6 +526,7 @@ class Applier:
             self._check_log(connection)
         tx.publish()
         self.newest = entry.seq
+        self.commits += 1
         self._data_version = connection.data_version()
         head, position = self.head, tx.state.position
         if position > head.notified:
@@ -589,11 +608,61 @@ class Applier:
             known = deduplication.load(self._tx, [command.id for command in commands])
         return {command.id: deduplication.recall(known, command) for command in commands}
 
-    def prepare_close(self) -> None:
-        """Do the slow part of `close` while other threads run. No other process may write."""
-        if self._connection is not None and self.is_in_place():  # else the log must stay
+    # -- memory
+
+    @property
+    def memory(self) -> int:
+        """An estimate of the bytes that the connection and its caches take."""
+        connection, tx = self._connection, self._tx
+        if connection is None:
+            return 0
+        cache_kib = self.sizes.writer_kib
+        if tx is not None:
+            cache_kib = max(cache_kib, self._sizes_in_effect.writer_kib)
+        statements = max(STATEMENTS_BYTES, connection.statement_bytes)
+        names = 0 if tx is None else tx.cached_names
+        return CONNECTION_BYTES + (cache_kib << 10) + statements + names * NAME_BYTES
+
+    def _resize(self, connection: files.Connection) -> None:
+        """Between transactions: apply `sizes` to the caches and to the write-ahead log."""
+        self.must_resize = False  # first, because another thread may change the sizes meanwhile
+        sizes = self.sizes
+        if sizes is not self._sizes_in_effect:
+            files.set_pragmas(
+                connection,
+                f"cache_size=-{sizes.writer_kib}",
+                f"wal_autocheckpoint={sizes.log_pages}",
+                f"journal_size_limit={sizes.log_bytes}",
+            )
+            self._log_grows = sizes is LARGE and self._opened_with == "fsync"
+            self._sizes_in_effect = sizes
+        connection.measure_statements()
+        if self._tx is not None:
+            self._tx.limit_cache(sizes.names)
+
+    def _intact_connection(self) -> files.Connection | None:
+        """The connection, unless it is in a transaction or its file must be opened again."""
+        connection = self._connection
+        if connection is None or self._tx is None or self.must_reopen:
+            return None
+        return connection if not connection.in_transaction and self.is_in_place() else None
+
+    def as_reader(self) -> Reader | None:
+        """The write connection, for a read between two transactions; None if it cannot be used."""
+        connection = self._intact_connection()
+        if connection is None or self._meta.get("format") != files.FORMAT:
+            return None  # a reader notices when another process migrates the file
+        return Reader(self._path, read_only=False, connection=connection)
+
+    def empty_log(self) -> None:
+        """Do the slow part of `close` while other threads run. No other process may write.
+
+        A log that was deleted or replaced must not be moved into the file.
+        """
+        connection = self._intact_connection()
+        if connection is not None and self._found_log() == self._log_inode:
             with suppress(*FAILURES):  # `close` tries again
-                self._connection.prepare_close()
+                connection.empty_log()
 
     def close(self) -> None:
         """Close the file. The next transaction opens it again."""

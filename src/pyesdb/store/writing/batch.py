@@ -13,6 +13,7 @@ from pyesdb.model.errors import Internal, NewerFormat, PyesdbError
 from pyesdb.model.outcomes import Appended, Outcome
 from pyesdb.sqlite.errors import MovedError
 from pyesdb.sqlite.locks import LockFile
+from pyesdb.store.cache_sizes import SMALL
 from pyesdb.store.writing.applier import Applier, CommitInDoubtError
 from pyesdb.store.writing.pending import DONE, PendingCall, Wake, outcome_unknown, wake_all
 
@@ -128,6 +129,8 @@ class WriteBatch:
                 applier.publish(entry)
         finally:
             self._lock.release(applier)
+            if applier.sizes is SMALL:  # a descriptor is worth more than the time to open it
+                self._lock.close_if_unused()
         self._on_applied(entry)
         # commands that the catalog requires come before those of the calls
         for call, outcome in zip(calls, outcomes[-len(calls) :], strict=True):

@@ -1,0 +1,68 @@
+"""The memory and the file descriptors that the operating system grants this process."""
+
+import ctypes
+import os
+import resource
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cache
+from pathlib import Path, PurePosixPath
+
+UNLIMITED = 2**31
+_DESCRIPTORS_WANTED = (1 << 18, 40_000, 10_240)
+"""Soft limits to try in turn, because macOS enforces a lower hard limit than it reports."""
+
+
+def descriptor_limit() -> int:
+    """Return how many descriptors this process may have open."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return UNLIMITED if soft == resource.RLIM_INFINITY else soft
+
+
+def raise_descriptor_limit() -> int:
+    """Raise the soft limit toward the hard limit, and return it.
+
+    Only commands do this. The library leaves the limits of its host program as they are.
+    """
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for wanted in _DESCRIPTORS_WANTED:
+        soft = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
+        if descriptor_limit() < soft:
+            with suppress(OSError, ValueError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+    return descriptor_limit()
+
+
+@cache
+def memory_limit(root: Path = Path("/")) -> int:
+    """Return the machine's memory in bytes, or the lower limit of a container or service."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    for file in _cgroup_limit_files(root):
+        with suppress(OSError, ValueError):  # the file is missing, or contains "max"
+            limits.append(int(file.read_bytes()))
+    return min(limits)
+
+
+def _cgroup_limit_files(root: Path) -> Iterator[Path]:
+    """Yield the files that may limit the memory of this process's control group or its parents."""
+    try:
+        lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
+    except OSError:
+        return
+    mount = root / "sys/fs/cgroup"
+    for line in lines:
+        controllers, _, name = line.partition(":")[2].partition(":")
+        group = PurePosixPath(name.lstrip("/"))
+        for folder in (group, *group.parents):
+            if not controllers:  # cgroup v2
+                yield mount / folder / "memory.max"
+                yield mount / folder / "memory.high"
+            elif "memory" in controllers.split(","):
+                yield mount / "memory" / folder / "memory.limit_in_bytes"
+
+
+def return_free_memory() -> None:
+    """Return freed memory to the system. Otherwise the allocator of glibc keeps it."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if trim is not None:
+        trim(ctypes.c_size_t(0))
