@@ -11,7 +11,7 @@ from pyesdb.model.errors import InvalidConfig
 
 WORDS: dict[text.Kind, tuple[str, ...]] = {
     "duration": ("1h", "20s"),
-    "size": ("2kB",),
+    "size": ("2kB", "20MB"),
     "int": ("7", "8", "3"),
     "list": ("a, b",),
     "text": ("some words",),
