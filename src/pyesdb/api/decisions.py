@@ -234,4 +234,7 @@ def stored_span(order: Order[Any], result: Result) -> dict[str, Any] | None:
     lasts = [part.position for part in found if part.position is not None]
     if not firsts or not lasts:
         return None
-    return {"after": min(firsts) - 1, "before": max(lasts) + 1, "select": chosen}
+    span = {"after": min(firsts) - 1, "before": max(lasts) + 1}
+    if isinstance(target, str) and lasts[0] - firsts[0] + 1 == found[0].count:
+        return span  # it has no other events, and a selector would cost several more statements
+    return span | {"select": chosen}
