@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,7 +16,6 @@ from pyesdb import NewEvent, operations
 from pyesdb.model import limits
 from pyesdb.server.calls import shares
 from pyesdb.server.calls.shares import Recent, Share
-from pyesdb.server.calls.workers import Workers
 from tests.support.server.tools import Serving
 
 
@@ -45,7 +46,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 @pytest.fixture
 def tokens(clock: Clock) -> tuple[Share, Share]:
     """One that has sent megabytes, and one whose small call is in flight."""
-    pool, recent = Workers(1), Recent()
+    pool, recent = ThreadPoolExecutor(1), Recent()
     noisy, quiet = Share(pool, recent), Share(pool, recent)
     for share, sizes in ((noisy, [30_000] * 50), (quiet, [300])):
         for size in sizes:
@@ -79,7 +80,7 @@ def test_a_step_does_not_wait_for_long(clock: Clock, tokens: tuple[Share, Share]
 
 
 def test_equal_tokens_do_not_wait_for_each_other(clock: Clock) -> None:
-    pool, recent = Workers(1), Recent()
+    pool, recent = ThreadPoolExecutor(1), Recent()
     pair = Share(pool, recent), Share(pool, recent)
     for _ in range(1000):
         for share in pair:
@@ -129,7 +130,7 @@ def test_a_server_sets_the_pace_and_counts_calls(database: Any, server: Serving)
 
 
 def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clock: Clock) -> None:
-    pool, recent = Workers(1), Recent()
+    pool, recent = ThreadPoolExecutor(1), Recent()
     share, other = Share(pool, recent), Share(pool, recent)
 
     def call_in_turn() -> None:
@@ -153,7 +154,7 @@ def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clo
 @pytest.mark.usefixtures("clock")
 @pytest.mark.parametrize("other", ["another store", None])
 def test_overlapping_calls_are_lone_only_as_commands_for_one_store(other: str | None) -> None:
-    share, many = Share(Workers(1), Recent()), [300] * (shares.LONE_CALLS + 1)
+    share, many = Share(ThreadPoolExecutor(1), Recent()), [300] * (shares.LONE_CALLS + 1)
     for _ in range(2):
         share.begun(*many, written="orders")
     assert share.is_lone()
@@ -161,3 +162,17 @@ def test_overlapping_calls_are_lone_only_as_commands_for_one_store(other: str | 
     assert not share.is_lone()
     share.begun(*many, written=other)
     assert share.is_lone() is (other is not None)
+
+
+def test_work_that_was_refused_for_lack_of_a_thread_never_runs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    ran: list[str] = []
+    with ThreadPoolExecutor(1) as pool:
+        share = Share(pool, Recent())
+        with monkeypatch.context() as patch:
+            patch.setattr("threading.Thread.start", Mock(side_effect=RuntimeError))
+            with pytest.raises(RuntimeError):
+                share.queries.put(lambda: ran.append("refused"))
+        share.queries.put(lambda: ran.append("accepted"))
+    assert ran == ["accepted"]

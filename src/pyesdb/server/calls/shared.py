@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
@@ -20,7 +21,6 @@ from pyesdb.server.asgi import Scope
 from pyesdb.server.calls.shares import THREADS, Shares
 from pyesdb.server.calls.space import Space
 from pyesdb.server.calls.transfers import Transfers
-from pyesdb.server.calls.workers import Workers
 from pyesdb.server.health import Health
 from pyesdb.server.monitoring.load import measure
 from pyesdb.server.monitoring.metrics import Meter
@@ -81,7 +81,7 @@ class Shared:
     def __init__(self, database: EmbeddedDatabase, options: ServiceOptions) -> None:
         self.database = database
         self.options = options
-        self.pool = Workers(THREADS)
+        self.pool = ThreadPoolExecutor(THREADS, thread_name_prefix="pyesdb-query")
         self.shares = Shares(self.pool, options.connections_max)
         self.refusals = Refusals(database.node)
         self.paths = Paths(database.node)
@@ -213,6 +213,6 @@ class Shared:
         """Stop the threads once their queries finish, and delete the transfers' files."""
         self.closed = True
         self.sampler.close()
-        self.pool.close()
+        self.pool.shutdown()
         self.refusals.close()
         self.transfers.close()

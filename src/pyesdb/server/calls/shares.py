@@ -19,10 +19,12 @@ from typing import TYPE_CHECKING
 
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited, Unavailable
+from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
+    from concurrent.futures import Executor
+
     from pyesdb.server.access.rights import Identity
-    from pyesdb.server.calls.workers import Workers
 
 THREADS = 8
 """The size of the thread pool, for all tokens."""
@@ -97,17 +99,31 @@ class _Line:
                 return
             self._running += 1
         try:
-            self._start(lambda: self._run(work))
+            self._start_once(work)
         except RuntimeError:  # no thread can be started
             with self._mutex:
                 self._running -= 1
             raise
+
+    def _start_once(self, work: Work) -> None:
+        """Start work, or raise RuntimeError and never run it.
+
+        An executor that cannot start a thread raises, but keeps the work for its other threads.
+        """
+        claim = threading.Lock().acquire
+        try:
+            self._start(lambda: self._run(work) if claim(blocking=False) else None)
+        except RuntimeError:
+            if claim(blocking=False):
+                raise
 
     def _run(self, work: Work) -> None:
         following: Work | None = work
         while following is not None:
             try:
                 following()
+            except Exception:  # noqa: BLE001  (an executor would hide it)
+                logger.exception("work on a thread of the server")
             finally:
                 following = self._next()
 
@@ -123,7 +139,7 @@ class _Line:
                 self._running -= 1
                 return None
         try:
-            self._start(lambda: self._run(following))  # after the work of other tokens
+            self._start_once(following)  # after the work of other tokens
         except RuntimeError:
             return following
         return None
@@ -164,7 +180,7 @@ class Share:
     """Tracks and limits the resource use of one token."""
 
     def __init__(
-        self, pool: Workers, recent: Recent, start_sql: Callable[[Work], object] | None = None
+        self, pool: Executor, recent: Recent, start_sql: Callable[[Work], object] | None = None
     ) -> None:
         self._recent = recent
         self.queries = _Line(self._queries_at_once, pool.submit)
@@ -315,7 +331,7 @@ def _on_thread(work: Work) -> None:
 class Shares:
     """The shares of all tokens."""
 
-    def __init__(self, pool: Workers, connections_max: int) -> None:
+    def __init__(self, pool: Executor, connections_max: int) -> None:
         self._pool = pool
         self._recent = Recent()
         self._sql = _Line(lambda: limits.SQL_PROCESSES_MAX, _on_thread)
