@@ -17,7 +17,7 @@ import httpx
 import jsonschema_rs
 import schemathesis
 from schemathesis.checks import ServerError
-from schemathesis.openapi.checks import AcceptedNegativeData, RejectedPositiveData
+from schemathesis.openapi.checks import RejectedPositiveData
 
 _random = Random(0)
 _client = httpx.Client(
@@ -91,7 +91,7 @@ RULES = (
     # A portable pattern cannot describe these formats and exceptions.
     "is not a backup of|printable characters|are reserved|must not be a device",
     # These depend on the state of the server.
-    "there is no template|is beyond it|applies only to clusters",
+    "there is no template|is beyond it|applies only to clusters|Idempotency-Key was refused",
     # JSON Schema counts characters, and takes 1.0 for an integer. The document says so in words.
     "bytes of UTF-8|Expected `integer[^`]*`, got `number`",
     # These relate two parameters or fields. In a schema, they would spoil generated clients.
@@ -129,7 +129,7 @@ def _has_only_unset_fields(case: Any) -> bool:
 @schemathesis.hook
 def filter_failure(context: Any, failure: Any, case: Any, response: Any) -> bool:
     """Return False if the server was right to refuse or accept the request."""
-    if isinstance(failure, AcceptedNegativeData):
+    if failure.title == "Schema-violating request accepted":
         return not _has_only_unset_fields(case)
     if response.status_code == 400 and len(response.request.url) > 16_000:
         return False  # the HTTP parser refuses it in plain text, before the API sees it
