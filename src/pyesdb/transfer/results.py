@@ -37,7 +37,8 @@ class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     records for `source`: a position of the source store, or a line number.
 
     Only an import from KurrentDB sets the other fields: how many `hidden` events it has left out,
-    its persistent subscriptions (`groups`), and `warnings` about what else was not copied.
+    its persistent subscriptions (`groups`), `warnings` about what else was not copied, and how many
+    streams were `differing` from the source at the end.
     """
 
     source: str
@@ -48,3 +49,4 @@ class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     hidden: int = 0
     groups: tuple[ImportedGroup, ...] = ()
     warnings: tuple[str, ...] = ()
+    differing: int = 0

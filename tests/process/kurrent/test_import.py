@@ -158,7 +158,7 @@ def test_credentials_are_used_and_never_shown(tls_server: KurrentServer, tmp_pat
         ("kurrentdb://admin:hunter2@{}?tls=maybe", pyesdb.RequestError),
         ("kurrentdb://admin:hunter2@{}?tlsCaFile=missing.pem", pyesdb.RequestError),
         ("kurrentdb://admin:hunter2", pyesdb.RequestError),
-        ("kurrent://admin:hunter2@{}", pyesdb.RequestError),
+        ("kurent://admin:hunter2@{}", pyesdb.RequestError),
     ],
 )
 def test_an_address_that_does_not_work(address: str, error: Any) -> None:

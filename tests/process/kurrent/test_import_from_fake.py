@@ -13,12 +13,11 @@ from pyesdb import transfer
 from pyesdb.transfer import position_from_kurrentdb
 from pyesdb.transfer.kurrent import source
 from tests.support.kurrent.fake import FakeKurrent
-from tests.support.kurrent.server import official
 
 
 def serve(monkeypatch: pytest.MonkeyPatch) -> FakeKurrent:
     fake = FakeKurrent()
-    monkeypatch.setattr(official(), "KurrentDBClient", lambda _: fake)
+    monkeypatch.setattr("pyesdb.transfer.kurrent.connection.Connection", lambda *_: fake)
     return fake
 
 
@@ -75,7 +74,7 @@ def test_system_events_and_hidden_events_are_left_out(
     assert (info.max_age.total_seconds(), info.custom) == (60, {"$tb": 2, "rate": 1.5})
     assert "have one: 1, such as 'cut'" in done.warnings[0]
     reads = old.stream_reads
-    assert (run(store).events, old.stream_reads) == (0, reads)
+    assert (run(store, compare=False).events, old.stream_reads) == (0, reads)
 
 
 def change(old: FakeKurrent, stream: str, dice: random.Random) -> None:
@@ -133,7 +132,7 @@ def test_interrupted_imports_follow_a_source_that_changes(
             with suppress(Killed):
                 run(store, batch=5)
         is_disturbed = False
-        run(store, batch=5)
+        assert run(store, batch=5).differing == 0
         assert_equal(old, store, streams)
     assert store.verify().ok
 
@@ -224,13 +223,14 @@ def test_an_event_that_is_refused_stops_the_import(
     old.append("a")
     old.append(stream, **more)
     old.append("a")
-    with pytest.raises(error, match=f"Cannot import event 0 of stream '{stream[:3]}"):
+    with pytest.raises(error, match=f"Cannot import event 0 of stream '{stream[:3]}") as raised:
         run(store)
     assert store.version("a") == 0
     if remedy == "delete":
         old.delete(stream)
     run(store, skip_streams=[stream] if remedy == "skip" else [])
     assert_equal(old, store, ["a"])
+    assert repr(stream) in str(raised.value)
 
 
 def test_a_stream_is_not_continued_without_its_skipped_events(
@@ -241,3 +241,83 @@ def test_a_stream_is_not_continued_without_its_skipped_events(
     old.append("a")
     with pytest.raises(transfer.SourceConflict, match="before revision 2"):
         run(store)
+
+
+@pytest.mark.parametrize("lifted", [{}, {"$maxCount": 6}])
+@pytest.mark.parametrize(("before", "after", "batch"), [(0, 5, 100), (5, 0, 2)])
+def test_a_lifted_limit_hides_no_new_event(
+    old: FakeKurrent, store: pyesdb.Store, lifted: Any, before: int, after: int, batch: int
+) -> None:
+    old.set_metadata("a", {"$maxCount": 2})
+    old.append("a", 2)
+    run(store)
+    old.append("a", before)
+    old.set_metadata("a", lifted)
+    old.append("a", after)
+    assert run(store, batch=batch).warnings == ()
+    assert_equal(old, store, ["a"])
+
+
+@pytest.mark.parametrize(
+    "invalid",
+    [
+        {"$maxAge": 60.0}, {"$maxAge": None}, {"$maxAge": 10**12}, {"$tb": 2**63}, {"$tb": True},
+        {"$cacheControl": "5"}, {"$tmp": 1}, {"$acl": "$userStreamAcl"}, {"$acl": {"$r": [1]}},
+        {"$acl": {"read": "ops"}}, {},
+    ],
+    ids=str,
+)  # fmt: skip
+def test_metadata_that_the_source_ignores_hides_nothing(
+    old: FakeKurrent, store: pyesdb.Store, invalid: Any
+) -> None:
+    kind = "application/json" if invalid else "application/octet-stream"
+    old.set_ignored_metadata("a", {"$maxCount": 2, "team": "x", **invalid}, content_type=kind)
+    old.append("a", 5)
+    warnings = run(store).warnings
+    assert_equal(old, store, ["a"])
+    assert store.stream_info("a").custom == {"team": "x"}
+    assert "invalid stream metadata" in warnings[0]
+
+
+@pytest.mark.parametrize("imported", [0, 2, 3])
+def test_a_scavenged_gap_is_filled_and_reported(
+    old: FakeKurrent, store: pyesdb.Store, imported: int
+) -> None:
+    old.append("a", imported)
+    run(store)
+    old.append("a", 6 - imported)
+    old.remove("a", 2, 3)
+    (warning,) = run(store).warnings
+    assert "gap: 1, such as 'a'" in warning
+    kept = [event.version for event in store.read("a") if event.type != "$Omitted"]
+    assert kept == sorted({0, 1, 4, 5, *range(imported)})
+
+
+def test_unusual_events_do_not_stop_the_import(old: FakeKurrent, store: pyesdb.Store) -> None:
+    shown = [old.append("a"), old.append("a", type="$streamDeleted")]
+    old.append("a", stream_position=1)
+    shown.append(old.append("a"))
+    assert run(store).hidden == 1
+    assert [event.id for event in store.read("a")] == [event.id for event in shown]
+
+
+def test_every_run_reports_the_streams_that_differ(old: FakeKurrent, store: pyesdb.Store) -> None:
+    for stream in "ahead", "emptied", "revealed", "same", "skipped", "undeleted":
+        old.append(stream, 3)
+    old.set_metadata("revealed", {"$maxCount": 1})
+    old.delete("undeleted")
+    assert run(store).differing == 0
+    for stream in "ahead", "own", "skipped":
+        store.append(stream, pyesdb.NewEvent("Own"))
+    store.truncate_stream("emptied", before_version=3)
+    old.set_metadata("revealed", {})
+    old.set_metadata("undeleted", {})
+    done = run(store, skip_streams=["skipped"])
+    assert done.warnings[:-1] == (
+        "Stream 'ahead' differs: it ends at revision 2 in KurrentDB, but at 3 here.",
+        "Stream 'emptied' differs: it ends at revision 2 in KurrentDB, but is empty here.",
+        "Stream 'revealed' differs: it begins at revision 0 in KurrentDB, but at 2 here.",
+        "Stream 'undeleted' differs: it ends at revision 2 in KurrentDB, but is empty here.",
+    )
+    assert done.differing == 4
+    assert run(store).warnings[:3] == done.warnings[:3]

@@ -1,4 +1,4 @@
-"""A fake of the official client, with what KurrentDB has and a server of PyESDB has not.
+"""A fake of the import's connection, with what KurrentDB has and a server of PyESDB has not.
 
 It follows KurrentDB's documentation. Positions are byte offsets. Metadata is an event in
 `$$STREAM`, a deletion is the metadata `$tb`, and a tombstone is the event `$streamDeleted`. `$all`
@@ -13,7 +13,6 @@ from contextlib import nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import islice
-from types import SimpleNamespace
 from typing import Any
 from uuid import uuid4
 
@@ -26,8 +25,6 @@ JSON = "application/json"
 class FakeKurrent:
     """The database and its client in one. `before_call` runs at the start of each read."""
 
-    connection_spec = SimpleNamespace(options=SimpleNamespace(tls=False))
-
     def __init__(self) -> None:
         self._errors = official().exceptions
         self.log: list[Any] = []
@@ -35,6 +32,7 @@ class FakeKurrent:
         self.stream_reads = 0
         self.before_call: Callable[[], None] = lambda: None
         self._streams: dict[str, list[Any]] = {}
+        self._metadata: dict[str, dict[str, Any]] = {}
         self._offset, self._offsets = 0, set[int]()
         self._write("$$$scavenges", "$metadata", b'{"$maxAge":2592000}')
         self._write("$user-admin", "$UserCreated", b"{}")
@@ -80,10 +78,20 @@ class FakeKurrent:
 
     def set_metadata(self, stream: str, document: dict[str, Any]) -> None:
         self._write(f"$${stream}", "$metadata", json.dumps(document).encode())
+        self._metadata[stream] = document
+
+    def set_ignored_metadata(self, stream: str, document: dict[str, Any], **more: Any) -> None:
+        self._write(f"$${stream}", "$metadata", json.dumps(document).encode(), **more)
+        self._metadata[stream] = {}
 
     def metadata(self, stream: str) -> dict[str, Any]:
-        events = self._streams.get(f"$${stream}")
-        return json.loads(events[-1].data) if events else {}
+        return self._metadata.get(stream, {})
+
+    def remove(self, stream: str, *revisions: int) -> None:
+        """Remove events, as a scavenge of some chunks did under a limit that is lifted now."""
+        ids = {e.id for e in self._streams[stream] if e.stream_position in revisions}
+        self._streams[stream] = [e for e in self._streams[stream] if e.id not in ids]
+        self.log = [e for e in self.log if e.id not in ids]
 
     def delete(self, stream: str) -> None:
         self.set_metadata(stream, {**self.metadata(stream), "$tb": LAST})
@@ -114,9 +122,7 @@ class FakeKurrent:
     def read_all(
         self,
         *,
-        filter_exclude: tuple[()],
         timeout: float,
-        credentials: None,
         commit_position: int | None = None,
         backwards: bool = False,
         limit: int | None = None,
@@ -131,29 +137,21 @@ class FakeKurrent:
 
         return nullcontext(events())
 
-    def read_stream(
-        self,
-        stream: str,
-        *,
-        limit: int,
-        timeout: float,
-        credentials: None,
-        stream_position: int = 0,
-        backwards: bool = False,
-    ) -> Any:
-        def events() -> Iterator[Any]:
-            self.before_call()
-            self.stream_reads += 1
-            if self.state(stream) == "tombstoned":
-                raise self._errors.StreamIsDeletedError(f"Event stream '{stream}' is deleted.")
-            if self.state(stream) == "missing":
-                raise self._errors.NotFoundError(f"Stream {stream!r} not found")
-            found = [one for one in self.visible(stream) if one.stream_position >= stream_position]
-            yield from islice(reversed(found) if backwards else found, limit)
+    def read_event(self, stream: str, revision: int | None, *, timeout: float) -> Any:
+        self.before_call()
+        self.stream_reads += 1
+        if self.state(stream) == "tombstoned":
+            raise self._errors.StreamIsDeletedError(f"Event stream '{stream}' is deleted.")
+        if self.state(stream) == "missing":
+            raise self._errors.NotFoundError(f"Stream {stream!r} not found")
+        events = [e for e in self.visible(stream) if e.stream_position >= (revision or 0)]
+        if not events:
+            return None
+        event = events[-1 if revision is None else 0]
+        is_in_transaction = event.commit_position != event.prepare_position
+        return replace(event, prepare_position=None) if is_in_transaction else event
 
-        return nullcontext(events())
-
-    def list_subscriptions(self, *, timeout: float, credentials: None) -> list[Any]:
+    def list_subscriptions(self, *, timeout: float) -> list[Any]:
         return self.groups
 
     def close(self) -> None:

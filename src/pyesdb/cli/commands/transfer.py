@@ -119,6 +119,9 @@ class _FileOrAddress(click.Path):
 @click.option(
     "--skip-stream", multiple=True, metavar="NAME", help="Leave out a stream of KurrentDB."
 )
+@click.option(
+    "--no-compare", is_flag=True, help="Do not compare all streams with KurrentDB at the end."
+)
 @common_options
 def import_(
     file: str,
@@ -128,6 +131,7 @@ def import_(
     keep_versions: bool,
     encoding: str | None,
     skip_stream: tuple[str, ...],
+    no_compare: bool,
 ) -> None:
     """Store the events of FILE, in order; - is stdin.
 
@@ -144,10 +148,11 @@ def import_(
     if _is_address(file):
         if allow_partial or encoding:
             raise click.UsageError("--allow-partial and --encoding are only for files.")
-        _import_kurrentdb(file, source, skip_stream, create=create)
+        _import_kurrentdb(file, source, skip_stream, create=create, compare=not no_compare)
         return
-    if skip_stream:
-        raise click.UsageError("--skip-stream is only for an import from KurrentDB.")
+    if skip_stream or no_compare:
+        option = "--skip-stream" if skip_stream else "--no-compare"
+        raise click.UsageError(f"{option} is only for an import from KurrentDB.")
     incoming: Any = sys.stdin.buffer if file == STD else file
     settings = current()
     if create:
@@ -174,7 +179,7 @@ def import_(
 
 
 def _import_kurrentdb(
-    address: str, source: str | None, skip_streams: tuple[str, ...], *, create: bool
+    address: str, source: str | None, skip_streams: tuple[str, ...], *, create: bool, compare: bool
 ) -> None:
     from pyesdb.transfer import import_kurrentdb
     from pyesdb.transfer.kurrent.source import KurrentSource
@@ -189,7 +194,12 @@ def _import_kurrentdb(
             db.create_store(settings.store, exist_ok=True)
         store = db.store(settings.store)
         done = import_kurrentdb(
-            store, address, source_id=source, skip_streams=skip_streams, on_progress=bar.at
+            store,
+            address,
+            source_id=source,
+            skip_streams=skip_streams,
+            compare=compare,
+            on_progress=bar.at,
         )
     hidden = f", {people.counted(done.hidden, 'hidden event')} left out" if done.hidden else ""
     stored = f"{people.counted(done.events, 'event')} stored{hidden}"

@@ -6,8 +6,10 @@ Invariants:
   and metadata. It may be one batch before the stored events; the next run skips those.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Collection
 from contextlib import closing
+from itertools import chain
 from typing import Any
 
 import pyesdb
@@ -15,6 +17,7 @@ from pyesdb.model.kurrent_events import new_event
 from pyesdb.transfer import engine
 from pyesdb.transfer.errors import SourceConflict, SourceUnavailable
 from pyesdb.transfer.kurrent import positions
+from pyesdb.transfer.kurrent.comparing import compare_streams
 from pyesdb.transfer.kurrent.groups import import_group
 from pyesdb.transfer.kurrent.source import KurrentSource, SourceStream
 from pyesdb.transfer.kurrent.streams import PLACEHOLDER, TargetStreams, changed
@@ -23,6 +26,16 @@ from pyesdb.transfer.supply import Arrival
 
 _KNOWN_MAX = 262_144
 """Streams whose states are kept in memory."""
+_TOMBSTONE_REVISION_MIN = 2**31 - 1
+"""A tombstone has the highest revision, which had 32 bits in early releases."""
+_ACL = "$acl was not copied, because tokens have rights on whole stores. Streams that have one"
+_IGNORED = (
+    "The settings in invalid stream metadata were not copied. Streams that have such metadata"
+)
+_GAP = (
+    f"Empty, visible {PLACEHOLDER} events replace the revisions that a scavenge has removed from "
+    "the middle of a stream. Streams that have such a gap"
+)
 
 
 def import_kurrentdb(
@@ -31,6 +44,7 @@ def import_kurrentdb(
     *,
     source_id: str | None = None,
     skip_streams: Collection[str] = (),
+    compare: bool = True,
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
@@ -39,6 +53,8 @@ def import_kurrentdb(
     `address` is a connection string of KurrentDB. Ids, types, data, metadata, times and revisions
     are kept. System events and hidden events are left out, and so are the streams in
     `skip_streams`. Each run also copies deletions, tombstones and the metadata of streams.
+    With `compare`, the run finally compares the revisions of every stream with the source, and
+    reports differences in `differing` and `warnings`.
     `source_id` is the name under which the store tracks its progress, by default "kurrentdb".
     `on_progress(position, head)` counts positions of the source. Needs the extra `kurrent-import`.
 
@@ -53,7 +69,9 @@ def import_kurrentdb(
         raise pyesdb.RequestError("skip_streams must be a collection of names, not one name")
     name = positions.SOURCE if source_id is None else source_id
     with closing(KurrentSource(address)) as source:
-        return _Import(store, source, name, frozenset(skip_streams), batch).run(on_progress)
+        return _Import(store, source, name, frozenset(skip_streams), batch).run(
+            on_progress, compare=compare
+        )
 
 
 class _Import:
@@ -80,13 +98,16 @@ class _Import:
         self._unsettled: dict[str, tuple[int, int] | None] = {}
         """Streams whose state must be copied, with revision and position of a hidden last event."""
         self._events = self._skipped = self._hidden = 0
-        self._with_acl: set[str] = set()
+        self._warned: defaultdict[str, set[str]] = defaultdict(set)
+        """The streams that each warning concerns."""
+        self._absent: set[str] = set()
+        """Streams that had events only in the source when their state was copied."""
 
     def _new_batch(self) -> engine.ImportBatch:
         bytes_max = min(engine.BATCH_BYTES, self._limits.max_append_bytes)
         return engine.ImportBatch(self._events_max, bytes_max, keep_versions=True)
 
-    def run(self, on_progress: Callable[[int, int], None] | None) -> ImportResult:
+    def run(self, on_progress: Callable[[int, int], None] | None, *, compare: bool) -> ImportResult:
         head = self._source.head()
         self._check_source(head)
         whole = position = self._recorded
@@ -107,13 +128,17 @@ class _Import:
         if on_progress is not None:
             on_progress(head, head)
         groups, warnings = self._import_groups()
-        if self._with_acl:
-            warnings.append(
-                "$acl was not copied, because tokens have rights on whole stores. Streams that "
-                f"have one: {len(self._with_acl):,}, such as {min(self._with_acl)!r}."
-            )
+        for text, streams in self._warned.items():
+            warnings.append(f"{text}: {len(streams):,}, such as {min(streams)!r}.")
+        differing, differences = self._compare() if compare else (0, [])
         counts = self._events, self._skipped, 0, head, self._hidden
-        return ImportResult(self._name, *counts, groups, tuple(warnings))
+        return ImportResult(self._name, *counts, groups, (*warnings, *differences), differing)
+
+    def _compare(self) -> tuple[int, list[str]]:
+        absent = (stream for stream in sorted(self._absent) if not self._store.exists(stream))
+        streams = chain(self._store.streams(), absent)
+        wanted = (stream for stream in streams if stream not in self._skipped_streams)
+        return compare_streams(self._store, self._source, self._name, wanted)
 
     def _check_source(self, head: int) -> None:
         """The source must have the last imported event at its position, or a reason to lack it."""
@@ -138,15 +163,19 @@ class _Import:
         """True if the event was scavenged, or is part of a transaction with one position."""
         state = self._source.stream(event.stream)
         if state.hides(event.version):
-            return state.state != "missing" or bool(self._source.metadata(event.stream))
+            return state.state != "missing" or bool(self._source.metadata(event.stream).document)
         if there is not None and there.commit_position == old and there.prepare_position == old:
             return False
         same = self._source.event_of(event.stream, event.version)
-        return same is not None and same.id == event.id and same.prepare_position < old
+        if same is None:
+            return False
+        is_in_gap = same.stream_position > event.version
+        return is_in_gap or (same.id == event.id and (same.prepare_position or 0) < old)
 
     def _take(self, event: Any) -> None:
         stream = event.stream_name
-        if stream.startswith("$$") or event.type == "$streamDeleted":
+        is_last = event.stream_position >= _TOMBSTONE_REVISION_MIN
+        if stream.startswith("$$") or (is_last and event.type == "$streamDeleted"):
             self._unsettle(stream.removeprefix("$$"))
         elif not (stream.startswith("$") or stream in self._skipped_streams):
             if stream not in self._states:
@@ -167,7 +196,6 @@ class _Import:
         stream, revision = event.stream_name, event.stream_position
         arrival = self._convert(event)
         if self._following.get(stream) != revision and not self._prepare(event, state):
-            self._skipped += 1
             return
         if not self._batch.fits(arrival):
             self._store_batch()
@@ -197,7 +225,7 @@ class _Import:
         except pyesdb.RequestError as error:
             self._store_batch()
             text = (
-                f"Cannot import event {revision} of stream {stream!r:.120}: {error}. The events "
+                f"Cannot import event {revision} of stream {stream!r}: {error}. The events "
                 "before it are stored. Truncate or delete the stream in KurrentDB, or skip it, and "
                 "repeat the import."
             )
@@ -206,7 +234,7 @@ class _Import:
         return Arrival(old, stream, new, size, revision)
 
     def _prepare(self, event: Any, state: SourceStream) -> bool:
-        """Make the target's stream ready for an event. Return False if it has the event."""
+        """Make the target's stream ready for an event. Return False to leave the event out."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
         if stream in self._following:
             self._store_batch()
@@ -214,26 +242,46 @@ class _Import:
         following = 0 if info is None else info.version + 1
         if revision < following:
             if any(one.id == event.id for one in positions.events_at(self._store, self._name, old)):
+                self._skipped += 1
+                return False
+            shown = self._source.event_of(stream, revision)
+            if shown is not None and shown.stream_position == revision and shown.id != event.id:
+                self._hidden += 1  # `$all` has this revision twice, and the stream shows the other
                 return False
             self._store_batch()
             raise changed(stream)
-        if revision > following and revision != state.first:  # it may have been truncated since
-            state = self._states[stream] = self._source.stream(stream)
-            if not state.hides(revision - 1):
-                self._store_batch()
-                raise SourceConflict(
-                    f"Stream {stream!r} has events before revision {revision} that an earlier run "
-                    "has left out, because they were hidden or skipped. The import stopped. Import "
-                    "into a new store, or skip this stream.",
-                    source=self._name,
-                    position=old,
-                )
+        if info is not None and (info.max_count or info.max_age):
+            # a limit that the source has lifted would hide the new events for good
+            self._target.update_metadata(info, self._source.metadata(stream).document)
+        if revision > following and revision != state.first:
+            state = self._bridge(event, info, following)
         if info is not None and following and state.hides(revision - 1):
             self._store_batch()
             self._target.hide_before(stream, revision, old)
         else:
             self._target.check(info)
         return True
+
+    def _bridge(self, event: Any, info: pyesdb.StreamInfo | None, following: int) -> SourceStream:
+        """Account for the revisions that the target lacks before an event. Return the new state."""
+        stream, revision, old = event.stream_name, event.stream_position, event.commit_position
+        shown = self._source.event_of(stream, following)
+        state = self._states[stream] = self._source.stream(stream)
+        if state.hides(revision - 1):  # it was truncated during this run
+            return state
+        self._store_batch()
+        if shown is None or shown.stream_position < revision:
+            raise SourceConflict(
+                f"Stream {stream!r} has events before revision {revision} that an earlier run "
+                "has left out, because they were hidden or skipped. The import stopped. Import "
+                "into a new store, or skip this stream.",
+                source=self._name,
+                position=old,
+            )
+        self._target.check(info)
+        self._target.fill(stream, following, revision, old)
+        self._warned[_GAP].add(stream)
+        return state
 
     def _store_batch(self) -> None:
         """Store the batch, and with it the position up to which everything was stored before."""
@@ -273,9 +321,9 @@ class _Import:
             keeps_revision = state.state == "active" or (state.state == "missing" and is_known)
             if hidden is not None and state.first is None and keeps_revision:
                 self._target.hide_before(stream, hidden[0] + 1, hidden[1])
-            metadata = {} if state.state == "tombstoned" else self._source.metadata(stream)
-            if metadata.get("$acl"):
-                self._with_acl.add(stream)
+            if state.first is not None and not (info and is_known and info.state == "active"):
+                self._absent.add(stream)
+            metadata = {} if state.state == "tombstoned" else self._read_metadata(stream)
             self._target.follow(stream, state, metadata)
             self._following.pop(stream, None)
         self._unsettled.clear()
@@ -283,6 +331,15 @@ class _Import:
         if len(self._states) > _KNOWN_MAX:
             self._states.clear()
             self._following.clear()
+
+    def _read_metadata(self, stream: str) -> dict[str, Any]:
+        """Return the metadata of a stream, and record a warning for what will not be copied."""
+        metadata = self._source.metadata(stream)
+        if metadata.document.get("$acl"):
+            self._warned[_ACL].add(stream)
+        if metadata.has_ignored_settings:
+            self._warned[_IGNORED].add(stream)
+        return metadata.document
 
     def _import_groups(self) -> tuple[tuple[ImportedGroup, ...], list[str]]:
         try:

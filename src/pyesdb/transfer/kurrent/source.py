@@ -1,4 +1,4 @@
-"""Reads a running KurrentDB through its official client, and converts the client's errors.
+"""Reads a running KurrentDB and converts the errors of its official client.
 
 Invariant: no error has the password, neither in its text nor in its cause.
 """
@@ -8,22 +8,21 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from importlib import import_module
-from typing import Any, Literal, NamedTuple, TypeVar, cast
+from typing import Any, Literal, NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
 import pyesdb
-from pyesdb.model.encoding import decode_exactly
 from pyesdb.transfer.errors import SourceUnavailable
+from pyesdb.transfer.kurrent.metadata import SourceMetadata, parse_metadata
 
 T = TypeVar("T")
-SCHEMES = "kurrentdb", "kdb", "esdb"
+SCHEMES = "kurrentdb", "kurrent", "kdb", "esdb"
 CONNECT_S, CALL_S = 5.0, 60.0
 PAGE_EVENTS, PAGE_BYTES, PAGE_S = 10_000, 16 << 20, 20.0
 """A page of `$all` ends at the first of these limits, so that each read can have a deadline."""
 _HOST = r"(?:[\w.-]+|\[[0-9a-fA-F:.]+\])(?::[0-9]{1,5})?"
 _ADDRESS = re.compile(
-    rf"(?P<scheme>(?:{'|'.join(SCHEMES)})(?:\+discover)?)://(?:(?P<user>.*)@)?"
+    rf"(?:{'|'.join(SCHEMES)})(?P<discover>\+discover)?://(?:(?P<user>.*)@)?"
     rf"(?P<hosts>{_HOST}(?:,{_HOST})*)/?(?P<options>\?.*)?",
     re.IGNORECASE,
 )
@@ -52,21 +51,19 @@ class KurrentSource:
                 "as kurrentdb://USER:PASSWORD@HOST:PORT, or as kurrentdb://HOST:PORT?tls=false."
             )
         try:
-            official: Any = import_module("kurrentdbclient")
+            from pyesdb.transfer.kurrent import connection
         except ImportError:
             text = 'To import from KurrentDB: pip install "pyesdb[kurrent-import]"'
             raise pyesdb.RequestError(text) from None
-        self._errors: Any = import_module("kurrentdbclient.exceptions")
+        self._errors: Any = connection.errors
         self.hosts = found["hosts"]
         # The client neither decodes nor accepts all characters here, so each call gets them too.
         user, _, password = map(unquote, (found["user"] or "").partition(":"))
         login = ":".join(quote(part, safe="!$&'()*+,;=%") for part in (user, password))
         self._login = f"{login}@" if user else ""
-        uri = f"{found['scheme'].lower()}://{self._login}{self.hosts}{found['options'] or ''}"
-        self._client: Any = self._call(lambda: official.KurrentDBClient(uri), connects=True)
-        self._credentials: Any = None
-        if self._client.connection_spec.options.tls:
-            self._credentials = self._client.construct_call_credentials(user, password)
+        scheme = "kurrentdb+discover" if found["discover"] else "kurrentdb"
+        uri = f"{scheme}://{self._login}{self.hosts}{found['options'] or ''}"
+        self._client = self._call(lambda: connection.Connection(uri, user, password), connects=True)
 
     def close(self) -> None:
         """Close the connection."""
@@ -101,12 +98,8 @@ class KurrentSource:
             f"tlsCaFile. {_REPEAT}"
         )
 
-    def _read_all(self, timeout: float, **options: Any) -> Any:
-        more = {"filter_exclude": (), "timeout": timeout, "credentials": self._credentials}
-        return self._client.read_all(**options, **more)
-
     def _one_of_all(self, timeout: float, **options: Any) -> Any:
-        with self._read_all(timeout, limit=1, **options) as events:
+        with self._client.read_all(timeout=timeout, limit=1, **options) as events:
             return next(iter(events), None)
 
     def head(self) -> int:
@@ -140,7 +133,7 @@ class KurrentSource:
         """Read whole commits: the events of a transaction of old clients share their position."""
         page: list[Any] = []
         size, end = 0, time.monotonic() + PAGE_S
-        with self._read_all(CALL_S, commit_position=after) as events:
+        with self._client.read_all(timeout=CALL_S, commit_position=after) as events:
             for event in events:
                 position = event.commit_position
                 is_full = len(page) >= PAGE_EVENTS or size >= PAGE_BYTES or time.monotonic() > end
@@ -151,42 +144,39 @@ class KurrentSource:
                     size += len(event.data) + len(event.metadata)
         return page
 
-    def _one_of_stream(self, stream: str, **where: Any) -> tuple[Any, Any]:
-        """Return the state of a stream, and the first event of a read."""
+    def _one_of_stream(self, stream: str, revision: int | None) -> tuple[Any, Any]:
+        """Return the state of a stream, and its first event from a revision on (None: its last)."""
         errors = self._errors
-        options = {"limit": 1, "timeout": CALL_S, "credentials": self._credentials}
 
         def read() -> tuple[str, Any]:
             try:
-                with self._client.read_stream(stream, **where, **options) as events:
-                    found = list(events)
+                return "active", self._client.read_event(stream, revision, timeout=CALL_S)
             except errors.NotFoundError:
                 return "missing", None
-            except (errors.StreamIsDeletedError, errors.StreamTombstonedError):
+            except errors.StreamIsDeletedError:
                 return "tombstoned", None
-            return "active", found[0] if found else None
 
         return self._call(read)
 
     def stream(self, stream: str) -> SourceStream:
         """Return the state of a stream. A deleted stream is missing."""
-        state, first = self._one_of_stream(stream)
+        state, first = self._one_of_stream(stream, 0)
         return SourceStream(state, None if first is None else first.stream_position)
 
     def event_of(self, stream: str, revision: int) -> Any:
         """Return the first visible event of a stream from a revision on, or None."""
-        return self._one_of_stream(stream, stream_position=revision)[1]
+        return self._one_of_stream(stream, revision)[1]
 
-    def metadata(self, stream: str) -> dict[str, Any]:
-        """Return the metadata of a stream. Like KurrentDB, this ignores what is not an object."""
-        _, last = self._one_of_stream(f"$${stream}", backwards=True)
-        try:
-            document = None if last is None else decode_exactly(last.data, "metadata")
-        except pyesdb.InvalidEvent:
-            return {}
-        return cast("dict[str, Any]", document) if isinstance(document, dict) else {}
+    def last_revision(self, stream: str) -> int | None:
+        """Return the last visible revision of a stream, or None."""
+        _, last = self._one_of_stream(stream, None)
+        return None if last is None else last.stream_position
+
+    def metadata(self, stream: str) -> SourceMetadata:
+        """Return the metadata of a stream, as KurrentDB applies it."""
+        _, last = self._one_of_stream(f"$${stream}", None)
+        return SourceMetadata({}) if last is None else parse_metadata(last.data, last.content_type)
 
     def groups(self) -> list[Any]:
         """Return the client's `SubscriptionInfo` of each persistent subscription."""
-        options = {"timeout": CALL_S, "credentials": self._credentials}
-        return self._call(lambda: list(self._client.list_subscriptions(**options)))
+        return self._call(lambda: self._client.list_subscriptions(timeout=CALL_S))

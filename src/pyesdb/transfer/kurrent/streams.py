@@ -15,7 +15,7 @@ from pyesdb.transfer.kurrent.positions import old_position_of, tag_of
 from pyesdb.transfer.kurrent.source import SourceStream
 
 PLACEHOLDER = "$Omitted"
-"""The type of the empty, hidden events that use up the revisions of events that were left out."""
+"""The type of the empty events that use up the revisions of events that were left out."""
 _AGE_MAX_S = 100 * 365 * 86_400
 
 
@@ -47,13 +47,24 @@ class TargetStreams:
         info = self.info(stream)
         self.check(info)
         following = revision - 1 if info is None or info.version < 0 else info.version + 1
-        tags = [tag_of(self._source, old_position)]
-        for first in range(following, revision, self._events_max):
-            count = min(self._events_max, revision - first)
-            events = [pyesdb.NewEvent(PLACEHOLDER, tags=tags) for _ in range(count)]
-            self._store.append_many([pyesdb.Append(stream, events, first_version=first)])
+        self.fill(stream, following, revision, old_position)
         if following < revision or (info and info.first_version < revision):
             self._store.truncate_stream(stream, before_version=revision)
+
+    def fill(self, stream: str, start: int, end: int, old_position: int) -> None:
+        """Append placeholders for the revisions from `start` up to, but not including, `end`."""
+        tags = [tag_of(self._source, old_position)]
+        for first in range(start, end, self._events_max):
+            count = min(self._events_max, end - first)
+            events = [pyesdb.NewEvent(PLACEHOLDER, tags=tags) for _ in range(count)]
+            self._store.append_many([pyesdb.Append(stream, events, first_version=first)])
+
+    def update_metadata(self, info: pyesdb.StreamInfo, metadata: dict[str, Any]) -> None:
+        """Apply the source's metadata, but not its truncation or deletion."""
+        wanted = _settings_of(metadata)
+        if _settings_in(info) != _comparable(wanted):
+            self.check(info)
+            self._store.set_stream_metadata(info.stream, **wanted, missing_ok=True)
 
     def follow(self, stream: str, source: SourceStream, metadata: dict[str, Any]) -> None:
         """Apply the state of the source's stream, unless the target's stream already has it."""

@@ -1,0 +1,53 @@
+"""Compares the revisions that the streams show in the source and in the target, after a run."""
+
+from collections.abc import Iterable
+
+import pyesdb
+from pyesdb.transfer.kurrent.positions import old_position_of
+from pyesdb.transfer.kurrent.source import KurrentSource
+
+_NAMED_MAX = 100
+
+
+def compare_streams(
+    store: pyesdb.Store, source: KurrentSource, name: str, streams: Iterable[str]
+) -> tuple[int, list[str]]:
+    """Return the number of streams that differ, and the warnings that describe them."""
+    count, warnings = 0, list[str]()
+    for stream in streams:
+        if difference := _difference_of_stream(store, source, name, stream):
+            count += 1
+            if count <= _NAMED_MAX:
+                warnings.append(f"Stream {stream!r} differs: {difference} here.")
+    if count:
+        warnings.append(
+            f"Streams that differ from KurrentDB: {count:,}. Stop the writers, and repeat the "
+            "import. If a difference remains, import into a new store."
+        )
+    return count, warnings
+
+
+def _difference_of_stream(
+    store: pyesdb.Store, source: KurrentSource, name: str, stream: str
+) -> str:
+    theirs, ours = source.last_revision(stream), _end_of(store, stream, backwards=True)
+    if ours is None:
+        return "" if theirs is None else f"it ends at revision {theirs} in KurrentDB, but is empty"
+    if theirs is None:
+        # it may have another origin, and max_age counts from the import of an event
+        if old_position_of(ours, name) is None or store.stream_info(stream).max_age:
+            return ""
+        return f"it is empty in KurrentDB, but ends at revision {ours.version}"
+    if theirs != ours.version:
+        return f"it ends at revision {theirs} in KurrentDB, but at {ours.version}"
+    first = _end_of(store, stream, backwards=False) or ours
+    if first.version and not (state := source.stream(stream)).hides(first.version - 1):
+        return f"it begins at revision {state.first} in KurrentDB, but at {first.version}"
+    return ""
+
+
+def _end_of(store: pyesdb.Store, stream: str, *, backwards: bool) -> pyesdb.RecordedEvent | None:
+    try:
+        return store.read(stream, backwards=backwards, limit=1, missing_ok=True).first()
+    except pyesdb.StreamTombstoned:
+        return None
