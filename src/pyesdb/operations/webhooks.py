@@ -4,16 +4,13 @@ Invariant: no message contains a secret, or the path or query of the URL, which 
 """
 
 import hmac
-import http.client
 import re
-import socket
 import ssl
-import threading
 import time
 from base64 import b64decode, b64encode
-from collections.abc import Generator, Sequence
-from contextlib import contextmanager, suppress
-from typing import cast
+from collections.abc import Sequence
+from contextlib import suppress
+from email.utils import mktime_tz, parsedate_tz
 from urllib.parse import urlsplit
 
 import msgspec
@@ -21,15 +18,17 @@ import msgspec
 from pyesdb.api.handler_outage import KnownOutage
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.events import RecordedEvent, exact_cloudevent
+from pyesdb.operations.http_connection import ERRORS, HttpConnection, Response
 from pyesdb.telemetry.clock import now_us
 
 SECRET_BYTES_MIN = 24
 """The scheme's lower bound."""
-ANSWER_BYTES_MAX = 64 << 10
-"""How much of an answer's body is read. After a longer body, the connection is closed."""
+PAUSE_MAX_S = 86_400.0
+"""The longest `Retry-After` that is obeyed, so that a wrong value cannot end all deliveries."""
+_BACKOFF_FIRST_S, _BACKOFF_MAX_S = 1.0, 30.0
 _QUOTED_BYTES = 200
 """How much of a refusal's body becomes part of the event's reason."""
-_DOWN = {408, 429, 502, 503, 504}
+_DOWN = {408, 502, 503, 504}
 """Statuses that concern the endpoint as a whole, and not the event."""
 
 
@@ -39,6 +38,18 @@ class EndpointDown(KnownOutage):
 
 class EventRefused(Exception):
     """The endpoint did not accept this event."""
+
+
+class EndpointBusy(EndpointDown):
+    """The endpoint wants no request for `pause_s` seconds."""
+
+    def __init__(self, message: str, pause_s: float) -> None:
+        super().__init__(message)
+        self.pause_s = pause_s
+
+
+class EndpointGone(EventRefused):
+    """Status 410, with which a receiver of Standard Webhooks cancels its subscription."""
 
 
 def parse_secrets(text: str, origin: str) -> list[bytes]:
@@ -88,9 +99,11 @@ class Endpoint:
         self.name = parts.netloc
         self._tls = ssl.create_default_context() if parts.scheme == "https" else None
         self._address = host, port or (443 if self._tls else 80)
+        self._host = parts.netloc.lower().removesuffix(":443" if self._tls else ":80")
         self._target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         self._keys, self._timeout_s = keys, timeout_s
-        self._idle: list[http.client.HTTPConnection] = []
+        self._idle: list[HttpConnection] = []
+        self._backoff_s = _BACKOFF_FIRST_S
         self._failures: dict[str, int] = {}
         """By message id: how many requests in a row have found the endpoint down."""
 
@@ -99,6 +112,9 @@ class Endpoint:
         failures = self._failures.pop(message_id, 0)
         try:
             self._post(event, message_id)
+        except EndpointBusy:
+            self._failures[message_id] = failures
+            raise
         except EndpointDown as error:
             self._failures[message_id] = error.failures = failures + 1
             raise
@@ -108,54 +124,46 @@ class Endpoint:
         end = time.monotonic() + self._timeout_s
         headers = signed(self._keys, message_id, now_us() // 1_000_000, body)
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
+        headers |= {"host": self._host, "accept-encoding": "identity"}
         try:
-            status, text = self._send(headers, body, end)
-        except (OSError, http.client.HTTPException) as error:
+            response = self._send(headers, body, end)
+        except ERRORS as error:
             late = time.monotonic() >= end
             why = f"within {self._timeout_s:g} s" if late else f"({error!r:.200})"
             raise EndpointDown(f"{self.name} did not answer {why}") from None
-        if not 200 <= status < 300:
-            quoted = " ".join(text[:_QUOTED_BYTES].decode(errors="replace").split())
-            detail = "redirects are not followed" if 300 <= status < 400 else quoted
-            kind = EndpointDown if status in _DOWN else EventRefused
-            raise kind(f"{self.name} answered {status}: {detail}".removesuffix(": "))
+        if response.status >= 300:
+            raise self._to_error(response)
+        self._backoff_s = _BACKOFF_FIRST_S
 
-    def _send(self, headers: dict[str, str], body: bytes, end: float) -> tuple[int, bytes]:
+    def _to_error(self, response: Response) -> Exception:
+        status = response.status
+        if status < 400:
+            return EventRefused(f"{self.name} answered {status}: redirects are not followed")
+        quoted = " ".join(response.body[:_QUOTED_BYTES].decode(errors="replace").split())
+        message = f"{self.name} answered {status}: {quoted}".removesuffix(": ")
+        if status == 410:
+            return EndpointGone(message)
+        pause_s = _retry_after_s(response.headers)
+        if pause_s is None and status != 429:
+            return EndpointDown(message) if status in _DOWN else EventRefused(message)
+        if pause_s is None or pause_s <= 0:
+            pause_s, self._backoff_s = self._backoff_s, min(2 * self._backoff_s, _BACKOFF_MAX_S)
+        return EndpointBusy(message, min(pause_s, PAUSE_MAX_S))
+
+    def _send(self, headers: dict[str, str], body: bytes, end: float) -> Response:
         # there may be no idle connection, or the endpoint may have closed it
         with suppress(IndexError, ConnectionError, ssl.SSLError):
             return self._exchange(self._idle.pop(), headers, body, end)
-        if (left_s := end - time.monotonic()) <= 0:
-            raise TimeoutError
-        connection = (
-            http.client.HTTPSConnection(*self._address, timeout=left_s, context=self._tls)
-            if self._tls
-            else http.client.HTTPConnection(*self._address, timeout=left_s)
-        )
-        return self._exchange(connection, headers, body, end)
+        return self._exchange(HttpConnection(*self._address, self._tls, end), headers, body, end)
 
     def _exchange(
-        self,
-        connection: http.client.HTTPConnection,
-        headers: dict[str, str],
-        body: bytes,
-        end: float,
-    ) -> tuple[int, bytes]:
-        """Return the status and the start of the answer. Keep the connection if it is reusable."""
-        reusable = False
+        self, connection: HttpConnection, headers: dict[str, str], body: bytes, end: float
+    ) -> Response:
+        """Return the response, and keep the connection if it is reusable."""
         try:
-            if connection.sock is None:
-                connection.connect()
-            with _cut_at(end, cast(socket.socket, connection.sock)):
-                connection.request("POST", self._target, body, headers)
-                with connection.getresponse() as answer:
-                    text = b""
-                    with suppress(OSError, http.client.HTTPException):  # the status is what counts
-                        text = answer.read(ANSWER_BYTES_MAX)
-                        # after a 1xx, the next request would receive the final answer of this one
-                        reusable = answer.isclosed() and answer.status >= 200
-                    return answer.status, text
+            return connection.post(self._target, headers, body, end)
         finally:
-            if reusable:
+            if connection.is_reusable:
                 self._idle.append(connection)
             else:
                 connection.close()
@@ -173,19 +181,19 @@ def _invalid_url() -> InvalidConfig:
     )
 
 
-@contextmanager
-def _cut_at(end: float, connection: socket.socket) -> Generator[None]:
-    """Shut a socket down at a deadline. Its own timeout would start again with each byte."""
+def _retry_after_s(headers: dict[str, str]) -> float | None:
+    """Return a valid `Retry-After` in seconds. A date is compared with the endpoint's clock."""
+    value = headers.get("retry-after", "")
+    if re.fullmatch(r"[0-9]+(\.[0-9]+)?", value):
+        return float(value)
+    end_s = _parse_date(value)
+    now_s = _parse_date(headers.get("date", "")) or now_us() / 1e6
+    return None if end_s is None else end_s - now_s
 
-    def cut() -> None:
-        with suppress(OSError):
-            socket.socket.shutdown(connection, socket.SHUT_RDWR)  # below TLS, which is in use
 
-    connection.settimeout(None)
-    timer = threading.Timer(end - time.monotonic(), cut)
-    timer.daemon = True
-    timer.start()
+def _parse_date(text: str) -> float | None:
     try:
-        yield
-    finally:
-        timer.cancel()
+        fields = parsedate_tz(text)
+        return None if fields is None else float(mktime_tz(fields))
+    except (ValueError, OverflowError):
+        return None

@@ -24,7 +24,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.api.handler_outage import is_outage
-from pyesdb.operations.webhooks import Endpoint, EndpointDown, EventRefused
+from pyesdb.operations.pushing import Pusher
+from pyesdb.operations.webhooks import Endpoint, EndpointBusy, EndpointDown, EventRefused
 from tests.support.cli.fixtures import Shell
 from tests.support.server.serve_command import make_certificate
 from tests.support.waiting import until
@@ -279,3 +280,148 @@ def test_bad_input_is_refused_before_the_database_is_opened(
     answer = Shell(tmp_path / "none")("sub", "push", "a", url, *file, stdin=secret or "", code=2)
     assert said in answer.err
     assert "PRIVATE" not in answer.err
+
+
+DATE = "\r\ndate: Sun, 06 Nov 1994 08:49:00 GMT"
+
+
+@pytest.mark.parametrize(
+    ("status", "value", "pauses"),
+    [
+        (429, "20", [20, 20]),
+        (403, "1.5", [1.5]),
+        (503, f"Sun, 06 Nov 1994 08:49:37 GMT{DATE}", [37]),
+        (503, f"Sunday, 06-Nov-94 08:49:37 GMT{DATE}", [37]),
+        (500, f"Sun Nov  6 08:49:37 1994{DATE}", [37]),
+        (503, "Sun, 06 Nov 1994 08:49:37 GMT", [1, 2]),
+        (429, "9" * 30, [86_400]),
+        (429, "0", [1, 2]),
+        (429, "soon", [1, 2, 4, 8, 16, 30, 30]),
+    ],
+)
+def test_the_endpoint_chooses_the_pause(
+    receiver: Receiver, endpoint: Endpoint, event: Any, status: int, value: str, pauses: list[float]
+) -> None:
+    receiver.answer = lambda request: request.reply(status, headers=f"Retry-After: {value}\r\n")
+    for pause_s in pauses:
+        with pytest.raises(EndpointBusy) as raised:
+            endpoint.post(event, "id")
+        assert raised.value.pause_s == pause_s
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[pyesdb.Store]:
+    with pyesdb.open(tmp_path / "data", durability="os") as db:
+        for stream in "aabc":
+            db.store().append(stream, NewEvent(stream))
+        db.store().save_subscription("hook", pyesdb.select.everything, max_retries=0)
+        yield db.store()
+
+
+@contextmanager
+def pushing(store: pyesdb.Store, endpoint: Endpoint, workers: int = 1) -> Iterator[None]:
+    pusher = Pusher(store, "hook", endpoint)
+    thread = threading.Thread(target=pusher.run, args=(workers,))
+    thread.start()
+    try:
+        yield
+    finally:
+        pusher.stop()
+        thread.join()
+
+
+@pytest.mark.parametrize("workers", [1, 3])
+def test_a_pause_delays_all_events_and_uses_no_attempt(
+    receiver: Receiver, endpoint: Endpoint, store: pyesdb.Store, workers: int
+) -> None:
+    times: list[float] = []
+
+    def answer(request: Request) -> None:
+        times.append(time.monotonic())
+        request.reply(429, headers=f"retry-after: {0.05 if len(times) < 8 else 3600}\r\n")
+
+    store.update_subscription("hook", max_retries=20)
+    receiver.answer = answer
+    with pushing(store, endpoint, workers):
+        until(lambda: len(times) >= 8 and not store.subscription_info("hook").in_flight)
+    assert all(times[n + workers] - times[n] >= 0.05 for n in range(len(times) - workers))
+    with store.consume("hook") as consumer:
+        for _ in range(4):
+            consumer.ack(delivered := next(consumer))
+            assert delivered.attempt == 1
+
+
+def test_a_pause_outlasts_an_outage_of_the_server(
+    receiver: Receiver, endpoint: Endpoint, store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_once(*_: Any, **__: Any) -> None:
+        monkeypatch.setattr(pyesdb.Store, "consume", consume)
+        raise pyesdb.Unavailable("The server is down.")
+
+    def answer(request: Request) -> None:
+        monkeypatch.setattr(pyesdb.Store, "consume", fail_once)
+        receiver.answer = lambda request: request.reply(204)
+        request.reply(429, headers="retry-after: 0.01\r\n")
+
+    monkeypatch.setattr("pyesdb.operations.pushing._RECONNECT_S", 0)
+    consume, receiver.answer = pyesdb.Store.consume, answer
+    with pushing(store, endpoint):
+        until(lambda: len(receiver.received) == 5)
+    info = store.subscription_info("hook")
+    assert (info.lag, info.parked) == (0, 0)
+
+
+def test_options_skip_hidden_events_and_stop_at_410(
+    receiver: Receiver, endpoint: Endpoint, store: pyesdb.Store, tmp_path: Path
+) -> None:
+    store.tombstone_stream("a")
+    receiver.answer = lambda request: request.reply(410)
+    words = "sub", "push", "hook", receiver.url, "--secret-file", "-"
+    answer = Shell(tmp_path / "data")(
+        *words, "--no-hidden", "--stop-on-gone", stdin=SECRETS, code=2
+    )
+    assert "answered 410" in answer.err
+    assert [json.loads(body)["type"] for _, _, body, _ in receiver.received] == ["b"]
+    with store.consume("hook", hidden=False) as consumer:
+        delivered = next(consumer)
+        assert (delivered.type, delivered.attempt) == ("b", 1)
+    with pushing(store, endpoint):
+        until(lambda: store.subscription_info("hook").parked == 2)
+
+
+@pytest.mark.parametrize("interim", [[103], [102, 102], [100, 103, 199]], ids=str)
+def test_interim_responses_are_skipped(
+    receiver: Receiver, endpoint: Endpoint, event: Any, interim: list[int]
+) -> None:
+    def answer(request: Request) -> None:
+        for status in interim:
+            request.wfile.write(b"HTTP/1.1 %d X\r\nlink: </a>\r\n\r\n" % status)
+        request.reply(200 if len(receiver.received) == 1 else 422)
+
+    receiver.answer = answer
+    endpoint.post(event, "id")
+    with pytest.raises(EventRefused, match="answered 422"):
+        endpoint.post(event, "id")
+    assert len({address for *_, address in receiver.received}) == 1
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        b"HTTP/1.0 200 OK\r\n\r\nok",
+        b"HTTP/1.1 204\n\n",
+        b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n9\r\ncut",
+        b"HTTP/1.1 204 X\r\ncontent-length: 2\r\n\r\nok",
+    ],
+)
+def test_an_unusual_response_acknowledges(
+    receiver: Receiver, endpoint: Endpoint, event: Any, response: bytes
+) -> None:
+    def answer(request: Request) -> None:
+        request.wfile.write(response)
+        request.close_connection = True
+
+    receiver.answer = answer
+    for _ in range(2):
+        endpoint.post(event, "id")
+    assert len(receiver.received) == 2

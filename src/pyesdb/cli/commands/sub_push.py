@@ -3,12 +3,11 @@
 import logging
 import os
 import signal
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager, suppress
 
 import click
 
-import pyesdb
 from pyesdb.cli import failures
 from pyesdb.cli.commands.sub import name_argument
 from pyesdb.cli.options.settings import common_options, current, database
@@ -42,26 +41,39 @@ _SECRET_FILE_BYTES = 64 << 10
     metavar="N",
     help="Concurrent requests, for different streams. [default: 1]",
 )
+@click.option("--no-hidden", is_flag=True, help="Leave out deleted, truncated and expired events.")
+@click.option(
+    "--stop-on-gone",
+    is_flag=True,
+    help="Fail at status 410, and keep the event in the subscription.",
+)
 @common_options
 def push(
-    name: str, endpoint_url: str, secret_file: str | None, timeout: float, workers: int
+    name: str,
+    endpoint_url: str,
+    secret_file: str | None,
+    timeout: float,
+    workers: int,
+    no_hidden: bool,
+    stop_on_gone: bool,
 ) -> None:
     """Post each event of a subscription to URL, until Ctrl-C.
 
     A request has one CloudEvent, and is signed by the Standard Webhooks scheme. A 2xx status
-    acknowledges the event. Otherwise the subscription retries the event, and finally parks it.
+    acknowledges the event. Status 429, or an error with Retry-After, pauses all requests.
+    Otherwise the subscription retries the event, and finally parks it.
     """
+    from pyesdb.operations.pushing import Pusher
     from pyesdb.operations.webhooks import Endpoint, parse_secrets
 
     endpoint = Endpoint(endpoint_url, parse_secrets(*_secret(secret_file)), timeout)
     with closing(endpoint), database() as db:
         store = db.store(current().store)
-        with store.consume(name) as consumer, _stopped_by_signals(consumer), _warnings_printed():
+        pusher = Pusher(store, name, endpoint, hidden=not no_hidden, stop_on_gone=stop_on_gone)
+        with _stopped_by_signals(pusher.stop), _warnings_printed():
             started = Pushing(store=store.id, subscription=name, host=endpoint.name)
             show.say(f"posting the events of {name} to {endpoint.name}; Ctrl-C ends it", started)
-            consumer.run(
-                lambda event: endpoint.post(event, str(event.effect_id(name))), workers=workers
-            )
+            pusher.run(workers)
 
 
 def _secret(path: str | None) -> tuple[str, str]:
@@ -78,10 +90,10 @@ def _secret(path: str | None) -> tuple[str, str]:
 
 
 @contextmanager
-def _stopped_by_signals(consumer: pyesdb.Consumer) -> Generator[None]:
+def _stopped_by_signals(stop: Callable[[], None]) -> Generator[None]:
     """Let Ctrl-C and SIGTERM end the consumer after its requests in flight."""
     numbers = signal.SIGINT, signal.SIGTERM
-    before = [signal.signal(number, lambda _n, _f: consumer.stop()) for number in numbers]
+    before = [signal.signal(number, lambda _n, _f: stop()) for number in numbers]
     try:
         yield
     finally:

@@ -1,0 +1,85 @@
+"""One HTTP/1.1 connection of a webhook. Every wait ends at the deadline of its request."""
+
+import socket
+import ssl
+import time
+from contextlib import suppress
+from typing import NamedTuple
+
+import h11
+
+ANSWER_BYTES_MAX = 64 << 10
+"""How much of a response's body is read. After a longer body, the connection is closed."""
+ERRORS = OSError, h11.RemoteProtocolError
+"""The errors of a request that gets no valid response."""
+
+
+class Response(NamedTuple):
+    """A final response, with header names in lower case and the start of its body."""
+
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+
+class HttpConnection:
+    """A connection for one request at a time. Each `end` is a deadline in monotonic seconds."""
+
+    def __init__(self, host: str, port: int, tls: ssl.SSLContext | None, end: float) -> None:
+        self._protocol = h11.Connection(h11.CLIENT, max_incomplete_event_size=1 << 20)
+        self._socket = socket.create_connection((host, port), _left_s(end))
+        try:
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if tls:
+                self._socket.settimeout(_left_s(end))
+                self._socket = tls.wrap_socket(self._socket, server_hostname=host)
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def is_reusable(self) -> bool:
+        """True if the last response was read completely, and nothing followed it."""
+        return self._protocol.our_state is h11.IDLE and not self._protocol.trailing_data[0]
+
+    def post(self, target: str, headers: dict[str, str], body: bytes, end: float) -> Response:
+        """Send a request, and return its final response. Raises one of ERRORS."""
+        protocol = self._protocol
+        fields = [*headers.items(), ("content-length", str(len(body)))]
+        request = h11.Request(method="POST", target=target, headers=fields)
+        parts = request, h11.Data(body), h11.EndOfMessage()
+        unsent = memoryview(b"".join(protocol.send(part) or b"" for part in parts))
+        try:
+            while unsent:
+                self._socket.settimeout(_left_s(end))
+                unsent = unsent[self._socket.send(unsent) :]
+        except (ConnectionError, ssl.SSLError):  # the endpoint may have refused the request early
+            protocol.send_failed()
+        while not isinstance(response := self._receive(end), h11.Response):
+            pass  # an interim response, such as 103
+        text = bytearray()
+        with suppress(*ERRORS):  # the status is what counts
+            while len(text) < ANSWER_BYTES_MAX and isinstance(part := self._receive(end), h11.Data):
+                text += part.data
+        if protocol.our_state is protocol.their_state is h11.DONE:
+            protocol.start_next_cycle()
+        received = {name.decode(): value.decode("latin-1") for name, value in response.headers}
+        return Response(response.status_code, received, bytes(text))
+
+    def _receive(self, end: float) -> object:
+        while (event := self._protocol.next_event()) is h11.NEED_DATA:
+            self._socket.settimeout(_left_s(end))
+            if not (data := self._socket.recv(ANSWER_BYTES_MAX)):
+                raise ConnectionError("the connection was closed")
+            self._protocol.receive_data(data)
+        return event
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._socket.close()
+
+
+def _left_s(end: float) -> float:
+    if (left_s := end - time.monotonic()) <= 0:
+        raise TimeoutError
+    return left_s
