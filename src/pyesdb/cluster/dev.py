@@ -30,6 +30,7 @@ from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.supervisor import end_left_server
 from pyesdb.cluster.private_files import write_private
 from pyesdb.model.errors import Fault, InvalidTarget, RequestError
+from pyesdb.model.system_entries import is_system_entry
 from pyesdb.wire.local import is_loopback
 
 NAME = "local"
@@ -209,7 +210,7 @@ def _members(folder: Path, count: int | None) -> tuple[Member, ...]:
     try:
         plan = msgspec.json.decode(file.read_bytes(), type=Plan)
     except FileNotFoundError:
-        if folder.exists() and any(folder.iterdir()):
+        if folder.exists() and not all(is_system_entry(path.name) for path in folder.iterdir()):
             raise InvalidTarget(
                 f"{folder} has other files and no local cluster: specify an empty directory"
             ) from None

@@ -27,6 +27,7 @@ from pyesdb.model.errors import (
     NewerFormat,
     NotADatabase,
 )
+from pyesdb.model.system_entries import is_system_entry
 from pyesdb.node.strict_path import StrictPath
 from pyesdb.sqlite import files
 from pyesdb.sqlite.advice import NODE_FILE
@@ -200,7 +201,7 @@ def known(base: Path) -> Marker | None:
 
 def _may_precede(name: str) -> bool:
     """Whether a file may be in the directory of a database before its marker is."""
-    return name.startswith(".pyesdb") or name in CLUSTER_FILES
+    return name.startswith(".pyesdb") or name in CLUSTER_FILES or is_system_entry(name)
 
 
 def _marker_bytes(base: Path) -> bytes | None:

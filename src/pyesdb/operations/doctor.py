@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
+from pyesdb.model.system_entries import is_system_entry
 from pyesdb.opening import is_address
 from pyesdb.operations.catalog import verify_catalog
 from pyesdb.operations.diagnosis import Diagnosis, Finding, first_few
@@ -69,6 +70,7 @@ def _findings(
         yield from disk(base)
         yield from permissions(base)
         yield from _foreign(base)
+        yield from _litestream(base)
     try:
         with pyesdb.open(target, create=False, read_only=True, config=config) as db:
             yield from _database(db, base, on_progress)
@@ -98,9 +100,22 @@ def _foreign(base: Path) -> Iterator[Finding]:
         )  # fmt: skip
 
 
+def _litestream(base: Path) -> Iterator[Finding]:
+    """Recognize Litestream by the folder that it keeps beside a file, which may be unreadable."""
+    stores, folder = base / "stores", ".store.db-litestream"
+    names = [name for name in _names(stores) if os.path.exists(stores / name / folder)]
+    if names:
+        yield Finding(
+            "stores", "hint",
+            f"Litestream replicates or has replicated {first_few(names)}: it writes pages without "
+            "checksums, so calls raise Corrupt while it runs",
+            f"stop Litestream, delete its folders {folder}, and use `pyesdb store backup`",
+        )  # fmt: skip
+
+
 def _names(folder: Path) -> list[str]:
     try:
-        return sorted(os.listdir(folder))
+        return sorted(name for name in os.listdir(folder) if not is_system_entry(name))
     except OSError:
         return []
 

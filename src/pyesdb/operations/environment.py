@@ -17,6 +17,7 @@ from importlib import metadata
 from pathlib import Path
 
 import pyesdb
+from pyesdb.model.system_entries import is_system_entry
 from pyesdb.operations.diagnosis import Finding, first_few
 
 SAFE_SQLITE = (3, 51, 3)
@@ -207,7 +208,7 @@ def _ours(base: Path) -> Iterator[Path]:
 
 def _entries(folder: Path) -> list[Path]:
     try:
-        return sorted(folder.iterdir())
+        return sorted(path for path in folder.iterdir() if not is_system_entry(path.name))
     except OSError:
         return []
 

@@ -4,7 +4,7 @@ SQLite's locks belong to the process. If other code of the process opens and clo
 (the `sqlite3` module, a plain `open()`), all of them are dropped. Then that program, or one of
 another process, takes itself for the last user, moves the log into the file and deletes it, and
 later commits go to a deleted file. So while a store is open, two more locks are held that belong to
-a descriptor (F_OFD_SETLK of Linux): one on the bytes that every reader of the file locks, one on
+a descriptor (F_OFD_SETLK): one on the bytes that every reader of the file locks, one on
 the byte that every user of the log's index locks (sqlite.org/src/file/src/os_unix.c).
 
 Their descriptors are closed only when the process has no other connection to the file, because
@@ -14,6 +14,7 @@ closing them drops SQLite's own locks. Invariant: no lock outlives the connectio
 import fcntl
 import os
 import struct
+import sys
 from contextlib import suppress
 
 from pyesdb.model.mutexes import new_rlock
@@ -26,6 +27,8 @@ Key = tuple[int, int]
 _SHARED, _SHARED_BYTES = 0x40000002, 510
 _USED = 128
 _SET: int | None = getattr(fcntl, "F_OFD_SETLK", None)
+_IS_MACOS = sys.platform == "darwin"
+"""Its `struct flock` has the range before the type, and that of Linux has it after the type."""
 
 
 class _File:
@@ -125,10 +128,12 @@ def _is_locked(descriptor: int, byte: int) -> bool:
     """Whether a byte is locked by any process, including SQLite in this one."""
     get: int = fcntl.F_OFD_GETLK
     found = fcntl.fcntl(descriptor, get, _asked(fcntl.F_WRLCK, byte, 1))
-    return struct.unpack_from("h", found)[0] != fcntl.F_UNLCK
+    return struct.unpack_from("20xh" if _IS_MACOS else "h", found)[0] != fcntl.F_UNLCK
 
 
 def _asked(kind: int, first: int, count: int) -> bytes:
+    if _IS_MACOS:
+        return struct.pack("qqihh", first, count, 0, kind, os.SEEK_SET)
     return struct.pack("hhqqi4x", kind, os.SEEK_SET, first, count, 0)
 
 

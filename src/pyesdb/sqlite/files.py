@@ -205,9 +205,11 @@ def open_without_checkpoint(
     return connection
 
 
-def open_without_log(path: Path, keys: cipher.Keys | None = None) -> Connection:
+def open_without_log(
+    path: Path, keys: cipher.Keys | None = None, *, checked: bool = True
+) -> Connection:
     """A connection that reads a file as if it had no log."""
-    return cipher.opened(path, keys, lambda key: _reader(path, key, _ALONE))
+    return cipher.opened(path, keys, lambda key: _reader(path, key, _ALONE, checked=checked))
 
 
 def _mode(path: Path) -> str:

@@ -10,15 +10,16 @@ Invariant: no plain `open()` of a file in use, because its close would drop SQLi
 file in this process.
 """
 
+import re
 import struct
-from collections.abc import Generator, Mapping
+from collections.abc import Collection, Generator, Mapping
 from contextlib import closing, contextmanager
 from enum import IntEnum
 from functools import lru_cache
 from hashlib import blake2b
 from operator import mul
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import apsw
 
@@ -26,7 +27,7 @@ from pyesdb.sqlite import cipher, formats, pages
 from pyesdb.sqlite.errors import typed_errors
 from pyesdb.sqlite.files import CHECKSUM_BYTES, VFS, Connection, load_vfs
 from pyesdb.sqlite.forking import below, in_sqlite
-from pyesdb.sqlite.statements import statement
+from pyesdb.sqlite.statements import statement, texts
 
 _MODULUS = 1 << 32
 _READ = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_MAIN_DB
@@ -34,6 +35,8 @@ _WRITE = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_MAIN_DB
 _LEAF_OF_TABLE = 13
 _SMALLEST_PAGE = 512
 _CHECKSUM = struct.Struct("<II")
+_WRITER = struct.Struct(">24xI64xII")
+_CREATED = re.compile(r"CREATE (?:UNIQUE )?(?:TABLE|INDEX) (?:IF NOT EXISTS )?(\w+)")
 _WORDS = (4096 - CHECKSUM_BYTES) // 4
 
 
@@ -136,6 +139,53 @@ def same_schema(connection: Connection) -> bool:
         wanted = _schema(made)
     found = _schema(connection)
     return wanted <= found and not any(kind == "trigger" for kind, _, _ in found)
+
+
+def added_roots(connection: Connection) -> dict[str, int]:
+    """The root page of each table and index that another program has added."""
+    # not the schema of a new store, because a store creates some tables at their first use
+    ours = {name for text in texts().values() for name in _CREATED.findall(text)}
+    rows = connection.execute(
+        "SELECT name, iif(sql IS NULL, tbl_name, name), rootpage FROM sqlite_schema WHERE rootpage"
+    ).fetchall()
+    return {str(name): cast(int, root) for name, declared, root in rows if declared not in ours}
+
+
+def added_pages(connection: Connection) -> set[object]:
+    """The numbers of the pages of the tables and indexes that another program has added."""
+    names = added_roots(connection)
+    rows = connection.execute(statement("repair_pages")).fetchall() if names else []
+    return {number for name, _, number in rows if name in names}
+
+
+def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bool:
+    """Whether a page would match its checksum with one or two pointers set back to these pages.
+
+    SQLite keeps root pages at the start of the file. So for a new table, it moves a page of the
+    store away, and changes the pointer to that page.
+    """
+    with typed_errors(path), _opened(path, "", _READ) as file:
+        size, total = pages.sizes(file)
+        content = _page(file, size, number)
+    misfit, weights = _misfit(content), _weights((size - CHECKSUM_BYTES) // 4)
+    changes: set[tuple[int, ...]] = {(0, 0)}
+    for start in range(size - CHECKSUM_BYTES - 3):
+        pointer = content[start : start + 4]
+        for root in roots:
+            if root < int.from_bytes(pointer) <= total:
+                places = zip(range(start, start + 4), pointer, root.to_bytes(4), strict=True)
+                words = [(at // 4, (new - old) << 8 * (at % 4)) for at, new, old in places]
+                changes.add(tuple(sum(w[at] * by for at, by in words) % _MODULUS for w in weights))
+    first, second = (now - then for now, then in zip(misfit.sums, misfit.found, strict=True))
+    return any(((first - a) % _MODULUS, (second - b) % _MODULUS) in changes for a, b in changes)
+
+
+def has_header_of_other_sqlite(path: Path) -> bool:
+    """Whether the header validly names another release of SQLite as its last writer."""
+    with typed_errors(path), _opened(path, "", _READ) as file:
+        changes, valid_for, release = _WRITER.unpack_from(_page(file, _SMALLEST_PAGE, 1))
+    is_valid = changes == valid_for and release // 1_000_000 == 3
+    return is_valid and release != apsw.SQLITE_VERSION_NUMBER
 
 
 def runs_nothing(connection: Connection) -> bool:

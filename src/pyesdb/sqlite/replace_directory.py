@@ -18,6 +18,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
 
+from pyesdb.model.system_entries import is_system_entry
 from pyesdb.sqlite import files
 
 _LOOK_S = 0.002
@@ -75,7 +76,7 @@ def unfinished(base: Path) -> list[str]:
         names = os.listdir(base / "swap")
     except FileNotFoundError:
         return []
-    return sorted({name.rpartition(".")[0] for name in names})
+    return sorted({name.rpartition(".")[0] for name in names if not is_system_entry(name)})
 
 
 def wait(file: Path) -> bool:

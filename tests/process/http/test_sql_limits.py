@@ -157,7 +157,7 @@ def test_a_process_that_fails_is_reported(
     monkeypatch.setattr(sql, "_PROGRAM", "raise SystemExit(3)")
     with pytest.raises(pyesdb.Unavailable, match="ended with status 3"):
         database.store().sql("SELECT ?", ["x" * 65_000])
-    monkeypatch.setattr(sys, "executable", str(tmp_path / "none"))
+    monkeypatch.setattr(sql, "python_executable", lambda: str(tmp_path / "none"))
     with pytest.raises(pyesdb.Unavailable, match="cannot be started"):
         database.store().sql("SELECT 1")
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 
+import apsw
 import pytest
 
 import pyesdb
@@ -282,3 +283,59 @@ def test_a_file_that_changed_while_it_was_examined_is_examined_again(
     monkeypatch.setattr(repair, "_repair", examine)
     found = [repair.repaired(file) for _ in range(3)]
     assert found == [first, Pages.REPAIRED, Pages.REPAIRED]
+
+
+COUNTER = "CREATE TABLE tool (id TEXT PRIMARY KEY, n)", "INSERT INTO tool VALUES ('a', 5)"
+COUNT = "UPDATE tool SET n = n + 1"
+
+
+@pytest.fixture
+def with_counter(left: Path) -> Path:
+    """A database without a log, to which a tool has added a table."""
+    for statements in (), COUNTER:
+        use(file_of(left), *statements)
+        with pyesdb.open(left) as db:
+            db.store("acme").set_stream_metadata("order-2", max_count=100)
+    assert not other_programs.misfits(file_of(left))
+    return left
+
+
+@pytest.mark.parametrize(
+    "change",
+    [COUNT, "INSERT INTO tool VALUES ('b', zeroblob(20000))", "DROP TABLE tool", "ANALYZE"],
+)
+@pytest.mark.parametrize("first", ["backup", "verify"])
+def test_a_tool_may_change_its_own_tables(with_counter: Path, change: str, first: str) -> None:
+    if "DROP" in change and sqlite3.sqlite_version == apsw.sqlite_lib_version():
+        pytest.skip("the header shows another program only if that has another release of SQLite")
+    use(file_of(with_counter), change)
+    assert other_programs.misfits(file_of(with_counter))
+    with pyesdb.open(with_counter) as db:
+        if first == "backup":
+            db.backup_store("acme", with_counter.with_name("backup"))
+        assert db.store("acme").verify().ok
+        assert numbers(db.store("acme")) == EXPECTED
+
+
+@pytest.mark.parametrize("change", [COUNT, "DROP TABLE tool", "ANALYZE"])
+@pytest.mark.parametrize("damaged", [b"adbada", b"bobbob"])
+def test_a_tools_table_excuses_no_damage(with_counter: Path, change: str, damaged: bytes) -> None:
+    file = file_of(with_counter)
+    use(file, change)
+    file.write_bytes(content := file.read_bytes().replace(b"adaada", damaged, 1))
+    assert repair.repaired(file) is Pages.DAMAGED
+    assert file.read_bytes() == content
+
+
+def test_tables_that_a_store_creates_later_are_its_own(with_counter: Path) -> None:
+    with closing(files.open_without_checkpoint(file_of(with_counter))) as connection:
+        assert set(other_programs.added_roots(connection)) == {"tool", "sqlite_autoindex_tool_1"}
+
+
+@pytest.mark.parametrize("tables", [1, 2])
+def test_new_tables_may_displace_pages_of_the_store(left: Path, tables: int) -> None:
+    for visit in range(10 // tables):
+        with pyesdb.open(left) as db:
+            db.store("acme").set_stream_metadata("order-2", max_count=100 + visit)
+        use(file_of(left), *(f"CREATE TABLE tool_{visit}_{n} (x)" for n in range(tables)))
+        assert repair.repaired(file_of(left)) is Pages.REPAIRED, visit

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from pyesdb.log.catalog_periods import has_missed_close, record_of
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
+from pyesdb.model.system_entries import is_system_entry
 from pyesdb.node.recovery import reconcile, unpacking
 from pyesdb.node.recovery.system_store import make_system
 from pyesdb.sqlite import files
@@ -69,7 +70,7 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
         logger.error("%s is %s, and is being rebuilt", path, "too old" if whole else "damaged")
         if first == 1:
             reconcile.discard(node, SYSTEM)
-    has_stores = any(node.layout.stores.iterdir())
+    has_stores = not all(is_system_entry(path.name) for path in node.layout.stores.iterdir())
     has_log = _fetch_unless_whole(node, replication, time.monotonic() + timeout_s)
     return has_stores and has_log
 

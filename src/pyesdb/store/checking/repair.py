@@ -10,6 +10,9 @@ plausibility. Two rules make up for that. A page that one changed byte explains 
 And nothing is repaired unless one page is proven although its checksum belongs to other content,
 because only another program leaves such a page.
 
+A program may also write only to its own tables, as a backup tool does with a counter. If the
+checksums show that the store's tables are unchanged, those two rules have nothing to protect.
+
 Invariants:
 - Damaged content never gets a valid checksum.
 - No content is changed.
@@ -18,7 +21,7 @@ Invariants:
 import os
 import threading
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -103,11 +106,20 @@ def _not_logged(path: Path, misfits: dict[int, Misfit]) -> dict[int, Misfit]:
     return {number: page for number, page in misfits.items() if number not in logged}
 
 
+def _are_added(path: Path, misfits: dict[int, Misfit], *, read_only: bool) -> bool:
+    """Whether all of these pages belong to tables or indexes of another program."""
+    open_file = files.open_without_log if read_only else files.open_without_checkpoint
+    with suppress(PyesdbError), typed_errors(path), closing(open_file(path, checked=False)) as file:
+        return other_programs.added_pages(file).issuperset(misfits)
+    return False
+
+
 def _repair(path: Path, *, read_only: bool) -> Pages:
     found = other_programs.misfits(path)
     if not found:
         return Pages.FIT
-    if all(page.byte_changed() for page in found.values()):
+    is_bit_rot = all(page.byte_changed() for page in found.values())
+    if is_bit_rot and not _are_added(path, found, read_only=read_only):
         return Pages.DAMAGED
     if not other_programs.has_checksums(path):
         return Pages.DAMAGED
@@ -153,6 +165,8 @@ def _examine(path: Path, misfits: dict[int, Misfit]) -> tuple[str, int]:
                 return str(said), 0
         reader = Reader(path, read_only=False, connection=connection)
         proof = _Proof(path, reader, misfits, tail.pages_in_log(connection, path))
+        if evidence := proof.evidence_outside_store(other_programs.added_roots(connection)):
+            return "", evidence
         return proof.problem(), proof.evidence
 
 
@@ -181,6 +195,24 @@ class _Proof:
         self._owners, self._leaves = self._look_up()
         proven = (number for number, owner in self._owners.items() if owner in _PROVEN)
         self.evidence = next((n for n in proven if not misfits[n].byte_changed()), 0)
+
+    def evidence_outside_store(self, added: dict[str, int]) -> int:
+        """A page that another program wrote, if the store's own data is unchanged. Else 0.
+
+        The caller has checked the schema, and the pages without an owner, such as the free list.
+        """
+        path, owners = self._path, self._owners
+        theirs = [number for number, owner in owners.items() if owner in added]
+        if 1 not in self._misfits:  # a change of the schema would have changed the header
+            return theirs[0] if theirs and len(theirs) == len(owners) else 0
+        # a dropped table leaves a trace only in the header
+        if not (theirs or other_programs.has_header_of_other_sqlite(path)):
+            return 0
+        for number, owner in owners.items():
+            is_ours = owner not in added and owner != "sqlite_schema"
+            if is_ours and not other_programs.has_only_new_pointers(path, number, added.values()):
+                return 0
+        return 1
 
     def problem(self) -> str:
         """The first thing that contradicts the proof, or ""."""

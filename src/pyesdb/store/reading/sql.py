@@ -23,6 +23,7 @@ from pyesdb.model.sql import SqlResult, check_statement
 from pyesdb.sqlite import cipher, sandbox
 from pyesdb.store.reader import Reader
 from pyesdb.store.reading.connections import ReaderPool
+from pyesdb.store.reading.interpreter import python_executable
 from pyesdb.store.reading.progress import head
 from pyesdb.telemetry.log import logger
 
@@ -115,18 +116,13 @@ def _in_child(request: sandbox.Request, check_wanted: Callable[[], None]) -> Sql
 
 def _start(request_bytes: int) -> "subprocess.Popen[bytes]":
     """Start the child with the code and the libraries of this process."""
-    if not sys.executable or getattr(sys, "frozen", False):
-        raise Unavailable(
-            "SQL runs in a new Python process, but this program has no Python executable. Run the "
-            "statement through a server.",
-            retryable=False,
-        )
+    python = python_executable()
     package = Path(sandbox.__file__).parents[1]
     arguments = map(str, (request_bytes, package, *sys.path))
     pipe = subprocess.PIPE
     try:
         return subprocess.Popen(
-            [sys.executable, "-P", "-c", _PROGRAM, *arguments],
+            [python, "-P", "-c", _PROGRAM, *arguments],
             bufsize=0,
             stdin=pipe,
             stdout=pipe,

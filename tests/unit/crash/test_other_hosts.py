@@ -1,0 +1,69 @@
+"""Operating systems, application servers and backup tools that PyESDB runs beside."""
+
+import fcntl
+import struct
+import sys
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import operations
+from pyesdb.sqlite import descriptor_locks
+
+
+@pytest.mark.parametrize("name", [".DS_Store", "._data", "lost+found", "desktop.ini"])
+def test_entries_of_the_system_do_not_count(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).touch()
+    (tmp_path / ".notes").touch()
+    with pytest.raises(pyesdb.NotADatabase):
+        pyesdb.open(tmp_path)
+    (tmp_path / ".notes").unlink()
+    pyesdb.open(tmp_path).close()
+    for folder in "stores", "trash", "swap":
+        (tmp_path / folder).mkdir(0o700, exist_ok=True)
+        (tmp_path / folder / name).touch()
+    with pyesdb.open(tmp_path) as db:
+        assert list(db.list_stores()) == ["default"]
+    assert name not in str(operations.doctor(tmp_path).findings)
+
+
+def test_the_doctor_names_litestream(tmp_path: Path) -> None:
+    pyesdb.open(tmp_path).close()
+    (tmp_path / "stores/default/.store.db-litestream").mkdir()
+    assert "Litestream replicates" in str(operations.doctor(tmp_path).findings)
+
+
+@pytest.mark.parametrize("name", ["uwsgi", "python3", ""])
+def test_sql_runs_in_an_embedded_python(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    if name:
+        (tmp_path / name).touch(0o700)
+    monkeypatch.setattr(sys, "executable", name and str(tmp_path / name))
+    with pyesdb.open(":memory:") as db:
+        assert db.store().sql("SELECT 1").rows[0][0] == 1
+
+
+def test_sql_without_an_executable_fails_for_good(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pyesdb.open(":memory:") as db:
+        for name in "executable", "exec_prefix", "base_exec_prefix":
+            monkeypatch.setattr(sys, name, str(tmp_path))
+        with pytest.raises(pyesdb.Unavailable, match=r"sys\.executable") as raised:
+            db.store().sql("SELECT 1")
+    assert not raised.value.retryable
+
+
+@pytest.mark.skipif(not hasattr(fcntl, "F_OFD_GETLK"), reason="no locks of descriptors")
+@pytest.mark.parametrize("kind", [fcntl.F_UNLCK, fcntl.F_RDLCK])
+def test_locks_have_the_layout_of_macos(monkeypatch: pytest.MonkeyPatch, kind: int) -> None:
+    def kernel(_descriptor: int, _command: int, lock: bytes) -> bytes:
+        assert struct.unpack("qqihh", lock) == (128, 1, 0, fcntl.F_WRLCK, 0)
+        return struct.pack("qqihh", 128, 1, 0, kind, 0)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(descriptor_locks, "_IS_MACOS", True)
+        patch.setattr(fcntl, "fcntl", kernel)
+        assert descriptor_locks._is_locked(0, 128) == (kind != fcntl.F_UNLCK)
