@@ -34,7 +34,7 @@ from pyesdb.model.queries import from_any_copy
 from pyesdb.server.calls.shares import SMALL_BYTES, STEP_S
 from pyesdb.server.kurrent.encoding import source_stream_of, target_of
 from pyesdb.server.kurrent.group import ALL, dropped, load, missing
-from pyesdb.server.kurrent.group_queue import Delivery, EventQueue
+from pyesdb.server.kurrent.group_queue import Delivery, EventQueue, Reservations
 from pyesdb.server.kurrent.status import Failure, failure_of
 from pyesdb.server.web.exchange import EXCHANGE, SCOPE_KEY, BaseExchange
 
@@ -91,7 +91,9 @@ class Dispatcher(BaseExchange):
         """Recent acks that the engine may have ignored, because it had taken their events back."""
         self._blocked: dict[str, int] = {}
         """For `Pinned`: the first position of each stream that was requeued since `distribute`."""
+        self._reservations = Reservations()
         self._has_claimed_ahead = False
+        """Until then, the engine itself delivers retries first, and nothing is reserved."""
         self._changed = asyncio.Event()
         self._turn = self._answer_bytes = self._accepted = self._rejected = 0
         self.task = asyncio.create_task(self._run(list(closing)), context=Context())
@@ -196,7 +198,7 @@ class Dispatcher(BaseExchange):
         elif action != "park":
             self._steps.ack_late(event)
             self._remember_ack(event)
-            self._cancel_reservation(event.position)
+            self._reservations.cancel(event.position)
 
     def _remember_ack(self, event: DeliveredEvent) -> None:
         self._acked[event.position] = event._lease
@@ -221,11 +223,7 @@ class Dispatcher(BaseExchange):
             self._blocked[stream] = min(position, self._blocked.get(stream, position))
         if self.members and self._has_claimed_ahead:
             queue = self._pinned(delivery.key).queued if delivery.key else self._unassigned
-            queue.reserve(position)
-
-    def _cancel_reservation(self, position: int) -> None:
-        for queue in self._queues() if self._has_claimed_ahead else ():
-            queue.cancel_reservation(position)
+            self._reservations.add(position, delivery.key, queue)
 
     def _holds(self, position: int) -> bool:
         return position in self._owners or position in self._unassigned.deliveries
@@ -297,7 +295,7 @@ class Dispatcher(BaseExchange):
 
     def _enqueue(self, event: DeliveredEvent, key: str) -> None:
         position = event.position
-        self._cancel_reservation(position)
+        self._reservations.cancel(position)
         if self._holds(position):  # the engine has taken it back
             if self._is_being_handled(event):
                 return
@@ -305,7 +303,9 @@ class Dispatcher(BaseExchange):
         if self._acked.get(position) == event._lease or not self._is_selected(event):
             self._consumer.ack(event)
         elif key:
-            self._assign(self._pinned(key), Delivery(event, key, time.monotonic()))
+            member = self._pinned(key)
+            self._reservations.move(key, member.queued)
+            self._assign(member, Delivery(event, key, time.monotonic()))
         else:
             self._unassigned.add(Delivery(event, key, time.monotonic()))
 
@@ -388,6 +388,7 @@ class Dispatcher(BaseExchange):
         try:
             while True:
                 await asyncio.sleep(CHECK_S)
+                self._reservations.check()
                 self._check_queues(time.monotonic() - QUEUED_S)
                 for member in self.members:
                     self._check_timeouts(member, time.monotonic())
@@ -399,7 +400,6 @@ class Dispatcher(BaseExchange):
         """Return the events of each queue that has waited since `before`."""
         for member in None, *self.members:
             queue = self._unassigned if member is None else member.queued
-            queue.expire_reservations(before)
             if any(delivery.since < before for delivery in queue.deliveries.values()):
                 if member is not None:
                     member.is_stalled = member.is_sending

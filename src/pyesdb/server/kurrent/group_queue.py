@@ -4,7 +4,6 @@
 
 from __future__ import annotations
 
-import time
 from bisect import bisect_left, insort
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -14,6 +13,8 @@ if TYPE_CHECKING:
 
 EVENT_BYTES = 500
 """The memory of an event without its data and metadata, roughly."""
+RESERVED_CHECKS = 3
+"""How many checks a reservation lasts. A clock would also run while the process is suspended."""
 
 
 class Delivery(NamedTuple):
@@ -30,17 +31,13 @@ class Delivery(NamedTuple):
 
 
 class EventQueue:
-    """Unsent events, whose memory counts for `exchange`.
-
-    A retry passes through the log. Meanwhile a reservation keeps later events from overtaking it.
-    """
+    """Unsent events, whose memory counts for `exchange`."""
 
     def __init__(self, exchange: BaseExchange) -> None:
         self._exchange = exchange
         self.deliveries: dict[int, Delivery] = {}
         """By position."""
         self.bytes = 0
-        self._reserved_at: dict[int, float] = {}
         self._positions: list[int] = []
         """The sorted positions of the deliveries and the reservations."""
 
@@ -57,28 +54,66 @@ class EventQueue:
         self._exchange.hold(delivery.size)
         self.deliveries[delivery.event.position] = delivery
         self.bytes += delivery.size
-        insort(self._positions, delivery.event.position)
+        self.reserve(delivery.event.position)
 
     def remove(self, position: int) -> Delivery:
         """Remove an event, and return it."""
         delivery = self.deliveries.pop(position)
-        del self._positions[bisect_left(self._positions, position)]
+        self.free(position)
         self.bytes -= delivery.size
         self._exchange.release(delivery.size)
         return delivery
 
     def reserve(self, position: int) -> None:
-        """Keep the place of an event that will be claimed again."""
-        self._reserved_at[position] = time.monotonic()
+        """Add a place for an event. Later events wait while it is empty."""
         insort(self._positions, position)
 
-    def cancel_reservation(self, position: int) -> None:
-        """Stop keeping the place of an event, if it has one."""
-        if self._reserved_at.pop(position, None) is not None:
-            del self._positions[bisect_left(self._positions, position)]
+    def free(self, position: int) -> None:
+        """Remove the place of an event."""
+        del self._positions[bisect_left(self._positions, position)]
 
-    def expire_reservations(self, before: float) -> None:
+
+class Reservations:
+    """The places of requeued events, which later events must not overtake until they return.
+
+    All reservations of a key are in one queue, which also has the key's unsent events.
+    """
+
+    def __init__(self) -> None:
+        self._by_position: dict[int, tuple[str, int]] = {}
+        """The key of each reservation, and the check at which it expires."""
+        self._checks = 0
+        self._by_key: dict[str, tuple[EventQueue, set[int]]] = {}
+
+    def add(self, position: int, key: str, queue: EventQueue) -> None:
+        """Reserve a place in the queue of a key."""
+        self.move(key, queue)
+        self._by_position[position] = key, self._checks + RESERVED_CHECKS
+        self._by_key.setdefault(key, (queue, set()))[1].add(position)
+        queue.reserve(position)
+
+    def move(self, key: str, queue: EventQueue) -> None:
+        """Move the reservations of a key, if it is now pinned to another queue."""
+        previous, positions = self._by_key.get(key) or (queue, set[int]())
+        if previous is not queue:
+            self._by_key[key] = queue, positions
+            for position in positions:
+                previous.free(position)
+                queue.reserve(position)
+
+    def cancel(self, position: int) -> None:
+        """Cancel the reservation of an event, if it has one."""
+        if position in self._by_position:
+            key, _ = self._by_position.pop(position)
+            queue, positions = self._by_key[key]
+            queue.free(position)
+            positions.remove(position)
+            if not positions:
+                del self._by_key[key]
+
+    def check(self) -> None:
         """Cancel old reservations, because another node or token may have claimed their events."""
-        for position, reserved_at in list(self._reserved_at.items()):
-            if reserved_at < before:
-                self.cancel_reservation(position)
+        self._checks += 1
+        for position, (_, expires_at) in list(self._by_position.items()):
+            if expires_at <= self._checks:
+                self.cancel(position)
