@@ -13,7 +13,6 @@ from uuid import UUID
 import msgspec
 
 import pyesdb
-from pyesdb.model import encoding
 from pyesdb.model.json_text import escape_separators
 
 VERSION = 1
@@ -178,7 +177,8 @@ def is_json(content_type: str) -> bool:
 
     Exports also write types such as application/json-seq that way; see `stands_as_json`.
     """
-    return encoding.is_json(content_type) or content_type.startswith(JSON)
+    kind = content_type.partition(";")[0].strip().lower()
+    return content_type.startswith(JSON) or kind in (JSON, "text/json") or kind.endswith("+json")
 
 
 def copy_of(event: pyesdb.RecordedEvent, id_: UUID) -> pyesdb.NewEvent:

@@ -12,7 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from pyesdb import InvalidSelector, RequestError
-from pyesdb.node.catalog import console
+from pyesdb.model import console_records
 from pyesdb.server.access import login_link
 from pyesdb.server.console import charts, filter_line, payloads, uploads
 from pyesdb.server.console.cookies import Cookies, signing_key
@@ -110,15 +110,13 @@ def test_one_import_does_not_flatten_a_chart() -> None:
 
 
 def test_logouts_are_bounded_and_expire(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(console, "LOGOUTS_MAX", 2)
-    monkeypatch.setattr(clock, "source", lambda: 0)
-    logouts = console.Logouts()
-    logouts.add("ops", "a", 10)
-    assert (logouts.refuses("ops", "a"), logouts.refuses("ops", "c")) == (True, False)
-    logouts.add("ops", "b", 20)
-    assert (logouts.refuses("ops", "c"), logouts.refuses("other", "c")) == (True, False)
-    monkeypatch.setattr(clock, "source", lambda: 15_000)
-    assert (logouts.refuses("ops", "b"), logouts.refuses("ops", "c")) == (True, False)
+    monkeypatch.setattr(console_records, "LOGOUTS_MAX", 2)
+    logouts = console_records.Logouts()
+    logouts.add("ops", "a", until=10, now=0)
+    assert (logouts.refuses("ops", "a", 0), logouts.refuses("ops", "c", 0)) == (True, False)
+    logouts.add("ops", "b", until=20, now=0)
+    assert (logouts.refuses("ops", "c", 0), logouts.refuses("other", "c", 0)) == (True, False)
+    assert (logouts.refuses("ops", "b", 15), logouts.refuses("ops", "c", 15)) == (True, False)
 
 
 CONTENT = b'\r\n\r\n--edg\x00"; filename="\r\n'

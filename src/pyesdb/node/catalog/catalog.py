@@ -12,8 +12,8 @@ position of its StoreCreated; its revision is the position of the newest event t
 settings.
 
 Streams `$token-<name>` have the access tokens of a server (`tokens`), `$node-<name>` the nodes of
-a cluster that are drained, and `$zone-<name>` their zones (`nodes`). `console` describes the
-streams `$action-<id>` and `$session-<name>`.
+a cluster that are drained, and `$zone-<name>` their zones (`nodes`). `model.console_records`
+describes the streams `$action-<id>` and `$session-<name>`.
 """
 
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
@@ -25,7 +25,8 @@ from typing import Any, TypeVar
 import msgspec
 
 from pyesdb.model.commands import Condition, append_events, stream_append
-from pyesdb.model.durations import to_datetime
+from pyesdb.model.console_records import SESSION_PREFIX, Logouts
+from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import Corrupt, OutcomeUnknown, StoreNotFound, WrongExpectedVersion
 from pyesdb.model.events import NewEvent, RecordedEvent, new_events
 from pyesdb.model.ids import uuid7_bytes
@@ -34,7 +35,6 @@ from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Appended
 from pyesdb.node.catalog import first_event
 from pyesdb.node.catalog.actor import actor
-from pyesdb.node.catalog.console import SESSION_PREFIX, Logouts
 from pyesdb.node.catalog.nodes import PREFIX as NODE_PREFIX
 from pyesdb.node.catalog.nodes import ZONE_PREFIX, NodeRecord, ZoneRecord
 from pyesdb.node.catalog.nodes import following as following_node
@@ -253,7 +253,8 @@ class Fold:
             self.zones[name] = ZoneRecord(event.version, event.json()["zone"])
         elif event.stream.startswith(SESSION_PREFIX):
             data = event.json()
-            self.logouts.add(event.stream.removeprefix(SESSION_PREFIX), data["id"], data["until"])
+            name = event.stream.removeprefix(SESSION_PREFIX)
+            self.logouts.add(name, data["id"], data["until"], to_us(event.created))
 
     def _note_texts(self, record: Record, event: RecordedEvent) -> None:
         if any(name in event.data for name in _QUOTED) and with_texts(event.json()):

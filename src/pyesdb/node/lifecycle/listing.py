@@ -10,13 +10,13 @@ from typing import cast
 from pyesdb.model import queries as q
 from pyesdb.model.administration import Audit
 from pyesdb.model.config import StoreSettings
+from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.names import SYSTEM, check_store_id, check_tags
 from pyesdb.model.results import StoreInfo, StoreStatus, TrashedStore
 from pyesdb.model.selectors import select
 from pyesdb.node.catalog import catalog as c
-from pyesdb.node.catalog.console import ACTION_PREFIX
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import copies

@@ -25,6 +25,7 @@ from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.node.node import Node
+    from pyesdb.server.access.rights import Identity
 
 REFUSED = "AccessRefused"
 PREFIX = "$refused-"
@@ -103,6 +104,14 @@ class Refusals:
         self._thread.shutdown(wait=True)
         for name in list(self._clients):
             self._record(name)
+
+
+def record_for(
+    node: Node, identity: Identity, stream: str, kind: str, data: dict[str, object]
+) -> None:
+    """Record what a user has done in the console. It blocks until the entry is stored."""
+    with on_behalf_of(identity.name, identity.host, "console"):
+        append_to_catalog(node.system, stream, ANY, kind, data)
 
 
 def _count(counter: Counter[str], key: str) -> None:

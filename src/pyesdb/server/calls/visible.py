@@ -16,9 +16,9 @@ from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.access import RIGHTS
 from pyesdb.model.catalog_summary import CatalogSummary
+from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import LimitExceeded, PyesdbError, StoreNotFound, StoreRemoved
 from pyesdb.node.catalog.catalog import PREFIX
-from pyesdb.node.catalog.console import ACTION_PREFIX
 from pyesdb.node.lifecycle import listing
 from pyesdb.server.access.templates import check_template, hidden_templates
 from pyesdb.server.monitoring.lists import Lists

@@ -16,8 +16,8 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route, Router
 
 from pyesdb.model import errors as e
+from pyesdb.model.console_records import Logouts
 from pyesdb.model.versions import Token
-from pyesdb.node.catalog.console import Logouts
 from pyesdb.server.console import audited, forms, frame, live, login, pages
 from pyesdb.server.console.cookies import YEAR_S, Cookies, signing_key
 from pyesdb.server.console.rendering import render, static_files

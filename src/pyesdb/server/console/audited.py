@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pyesdb.model import browsing as b
+from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.selectors import select
-from pyesdb.node.catalog.console import ACTION_PREFIX
 from pyesdb.server.console.visit import Visit
 from pyesdb.telemetry.log import logger
 

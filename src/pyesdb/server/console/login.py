@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from starlette.responses import RedirectResponse, Response
 
 from pyesdb.model.access import digest_of
+from pyesdb.model.console_records import LOGGED_OUT, LOGOUTS_MAX, SESSION_PREFIX, Logouts
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unauthenticated, Unavailable
-from pyesdb.node.catalog.console import LOGGED_OUT, LOGOUTS_MAX, SESSION_PREFIX, Logouts
 from pyesdb.server.console import forms
 from pyesdb.server.console.cookies import SESSION_S
 from pyesdb.server.console.rendering import render
@@ -42,7 +42,8 @@ async def authenticate(handles: Handles, logouts: Logouts, visit: Visit) -> None
 
 def _has_ended(handles: Handles, logouts: Logouts, token: str, session: str) -> bool:
     """Check the logouts of this process, and the logouts that the catalog has from any node."""
-    return logouts.refuses(token, session) or handles.logouts.refuses(token, session)
+    now = clock.now_us()
+    return logouts.refuses(token, session, now) or handles.logouts.refuses(token, session, now)
 
 
 def ask_to_log_in(visit: Visit) -> Response:
@@ -113,8 +114,9 @@ async def log_out(handles: Handles, logouts: Logouts, visit: Visit) -> Response:
 async def _end_session(handles: Handles, logouts: Logouts, visit: Visit) -> None:
     await authenticate(handles, logouts, visit)
     token, session = visit.handle.identity.name, visit.cookies.id_of("session")
-    until = clock.now_us() + SESSION_S * 1_000_000
-    logouts.add(token, session, until)
+    now = clock.now_us()
+    until = now + SESSION_S * 1_000_000
+    logouts.add(token, session, until, now)
     if visit.options.access.get("cluster"):  # other keys of cookies end with their process
         async with asyncio.timeout(_RECORD_S):
             await visit.handle.record(

@@ -12,9 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 from pyesdb.api.aio.database import AsyncDatabase
 from pyesdb.model.access import ANYBODY
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreRemoved
-from pyesdb.model.versions import ANY
-from pyesdb.node.catalog.actor import on_behalf_of
-from pyesdb.node.catalog.catalog import append_to_catalog
+from pyesdb.server.access.audit import record_for
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.native.session import Session
@@ -29,9 +27,9 @@ if TYPE_CHECKING:
     from pyesdb.model.access import Right
     from pyesdb.model.administration import Request
     from pyesdb.model.commands import Command
+    from pyesdb.model.console_records import Logouts
     from pyesdb.model.outcomes import Outcome
     from pyesdb.model.queries import Query
-    from pyesdb.node.catalog.console import Logouts
     from pyesdb.server.asgi import Scope
     from pyesdb.server.calls.service import Service
 
@@ -126,13 +124,12 @@ class Handle:
 
     async def record(self, stream: str, kind: str, data: dict[str, object]) -> None:
         """Append an audit entry in the token's name. No right is checked."""
-        system = self._client.shared.database.node.system
+        node = self._client.shared.database.node
         future: Future[None] = Future()
 
         def work() -> None:
             try:
-                with on_behalf_of(self.identity.name, self.identity.host, "console"):
-                    append_to_catalog(system, stream, ANY, kind, data)
+                record_for(node, self.identity, stream, kind, data)
                 future.set_result(None)
             except Exception as error:  # noqa: BLE001  (the request raises it)
                 future.set_exception(error)

@@ -4,8 +4,6 @@
 cluster, whose nodes all accept the same cookies.
 """
 
-from pyesdb.telemetry.clock import now_us
-
 ACTION_PREFIX, SESSION_PREFIX = "$action-", "$session-"
 LOGGED_OUT = "LoggedOut"
 LOGOUTS_MAX = 1000
@@ -18,17 +16,16 @@ class Logouts:
     def __init__(self) -> None:
         self._expiries: dict[str, dict[str, int]] = {}
 
-    def add(self, token: str, session: str, until: int) -> None:
+    def add(self, token: str, session: str, until: int, now: int) -> None:
         """Remember a logout until a time in microseconds. `token` is the token's name."""
-        self._expiries[token] = self._unexpired(token) | {session: until}
+        self._expiries[token] = self._unexpired(token, now) | {session: until}
 
-    def refuses(self, token: str, session: str) -> bool:
+    def refuses(self, token: str, session: str, now: int) -> bool:
         """True if a session has ended, or if its token is at the limit and could not end it."""
-        sessions = self._unexpired(token)
+        sessions = self._unexpired(token, now)
         return session in sessions or len(sessions) >= LOGOUTS_MAX
 
-    def _unexpired(self, token: str) -> dict[str, int]:
-        now = now_us()
+    def _unexpired(self, token: str, now: int) -> dict[str, int]:
         return {
             session: until
             for session, until in self._expiries.get(token, {}).items()
