@@ -21,7 +21,16 @@ from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import UpgradeCluster
-from pyesdb.model.commands import Nack, RaiseMachine, Settle, required, with_digest
+from pyesdb.model.commands import (
+    EventKeys,
+    Nack,
+    RaiseMachine,
+    Settle,
+    append_events,
+    required,
+    with_digest,
+    with_keys,
+)
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.sqlite import formats
@@ -261,3 +270,19 @@ def test_the_last_node_gets_the_later_release(cluster: Cluster) -> None:
         until(lambda: said("status").ok)
         assert said("status").machine == LATER
         assert len(list(shop.read("s"))) == 2
+
+
+def test_nothing_of_version_4_is_used_before_the_upgrade(nodes: Nodes) -> None:
+    database, node = nodes.databases[0], node_of(nodes.databases[0])
+    node.system.submit(required(RaiseMachine, ("", 0), 3, 3), 60)
+    database.create_store("before")
+    assert node.runtime("before").peek(answers.machine) == 2
+    keyed = with_keys(append_events(bytes(16), [], many=True), EventKeys("cloudevents", []))
+    with pytest.raises(NewerFormat, match="follows machine version 3"):
+        node.runtime("before").submit(keyed, 60)
+    nodes.raise_machine()
+    node.runtime("before").submit(keyed, 60)
+    after = database.create_store("after")
+    assert node.runtime("after").peek(answers.machine) == TODAY
+    after.append("s", NewEvent("E"))
+    assert versions(nodes, "before") == versions(nodes, "after") == {TODAY}

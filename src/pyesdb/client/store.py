@@ -176,7 +176,7 @@ class RemoteStore:
         self.changes.head.seen(head)
         if isinstance(command, AppendEvents) and command.appends and not outcome.duplicate:
             events = command.appends[-1].events
-            if events:
+            if events and not command.keys:  # with keys, the last event may have been skipped
                 self.known.saw(outcome.results[-1][3], events[-1][1])
 
     def _saw_read(self, answer: q.Page | q.Examined | q.PollResult) -> None:

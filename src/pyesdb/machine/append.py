@@ -44,7 +44,7 @@ def stored_digest(
 def append_one(tx: Tx, command: AppendEvents, known: Known) -> tuple[Appended, bytes] | None:
     """Append the event and record the outcome; None if `append` must decide."""
     id_, appends, now, settings = command.id, command.appends, tx.now, tx.settings
-    if id_ in known or now > command.expires or command.tracking or command.many:
+    if id_ in known or now > command.expires or command.tracking or command.many or command.keys:
         return None
     part = appends[0]
     stream, size = tx.streams.get(part.stream), part.size

@@ -12,6 +12,7 @@ from pyesdb.machine import (
     control,
     deduplication,
     deliveries,
+    event_keys,
     forgetting,
     periods,
     redacting,
@@ -23,9 +24,10 @@ from pyesdb.machine import (
 )
 from pyesdb.machine.append import append, append_one
 from pyesdb.machine.refusals import refuse
+from pyesdb.machine.state import PASSING_LIMITS_SINCE
 from pyesdb.machine.transaction import FEW, Tx
 from pyesdb.model import commands as c
-from pyesdb.model.outcomes import Appended, Done, Outcome, encode_outcome
+from pyesdb.model.outcomes import Appended, Done, Outcome, Refused, encode_outcome
 
 _SEALING = (c.Seal, c.Adopt, c.RaiseMachine, c.Close)
 """What a sealed store accepts."""
@@ -44,6 +46,7 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
     `entry.seq` must follow the last one. The outcomes are in the order of the commands.
     """
     tx.begin(entry.seq, entry.time)
+    position = tx.state.position
     prefetch(tx, entry.commands)
     newest = tx.newest_record  # ids start with their time, so a new id is usually larger
     old = [command.id for command in entry.commands if command.id <= newest]
@@ -64,6 +67,8 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
     tx.state.commands += len(entry.commands)
     if before // deduplication.PRUNE_EVERY != tx.state.commands // deduplication.PRUNE_EVERY:
         deduplication.prune(tx)
+    if event_keys.CURSOR in tx.meta:
+        event_keys.prune(tx, position)
     tx.state.chain = chained(tx.state.chain, entry.seq, tx.now, parts)
     tx.finish(new_appends=few_new and all(isinstance(found, Appended) for found in outcomes))
     return outcomes
@@ -93,6 +98,12 @@ def _fresh(tx: Tx, command: c.Command, known: deduplication.Known) -> tuple[Outc
     outcome = _blocked(tx, command) if tx.sealed or tx.frozen else None
     if outcome is None:
         outcome = decide(tx, command)
+    if (
+        isinstance(outcome, Refused)
+        and outcome.code == "limit_exceeded"
+        and tx.meta["machine"] >= PASSING_LIMITS_SINCE
+    ):
+        outcome = refuse(outcome.code, **outcome.fields, expires=command.expires)
     return outcome, deduplication.add(tx, known, command, outcome)
 
 
@@ -108,6 +119,8 @@ def decide(tx: Tx, command: c.Command) -> Outcome:  # noqa: C901, PLR0911, PLR09
     """Decide on a command that has no recorded outcome. A refusal has written nothing."""
     match command:
         case c.AppendEvents():
+            if command.keys:
+                return event_keys.append_once(tx, command, command.keys)
             return append(tx, command)
         case c.DeleteStream():
             return streams.delete(tx, command)

@@ -1,8 +1,8 @@
 """Recorded outcomes: a repeated command gets its first outcome and stores nothing.
 
 A success binds the command's id for the whole window. A refusal binds only id and content: a caller
-may try the same id with other content, while a late copy still gets its refusal. The refusal of a
-frozen or removed store binds the expiry, too: a new call with the same id is decided anew.
+may try the same id with other content, while a late copy still gets its refusal. A refusal by a
+freeze, a removal or a limit binds the expiry, too: a new call with the same id is decided again.
 """
 
 from collections.abc import Sequence
@@ -53,9 +53,10 @@ def recall(known: Known, command: Command) -> Outcome | None:
 def _answers(refused: Refused, command: Command) -> bool:
     """Whether a refusal is also that of this command, which has the same id and content.
 
-    That of a frozen or removed store answers only copies of the refused call, not a new call.
+    A refusal that records an expiry answers only copies of the refused call, not a new call.
     """
-    return refused.code not in _PASSING or refused.fields.get("expires") == command.expires
+    is_passing = refused.code in _PASSING or "expires" in refused.fields
+    return not is_passing or refused.fields.get("expires") == command.expires
 
 
 def add(tx: Tx, known: Known, command: Command, outcome: Outcome) -> bytes:

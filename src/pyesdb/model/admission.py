@@ -134,6 +134,8 @@ def _append(command: c.AppendEvents) -> None:
         raise RequestError("an append to one stream must have one part, and no first version")
     if command.begins:
         _beginnings(parts, command.begins)
+    if command.keys:
+        _keys(command, command.keys, events)
     events = max(len(parts), events)
     if events > limits.APPEND_EVENTS_MAX:
         raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, events)
@@ -147,6 +149,15 @@ def _append(command: c.AppendEvents) -> None:
     if command.tracking is not None:
         check_label(command.tracking[0], "source")
         _int(command.tracking[1], "position")
+
+
+def _keys(command: c.AppendEvents, keys: c.EventKeys, events: int) -> None:
+    if command.begins or command.condition or command.tracking:
+        raise RequestError("an append with keys takes no first version, condition or tracking")
+    sizes = {len(digest) for pair in keys.digests for digest in pair}
+    if len(keys.digests) != events or sizes - {16} or len(keys.request) not in (0, 16):
+        raise RequestError("an append with keys must have two digests of 16 bytes for each event")
+    c.with_keys(command, keys)  # checks the size
 
 
 def _beginnings(parts: tuple[c.StreamAppend, ...], begins: tuple[str, ...]) -> None:

@@ -13,6 +13,7 @@ created or extended, the metadata key "cloudevent" keeps what our events have no
 
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, cast
 from uuid import NAMESPACE_URL, UUID, uuid5
@@ -125,6 +126,14 @@ def render(
 def data_member(data: bytes, content_type: str | None) -> dict[str, Any]:
     """The member `data` or `data_base64` of a CloudEvent with this data. JSON is `msgspec.Raw`."""
     return _member(data, _form(data, content_type or encoding.JSON))
+
+
+def comparable(data: bytes, content_type: str) -> bytes:
+    """The data without what a broker may change in JSON: spaces, escapes and the order of keys."""
+    if encoding.is_json(content_type):
+        with suppress(InvalidEvent, RecursionError):
+            return msgspec.json.encode(encoding.decode_exactly(data, "data"), order="sorted")
+    return data
 
 
 def _member(data: bytes, form: Form) -> dict[str, Any]:

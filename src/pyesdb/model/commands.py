@@ -5,12 +5,12 @@ A command has an `id` (16 bytes, created once by the caller, the same in every r
 Commands that the catalog requires (`required`) are the same whoever proposes them.
 
 A field that a later release adds has the default UNSET, which is not encoded. A command without it
-keeps its digest, and an older release refuses a command with it (`needs_version_3`).
+keeps its digest, and an older release refuses a command with it (`needs_version_3`, and `_4`).
 """
 
 from collections.abc import Iterable
 from hashlib import blake2b
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 from uuid import UUID
 
 import msgspec
@@ -24,6 +24,8 @@ from pyesdb.model.selectors import Clause, Selector
 
 _encode = msgspec.msgpack.Encoder().encode
 _set = msgspec.structs.force_setattr
+KEYS_SINCE = 4
+"""The first machine version with `EventKeys`."""
 AT_END = -1
 """The start position of a subscription that begins at the end, when the command is applied."""
 
@@ -58,6 +60,17 @@ class Condition(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     after: int
 
 
+class EventKeys(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """Identifies each event of an append, so that it is stored once. Since machine version 4."""
+
+    rules: Literal["cloudevents", "kurrent"]
+    """The protocol, which decides about an append of which only some events are stored."""
+    digests: list[tuple[bytes, bytes]]
+    """The result of `event_key` for each event, in the order of the parts."""
+    request: bytes = b""
+    """The command id that the same request had before machine version 4, if it was derived."""
+
+
 class AppendEvents(Base, frozen=True, tag="append"):
     """Append to one or more streams, all or nothing.
 
@@ -70,6 +83,7 @@ class AppendEvents(Base, frozen=True, tag="append"):
     tracking: tuple[str, int] | None = None
     many: bool = False
     begins: tuple[str, ...] | UnsetType = UNSET
+    keys: EventKeys | UnsetType = UNSET
 
 
 class DeleteStream(Base, frozen=True, tag="delete_stream"):
@@ -413,6 +427,12 @@ def needs_version_3(command: Command) -> str:
             return "defer events" if defers(command) else ""
 
 
+def needs_version_4(command: Command) -> str:
+    """Say what a command does that machine version 3 cannot do. Return "" if there is nothing."""
+    has_keys = isinstance(command, AppendEvents) and command.keys is not UNSET
+    return "recognize single events" if has_keys else ""
+
+
 _ADDED = {
     "before": "before_version",
     "revision": "expected_revision",
@@ -459,6 +479,23 @@ def append_events(
         _check_names(len(encoded) + sum(part.size for part in appends), condition)
     digest = blake2b(encoded, digest_size=16).digest()
     return AppendEvents(id, digest, 0, appends, condition, tracking, many, begins)
+
+
+def event_key(scope: str, name: str | bytes, *content: object) -> tuple[bytes, bytes]:
+    """Digests of an event's name in its source or stream, and of what a repetition must equal.
+
+    The keys of one scope share two bytes, so a batch changes few pages.
+    """
+    key = digest_of(scope)[:2] + digest_of((scope, name))[2:]
+    return key, digest_of((name, *content))
+
+
+def with_keys(command: AppendEvents, keys: EventKeys) -> AppendEvents:
+    """Add keys to an append. Its digest stays, so a command id is recognized across an upgrade."""
+    command = msgspec.structs.replace(command, keys=keys)
+    if weight(command)[1] > limits.COMMAND_BYTES_MAX:
+        _check_names(encoded_size(command), None)
+    return command
 
 
 def _check_names(size: int, condition: Condition | None) -> None:
@@ -535,6 +572,8 @@ def weight(command: Command) -> tuple[int, int]:
             size += _NAME
         if command.begins:
             size += _NAME * len(command.begins)
+        if command.keys is not UNSET:
+            size += 50 + 37 * events
         return events, size
     if isinstance(command, (Claim, Settle)):
         return _claim_weight(command)

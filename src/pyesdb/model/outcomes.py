@@ -62,6 +62,7 @@ def error_of(refused: Refused) -> PyesdbError:
     """Convert a refusal into an exception, once, at the edge."""
     text, fields = text_of(refused.code, refused.fields), dict(refused.fields)
     fields.pop("expires", None)  # tells copies of a call from a new one
+    fields.pop("event_id", None)  # only for the text
     if "expected" in fields:
         fields["expected"] = expected_of(fields["expected"])
     if "actual" in fields:

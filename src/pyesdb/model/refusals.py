@@ -6,6 +6,7 @@ chain of the log (`repr` follows the Unicode tables of the interpreter).
 
 from collections.abc import Callable, Mapping
 from typing import Any
+from uuid import UUID
 
 from pyesdb.model.errors import LimitExceeded, NewerFormat
 from pyesdb.model.versions import expected_of, version_of
@@ -50,6 +51,18 @@ def _limit(f: Fields) -> str:
     return (
         f"{what}: {f['value']:,} is more than {f['setting']} = {f['limit']:,}; {advice}; nothing "
         "was stored"
+    )
+
+
+def _mismatch(f: Fields) -> str:
+    if "event_id" in f:
+        return (
+            f"Event {UUID(f['event_id'])} has the id of a stored event, but differs from it in its "
+            "type, data or stream. Nothing was stored. Use a new id for a new event."
+        )
+    return (
+        "this command id already succeeded with other content: use a new id (each new NewEvent has "
+        "a new id: repeat the call with the same NewEvents, or set their ids explicitly)"
     )
 
 
@@ -99,10 +112,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
         f"an event at position {f['position']} matches the condition: read the events and decide "
         "again"
     ),
-    "command_mismatch": lambda _: (
-        "this command id already succeeded with other content: use a new id (each new NewEvent has "
-        "a new id: repeat the call with the same NewEvents, or set their ids explicitly)"
-    ),
+    "command_mismatch": _mismatch,
     "deadline_exceeded": lambda _: (
         "the command arrived more than 120 s after it was created: nothing was stored; try again"
     ),
@@ -130,12 +140,12 @@ def over_limit(setting: str, limit: int, value: int) -> LimitExceeded:
     return LimitExceeded(text_of(LimitExceeded.code, fields), **fields)
 
 
-def not_upgraded(action: str) -> NewerFormat:
-    """The error for a call that needs machine version 3, in a store that follows version 2."""
+def not_upgraded(action: str, version: int = 2) -> NewerFormat:
+    """The error for a call that needs a later machine version than the store's `version`."""
     return NewerFormat(
-        f"This store cannot {action} yet, because it follows machine version 2. Nothing was "
-        "changed. Upgrade the server. In a cluster, upgrade all nodes, then run `pyesdb cluster "
-        "upgrade`."
+        f"This store cannot {action} yet, because it follows machine version {version}. "
+        "Nothing was changed. Upgrade the server. In a cluster, upgrade all nodes, then run "
+        "`pyesdb cluster upgrade`."
     )
 
 

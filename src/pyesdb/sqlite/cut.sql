@@ -41,6 +41,9 @@ DELETE FROM event_tag WHERE position > ?;
 -- name: cut_event_payloads
 DELETE FROM event_payload WHERE position > ?;
 
+-- name: cut_event_keys
+DELETE FROM event_key WHERE position > ?;
+
 -- name: cut_prunings
 DELETE FROM pruned WHERE position > ?;
 

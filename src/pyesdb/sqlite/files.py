@@ -39,7 +39,7 @@ from pyesdb.sqlite.statements import statement
 from pyesdb.telemetry.log import logger
 
 MACHINE = 2
-"""The machine version that a new file begins with, and to which an older file is raised at once.
+"""The machine version of a new file if the catalog records none. Older files get it at once.
 
 A release with a later version leaves this as it is, because nodes of both releases must make the
 same file. `Applier.due` raises it: to today's version outside a cluster, and otherwise to the
@@ -318,6 +318,27 @@ def template() -> bytes:
         return path.read_bytes()
 
 
+@lru_cache(maxsize=2)
+def _migrated(content: bytes, format_: int) -> bytes:
+    """The template in a format. Copying it is faster than migrating each new file."""
+    if format_ == FIRST_FORMAT:
+        return content
+    with TemporaryDirectory(prefix="pyesdb-template-") as folder:
+        path = Path(folder, "template.db")
+        path.write_bytes(content)
+        connection = Connection(str(path), vfs=VFS)
+        connection.execute("PRAGMA synchronous=OFF").fetchall()
+        _migrate_empty(connection, format_)
+        connection.close()
+        return path.read_bytes()
+
+
+def _migrate_empty(connection: Connection, format_: int) -> None:
+    with connection:
+        connection.execute(statement("create_revisions")).fetchall()
+        formats.migrate(connection, format_)
+
+
 def open_raw(path: Path) -> Connection:
     """A connection that reads a file without verifying checksums."""
     return Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
@@ -353,11 +374,15 @@ def _write_new(path: Path, content: bytes) -> None:
 def draft(
     path: Path, identity: Mapping[str, int | str | bytes], key: Key | None = None
 ) -> Connection:
-    """Write a new store file with its identity; after filling it call `finish_draft` and `sync`."""
+    """Write a new store file with its identity; after filling it call `finish_draft` and `sync`.
+
+    The file has the format of the machine version `identity["machine"]`, by default `MACHINE`.
+    """
+    format_ = formats.format_for(int(identity.get("machine", MACHINE)))
     with typed_errors(path):
         for suffix in ("-wal", "-shm"):
             Path(f"{path}{suffix}").unlink(missing_ok=True)
-        _write_new(path, template() if key is None else b"")
+        _write_new(path, _migrated(template(), format_) if key is None else b"")
         flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_NOMUTEX
         if key is None:
             connection = Connection(str(path), flags=flags, vfs=VFS)
@@ -369,8 +394,10 @@ def draft(
             connection.execute(f"PRAGMA {pragma}").fetchall()
         if key is None:  # small content is written in place; `finish_draft` adds the log
             connection.execute("PRAGMA journal_mode=MEMORY").fetchall()
+        elif format_ != FIRST_FORMAT:
+            _migrate_empty(connection, format_)
         with connection:
-            for name, value in {"format": FIRST_FORMAT, "machine": MACHINE, **identity}.items():
+            for name, value in {"format": format_, "machine": MACHINE, **identity}.items():
                 connection.execute(statement("set_meta"), (name, value)).fetchall()
         return connection
 

@@ -14,7 +14,7 @@ from pyesdb.sqlite.forking import in_sqlite
 from pyesdb.sqlite.statements import statement
 
 FIRST_FORMAT = 1
-"""The format that every new file begins with, so that nodes of two releases make the same file."""
+"""The format of a new file, unless the catalog records a machine version for it."""
 FORMAT = 4
 """The newest format. From 3 on, a file gets a format together with that machine version."""
 _MIGRATIONS = {3: "format_3", 4: "format_4"}

@@ -1,4 +1,4 @@
--- The formats of a store's file (formats.py). Every file begins in format 1 (schema.sql).
+-- The formats of a store's file (formats.py). Each one builds on format 1 (schema.sql).
 --
 -- Statements search events and recorded outcomes through four views, which all formats have:
 --   by_stream     events, to be searched by stream and version
@@ -78,6 +78,16 @@ FROM stream s;
 
 -- name: format_4
 PRAGMA user_version=4;
+
+CREATE TABLE event_key (            -- recognizes repeated events (machine.event_keys)
+    key BLOB NOT NULL,              -- a digest of the event's id, and of its source or stream
+    content BLOB NOT NULL,          -- a digest of what a repetition must equal
+    time INTEGER NOT NULL,
+    stream INTEGER NOT NULL,
+    version INTEGER NOT NULL,
+    position INTEGER NOT NULL,
+    PRIMARY KEY (key, content)
+) STRICT, WITHOUT ROWID;
 
 -- name: format_1_views
 -- Each view names an index that format 3 makes partial, so it fails once the file is migrated.

@@ -119,6 +119,19 @@ DELETE FROM command WHERE id = ? AND digest = ?;
 -- name: drop_old_records
 DELETE FROM command WHERE id > ? AND (id, digest) <= (?, ?) AND time < ?;
 
+-- name: event_keys
+SELECT key, content, stream, version, position FROM event_key WHERE time >= ? AND key IN (?);
+
+-- name: add_event_keys
+INSERT OR REPLACE INTO event_key (key, content, time, stream, version, position)
+VALUES (?, ?, ?, ?, ?, ?);
+
+-- name: later_event_key
+SELECT key FROM event_key WHERE key > ? ORDER BY key LIMIT 1 OFFSET ?;
+
+-- name: drop_old_event_keys
+DELETE FROM event_key WHERE key > ? AND key <= ? AND time < ?;
+
 -- name: stored_ids
 SELECT version, id, position FROM by_stream WHERE stream = ? AND version BETWEEN ? AND ? ORDER BY version;
 

@@ -113,6 +113,12 @@ WHERE (d.subscription, d.position) > (?, ?)
     AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || d.subscription)
 ORDER BY d.subscription, d.position LIMIT ?;
 
+-- name: verify_event_keys
+SELECT k.key, k.content, k.position,
+    coalesce((e.stream, e.version, e.created) = (k.stream, k.version, k.time), k.version < s.swept)
+FROM event_key k LEFT JOIN event e ON e.position = k.position LEFT JOIN stream s ON s.id = k.stream
+WHERE (k.key, k.content) > (?, ?) ORDER BY k.key, k.content LIMIT ?;
+
 -- name: verify_commands
 SELECT id, digest, time, outcome FROM records WHERE (id, digest) > (?, ?) ORDER BY id, digest LIMIT ?;
 

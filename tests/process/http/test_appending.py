@@ -212,7 +212,8 @@ def test_a_batch_goes_to_the_streams_of_its_subjects(shop: Shop) -> None:
     batch = [cloudevent("1", subject="a"), cloudevent("2"), cloudevent("3", subject="a")]
     results = ok(shop.send("POST", "/events", batch, BATCH))["results"]
     assert [(each["stream"], each["count"]) for each in results] == [("a", 2), ("$events", 1)]
-    results = ok(shop.send("POST", "/events", batch[:2], BATCH, stream="b"))["results"]
+    others = [cloudevent("6", subject="a"), cloudevent("7")]
+    results = ok(shop.send("POST", "/events", others, BATCH, stream="b"))["results"]
     assert [(each["stream"], each["count"]) for each in results] == [("b", 2)]
     assert ok(shop.send("POST", "/events", [], BATCH))["results"] == []
     page = shop.get("/stream/events", stream="a", format="cloudevents")

@@ -19,6 +19,7 @@ from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import SECRET, program  # noqa: F401  (a fixture)
 from tests.support.cluster.serving import Cluster, Node
 from tests.support.cluster.writer import Writer
+from tests.support.kurrent.overlapping import post_numbers
 from tests.support.server.api import Shop, ok, positions, problem
 from tests.support.server.http import http_client
 from tests.support.versions.fixtures import Sources
@@ -89,6 +90,12 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path, sources: Sources) ->
 def defer_one(store: pyesdb.Store) -> None:
     with store.consume("sub") as consumer:
         consumer.defer(consumer.get(60), until=timedelta(days=1))
+
+
+def post_through_every_node(cluster: Mixed, numbers: list[int]) -> None:
+    for member in cluster.members.values():
+        with http_client(member.port, SECRET, "/api/v1/stores/released-b") as client:
+            ok(post_numbers(client, numbers))
 
 
 def read_through_every_node(cluster: Mixed, store_id: str) -> None:
@@ -237,7 +244,7 @@ def test_stores_sleep_only_after_the_upgrade(
 @pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["4356f45f"], indirect=True)
 def test_a_cluster_with_sleeping_stores_is_upgraded_node_by_node(cluster: Mixed) -> None:
-    """A client appends throughout. At the end, one node is rolled back."""
+    """A client appends throughout. One node is rolled back before the version is raised."""
     writer = Writer(cluster.address("abc"))
     try:
         for version, name in ("today", "a"), ("today", "b"), ("today", "c"), ("4356f45f", "b"):
@@ -246,6 +253,7 @@ def test_a_cluster_with_sleeping_stores_is_upgraded_node_by_node(cluster: Mixed)
                 assert describe(db, "released-a").stores[0].asleep
             cluster.run(version, name)
             cluster.write(f"with-{version}-{name}")
+            post_through_every_node(cluster, [1, 2])
     finally:
         writer.stop()
     cluster.check()
@@ -253,3 +261,17 @@ def test_a_cluster_with_sleeping_stores_is_upgraded_node_by_node(cluster: Mixed)
         for store_id, numbers in writer.stored.items():
             events = db.store(store_id).read("s", consistency="linearizable")
             assert [event.json() for event in events] == numbers != []
+
+    cluster.run("today", "b")
+    cluster.wait_for("upgrade")
+    cluster.write("upgraded")
+    for batch in [1, 2], [3], [3, 4]:
+        post_through_every_node(cluster, batch)
+    with pyesdb.open(cluster.url("c"), timeout=60) as db:
+        assert [event.json() for event in db.store("released-b").read("cloudevents")] == [
+            1,
+            2,
+            3,
+            4,
+        ]
+    cluster.check()

@@ -180,6 +180,8 @@ def recording(recorder: Recorder, patch: pytest.MonkeyPatch) -> None:
         is_catalog = tx.state.seq == 1 and "begins" in tx.meta and tx.meta["store"] == "$system"
         if before == ROOT or is_catalog:
             begins = {k: v for k, v in tx.meta.items() if k not in ("format", "machine")}
+            if tx.has_recent:
+                begins["machine"] = tx.meta["machine"]
             if is_catalog:
                 begins["clock"] = tx.state.clock
         outcomes = real_apply(tx, entry)

@@ -101,8 +101,8 @@ def test_an_old_client_is_answered_as_before(recorded: Recorded, database: Any) 
     for number, message in wanted.items():
         old = value_of(message)
         if isinstance(old, dict) and "held_by" in old:
-            # in format 3, the scavenge frees more frames of the WAL, and the file has more pages
-            old["bytes"] += 9 * FRAME_BYTES - 4 * 4096
+            # in format 4, the scavenge frees one more frame of the WAL
+            old["bytes"] += FRAME_BYTES
         assert alike(old, value_of(found[number])), number
     assert database.store().stats().streams == 1
     assert "acme" in database.list_stores()

@@ -102,6 +102,8 @@ class Record(msgspec.Struct, frozen=True):
     """The id it had in the trash, if it was recovered under another one."""
     kept_by_cluster: bool = False
     """True if it was erased in a cluster, whose nodes may still have some of its bytes."""
+    machine: int | None = None
+    """The machine version that its empty file begins with. None: `files.MACHINE`."""
 
     @property
     def exists(self) -> bool:
@@ -341,6 +343,7 @@ def _first(store_id: str, event: RecordedEvent, data: Any) -> Record:
         template=known.get("template"),
         draft=known.get("draft", ""),
         begins=Control(*known["begins"]) if "begins" in known else None,
+        machine=known.get("machine"),
         revision=1 if created else event.position,
         frozen=known.get("frozen", False),
         encrypted=known.get("encrypted", False),

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from pyesdb.config import settings as table
+from pyesdb.machine.state import FIRST_VERSION_RECORDED_SINCE
 from pyesdb.model.administration import CreateStore
 from pyesdb.model.checks import check_optional_int
 from pyesdb.model.errors import (
@@ -158,6 +159,8 @@ def _note_created(
         if "draft" not in data and node.keys.for_new(store_id) is not None:
             data = {**data, "encrypted": True}
         data = {**data, "begins": node.begins(store_id, data)}
+        if (machine := node.system.applier.next_machine) >= FIRST_VERSION_RECORDED_SINCE:
+            data["machine"] = machine
         change = (c.store_stream(store_id), version, c.CREATED, data)
         try:
             if data.get("streamless"):  # nothing is left to do, because each node makes its file

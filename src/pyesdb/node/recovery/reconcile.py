@@ -178,6 +178,8 @@ def _make(node: Context, record: c.Record) -> bool:
 def make_empty(node: Context, record: c.Record, key: Key | None = None) -> None:
     """Create the file of a store as it was before its first entry. Under the store's lock."""
     rows = first_rows(*record.begins) if record.begins else {}
+    if record.machine is not None:
+        rows["machine"] = record.machine
     make_file(node.layout, {**_identity(node, record), **rows}, key)
 
 

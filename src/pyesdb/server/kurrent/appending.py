@@ -15,6 +15,7 @@ from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import StreamState
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.metadata import METADATA_PREFIX, write_metadata
+from pyesdb.server.kurrent.repeats import store_once
 from pyesdb.server.kurrent.request import now
 from pyesdb.server.kurrent.status import Code, Failure, detail, failure_of, stream_deleted
 from pyesdb.server.kurrent.writing import (
@@ -23,7 +24,6 @@ from pyesdb.server.kurrent.writing import (
     check_parseable,
     check_writable,
     expected_of,
-    store_once,
     uuid_of,
 )
 
@@ -80,6 +80,8 @@ def _conflict_fields(error: e.WrongExpectedVersion) -> dict[str, object]:
     actual = {"actual": error.actual} if isinstance(error.actual, int) else {"missing": m.Flag()}
     if isinstance(error.expected, int):
         return {**actual, "expected": error.expected}
+    if error.expected is StreamState.ANY:  # only some of the events were stored before
+        return {**actual, "any": m.Flag()}
     return {**actual, "exists" if error.expected is StreamState.EXISTS else "no_stream": m.Flag()}
 
 

@@ -47,6 +47,7 @@ class BatchWrongRevision(_Message):
     actual: int
     missing: Flag
     expected: int
+    any: Flag
     exists: Flag
     no_stream: Flag
 
@@ -383,9 +384,11 @@ class WrongRevision(_Message):
     old_actual: int
     old_missing: Flag
     old_expected: int
+    old_any: Flag
     old_exists: Flag
     actual: int
     missing: Flag
     expected: int
+    any: Flag
     exists: Flag
     no_stream: Flag

@@ -17,6 +17,7 @@ from pyesdb.model.names import check_stream
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent import messages as m
+from pyesdb.server.kurrent.repeats import Stored, store_once
 from pyesdb.server.kurrent.request import END
 from pyesdb.server.kurrent.status import SIZE_SETTINGS, Code, Failure, detail, failure_of
 from pyesdb.server.kurrent.writing import (
@@ -27,7 +28,6 @@ from pyesdb.server.kurrent.writing import (
     check_writable,
     code_of,
     parse_uuid,
-    store_once,
 )
 from pyesdb.server.web.steps import in_steps
 
@@ -211,9 +211,9 @@ async def append_records(request: Request) -> None:
             await _append(request, events, remaining)
     except _CONFLICTS as error:
         found = await _violations(request, {**checks, **written, **checks}, set(written))
-        if not found and isinstance(error, e.WrongExpectedVersion):  # it has changed again
+        if not found and isinstance(error, e.WrongExpectedVersion):  # changed, or partly stored
             state = {"expected": code_of(error.expected), "actual": code_of(error.actual)}
-            index = list(checks).index(error.stream)
+            index = list(checks | written).index(error.stream)
             found = [m.Violation(check_index=index, stream={"stream": error.stream, **state})]
         text = "Append failed due to a consistency violation. Nothing was stored."
         name, violations = "AppendConsistencyViolation", m.Violations(violations=found)
@@ -253,7 +253,10 @@ async def _append(request: Request, events: Events, checks: Checks) -> None:
 
     parts = await request.handle.work(parts_of, 0, len(events) + len(checks))
     results = await request.run(lambda: store_once(request, parts))
-    last = {part.stream: result for part, result in zip(parts, results, strict=True) if part.events}
+    last: dict[str | None, Stored] = {}
+    for part, result in zip(parts, results, strict=True):
+        if part.events:  # a later part may consist of events that were stored before
+            last[part.stream] = max(result, last.get(part.stream, result))
     streams = [{"stream": stream, "revision": revision} for stream, (revision, _) in last.items()]
     position = max(position or 0 for _, position in last.values())
     await request.send(m.MultiStreamResponse(streams=streams, position=position))

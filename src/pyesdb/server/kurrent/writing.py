@@ -1,18 +1,12 @@
-"""Decodes the events of an append, and stores them once even if the client repeats the append."""
-
-# pyright: reportPrivateUsage=false
+"""Decodes the events and the expected states of an append."""
 
 from __future__ import annotations
 
-from hashlib import blake2b
 from typing import TYPE_CHECKING, TypeVar
-from uuid import UUID, uuid4
+from uuid import UUID
 
-from pyesdb.model import errors as e
 from pyesdb.model import limits
-from pyesdb.model.appends import Append
 from pyesdb.model.refusals import over_limit
-from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.kurrent.status import Code, Failure, denied
@@ -21,7 +15,6 @@ from pyesdb.server.web.steps import in_steps
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from pyesdb.api.aio.store import AsyncStore
     from pyesdb.server.kurrent import messages as m
     from pyesdb.server.kurrent.request import Request
 
@@ -35,13 +28,8 @@ STATE_CODES: dict[ExpectedVersion, int] = {
 }
 """The numbers for states where the protocol has a revision."""
 STATES = {code: state for state, code in STATE_CODES.items()}
-_UNCOUNTED = StreamState.ANY, StreamState.EXISTS
-"""The expected states that do not determine the revisions of the new events."""
 _EVENT_OVERHEAD_BYTES = 100
 """How much larger than in the store an event may be in its message."""
-
-Stored = tuple[int | None, int | None]
-"""The revision and the position of a stream's last event, if it has one."""
 
 
 def code_of(state: ExpectedVersion) -> int:
@@ -123,98 +111,3 @@ class Proposed:
         """Drop the events."""
         self._request.call.release(self._size)
         self._encoded, self._size = [], 0
-
-
-async def store_once(request: Request, parts: Sequence[Append]) -> list[Stored]:
-    """Store an append atomically, and return a result for each part.
-
-    KurrentDB recognizes a repeated append by the ids of its events alone. A store also compares
-    their content, which differs if the client adds a new trace id to each attempt. So the ids are
-    compared here after a conflict, or else they become the command id.
-    """
-    written = [part for part in parts if part.events]
-    if any(part.expected in _UNCOUNTED or not request.may_read for part in written):
-        return await _store_with_command_id(request.store, parts, written)
-    try:
-        return _results(await _append(request.store, parts, None))
-    except e.WrongExpectedVersion:
-        if written and (found := await _find_stored(request, parts)):
-            return found
-        raise
-
-
-async def _store_with_command_id(
-    store: AsyncStore, parts: Sequence[Append], written: Sequence[Append]
-) -> list[Stored]:
-    """Store an append whose repetition a read cannot find. `written` begins `parts`.
-
-    A store also records a refusal, for the command id and the content, and it may be out of date.
-    So a refused append is sent again with the same id, and with a random check that always holds.
-    """
-    command_id = _command_id(written)
-    try:
-        try:
-            result = await _append(store, parts, command_id)
-        except (e.WrongExpectedVersion, e.StreamDeleted, e.LimitExceeded):
-            check = Append(str(uuid4()), [], expected=StreamState.ANY)
-            result = await _append(store, [*parts, check], command_id)
-    except e.CommandMismatch:
-        result = await store.outcome(command_id)
-        if result is None or result == "not applied":  # this node's replica may lag
-            text = "The append may have been stored: repeat it with the same event ids."
-            raise Failure(Code.ABORTED, text) from None
-    checks: list[Stored] = [(None, None)] * (len(parts) - len(written))
-    return _results(result)[: len(written)] + checks
-
-
-def _command_id(parts: Sequence[Append]) -> UUID:
-    """Derive an id from the streams, their expected revisions, and the event ids.
-
-    It begins with a zero byte. A store skips its look-up for an id above all recorded ones, so a
-    random high id would slow down the appends of all other clients.
-    """
-    digest = blake2b(digest_size=15)
-    for part in parts:
-        revision = None if part.expected in _UNCOUNTED else code_of(part.expected)
-        digest.update(f"{len(part.events)}@{revision}@{part.stream}\0".encode())
-        digest.update(b"".join([event._record[1] for event in part.events]))
-    return UUID(bytes=b"\0" + digest.digest())
-
-
-async def _append(
-    store: AsyncStore, parts: Sequence[Append], command_id: UUID | None
-) -> AppendResult | AppendManyResult:
-    if len(parts) > 1:
-        return await store.append_many(parts, command_id=command_id)
-    [part] = parts  # a store has a faster path for this call
-    return await store.append(
-        part.stream, part.events, expected=part.expected, command_id=command_id
-    )
-
-
-def _results(result: AppendResult | AppendManyResult) -> list[Stored]:
-    parts = (result,) if isinstance(result, AppendResult) else result.results
-    return [(part.version, part.position) for part in parts]
-
-
-async def _find_stored(request: Request, parts: Sequence[Append]) -> list[Stored] | None:
-    """Return the results if each stream has these event ids after its expected revision."""
-    results: list[Stored] = []
-    following: dict[str | None, int] = {}
-    for part in parts:
-        if not part.events:
-            results.append((None, None))
-            continue
-        first = following.get(part.stream, code_of(part.expected) + 1)
-        if not 0 <= first < limits.POSITION_MAX:
-            return None
-        stored = await request.store.read(
-            str(part.stream), from_version=first, limit=len(part.events), missing_ok=True
-        ).to_list()
-        if [event.id for event in stored] != [event.id for event in part.events]:
-            return None
-        if stored[0].version != first and part.expected is not StreamState.NO_STREAM:
-            return None
-        following[part.stream] = stored[-1].version + 1
-        results.append((stored[-1].version, stored[-1].position))
-    return results

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from pyesdb.api.aio.database import AsyncDatabase
 from pyesdb.model.access import ANYBODY
+from pyesdb.model.commands import KEYS_SINCE
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreRemoved
 from pyesdb.server.access.audit import record_for
 from pyesdb.server.access.rights import Identity
@@ -80,6 +81,11 @@ class Handle:
     def is_open(self) -> bool:
         """False once all calls fail."""
         return self._link.closed is None
+
+    @property
+    def has_event_keys(self) -> bool:
+        """Whether stores recognize single events. A cluster's stores do so after its upgrade."""
+        return self._client.shared.database.node.system.applier.next_machine >= KEYS_SINCE
 
     def require(self, store_id: str, *rights: Right) -> None:
         """Raise AccessDenied, and audit the refusal, unless the token has these rights.

@@ -241,6 +241,7 @@ class _Proof:
             ("delivery", tables.subscriptions),
             ("command", tables.commands),
             ("event", tables.commands),
+            ("event_key", tables.event_keys),
             ("event_tag", tables.tags),
             ("recent_tag", tables.tags),
             ("event_payload", tables.payloads),

@@ -34,7 +34,7 @@ _ROWS = 2000
 _BYTES = 4 << 20
 _TABLES = (
     "sqlite_schema", "meta", "state", "mark", "stream", "type", "tag", "pruned", "command",
-    "tracking", "snapshot", "subscription", "delivery", "stream_revision",
+    "tracking", "snapshot", "subscription", "delivery", "stream_revision", "event_key",
 )  # fmt: skip
 """Tables that SQLite's `integrity_check` checks. The tables of events are too large for one
 statement, and are checked here page by page."""
@@ -88,8 +88,8 @@ class TableCheck:
         """Run `integrity_check` on the tables that do not grow with the events."""
         for table in _TABLES:
             try:
-                if table == "stream_revision" and not self._has(table):
-                    continue  # a file before machine version 3
+                if table in ("stream_revision", "event_key") and not self._has(table):
+                    continue  # a file of an older format
                 found = self.reader.execute(f"PRAGMA integrity_check({table})").fetchall()
             except FAILURES as error:
                 self._unreadable(table, error)
@@ -250,6 +250,17 @@ class TableCheck:
 
         self._walk("verify_subscriptions", (0,), (), check)
         self._walk("verify_deliveries", (0, 0), (), owed)
+
+    def event_keys(self) -> None:
+        """Check that each key leads to an event, or to one that a scavenge has removed."""
+
+        def check(row: Row) -> None:
+            if not row[3]:
+                place = f"event key {row[0].hex()}, position {row[2]}"
+                self.found.add("event_key", place, "there is no such event", RESTORE)
+
+        if self._has("event_key"):
+            self._walk("verify_event_keys", (b"", b""), (), check)
 
     def commands(self) -> int:
         """Check that recorded outcomes can be read; returns the last position they mention."""

@@ -105,6 +105,7 @@ def verify(
     tables.marks(tally.marks, start.seq)
     tables.snapshots()
     tables.subscriptions()
+    tables.event_keys()
     last_recorded = tables.commands()
     with reader.transaction():  # it reads two rows, and an entry may update either
         end = last_state(reader, found)

@@ -18,7 +18,7 @@ from typing import Any
 from pyesdb.machine import Tx
 from pyesdb.machine.append import stored_digest
 from pyesdb.machine.state import DELETED, REVISIONS_SINCE, State, decode_state, encode_state
-from pyesdb.model.commands import encoded_bytes, events_digest
+from pyesdb.model.commands import KEYS_SINCE, encoded_bytes, events_digest
 from pyesdb.model.encoding import decode_json
 from pyesdb.model.events import Record
 from pyesdb.model.outcomes import Appended, decode_outcome
@@ -57,6 +57,8 @@ def _cut(tx: Tx, position: int) -> None:
     split = tx.all("cut_pruned", position)
     for name in ("cut_events", "cut_event_tags", "cut_event_payloads", "cut_prunings"):
         tx.run(name, position)
+    if tx.meta["machine"] >= KEYS_SINCE:
+        tx.run("cut_event_keys", position)
     left = _digest(begun) if begun else None
     if left is not None:
         tx.run("cut_digest", left, position)

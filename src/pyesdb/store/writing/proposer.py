@@ -22,7 +22,16 @@ from typing import TYPE_CHECKING
 from pyesdb.concurrency.threads import run_despite_signals
 from pyesdb.log.contract import Batch, Log, NotYetError, State
 from pyesdb.model import limits
-from pyesdb.model.commands import Barrier, Command, Entry, needs_version_3, stamped, with_digest
+from pyesdb.model.commands import (
+    KEYS_SINCE,
+    Barrier,
+    Command,
+    Entry,
+    needs_version_3,
+    needs_version_4,
+    stamped,
+    with_digest,
+)
 from pyesdb.model.errors import (
     Corrupt,
     DeadlineExceeded,
@@ -226,6 +235,9 @@ class Proposer(WaitingCalls):
         """Queue a call. With a deadline it waits for space."""
         if not self._applier.defers and (action := needs_version_3(call.command)):
             raise not_upgraded(action)  # the entry would halt older nodes
+        version = self._applier.next_machine
+        if version < KEYS_SINCE and (action := needs_version_4(call.command)):
+            raise not_upgraded(action, version)
         with self._mutex:
             if self._closed is not None:
                 raise self._closed

@@ -1,5 +1,6 @@
 """The routes that append events, and those with which a writer resumes after a failure."""
 
+import re
 from hashlib import blake2b
 from itertools import count
 from typing import Annotated, Any, Literal
@@ -11,6 +12,7 @@ import msgspec
 from pyesdb.model import cloudevents, limits
 from pyesdb.model import errors as e
 from pyesdb.model.appends import Append
+from pyesdb.model.commands import EventKeys, event_key
 from pyesdb.model.events import NewEvent
 from pyesdb.model.ids import derived_uuid
 from pyesdb.model.names import EVENTS
@@ -42,6 +44,7 @@ from pyesdb.server.http.versions import (
     expected_of,
     set_etag,
 )
+from pyesdb.server.web.event_keys import append_with_keys
 from pyesdb.server.web.steps import in_steps
 
 routes = Routes("Appending")
@@ -58,6 +61,8 @@ _ERRORS: list[Failure] = [
     e.StreamTombstoned,
     e.CommandMismatch,
 ]
+_QUOTED = re.compile(rb'"(?:[^"\\]|\\.)*"')
+_ESCAPED = re.compile(rb"\\(.)")
 _LIMITED = msgspec.Meta(max_length=limits.APPEND_EVENTS_MAX)
 ExpectedField = Annotated[
     Expected | None, doc("The version that the stream must have. The default is `any`.")
@@ -218,26 +223,35 @@ async def append_to_store(request: Request, query: AppendQuery, headers: Keyed) 
 
     A request with the header `ce-specversion` is one CloudEvent in binary mode, whose body may have
     any content type. A CloudEvent without `stream` and `subject` is stored without a stream. A
-    batch is stored stream by stream. Without an `Idempotency-Key`, the `source` and `id` of the
-    CloudEvents identify the request.
+    batch is stored stream by stream. A CloudEvent is skipped if one with its `source` and `id` was
+    stored within `dedup_window`. If the two differ in type, subject, stream or data, the request is
+    refused.
     """
-    guards: dict[str, Any] = {}
     if request.media_type in (STRUCTURED, BATCH) or "ce-specversion" in request.headers:
-        appends, key = await request.read(lambda body: _cloudevents(request, query.stream, body))
-        request.key = headers.key or key
-    else:
-        request.require([JSON, STRUCTURED, BATCH])
-        if query.stream is not None:
-            raise e.RequestError(
-                "The parameter 'stream' is for CloudEvents. Name the streams in `appends`, or use "
-                "POST /stores/{store}/stream/events."
-            )
-        command_id = request.command_id()
-        appends, guards = await request.read(lambda body: _appends(command_id, body))
+        return _appended_many(await _append_cloudevents(request, query, headers))
+    request.require([JSON, STRUCTURED, BATCH])
+    if query.stream is not None:
+        raise e.RequestError(
+            "The parameter 'stream' is for CloudEvents. Name the streams in `appends`, or use "
+            "POST /stores/{store}/stream/events."
+        )
+    command_id = request.command_id()
+    appends, guards = await request.read(lambda body: _appends(command_id, body))
     result = await request.store.append_many(
-        appends, command_id=request.command_id(), timeout=query.timeout, **guards
+        appends, command_id=command_id, timeout=query.timeout, **guards
     )
     return _appended_many(result)
+
+
+async def _append_cloudevents(
+    request: Request, query: AppendQuery, headers: Keyed
+) -> AppendManyResult:
+    appends, keys = await request.read(lambda body: _cloudevents(request, query.stream, body))
+    store, timeout = request.store, query.timeout
+    if request.handle.has_event_keys:
+        return await append_with_keys(store, appends, keys, request.command_id(), timeout)
+    request.key = headers.key or str(UUID(bytes=keys.request))
+    return await store.append_many(appends, command_id=request.command_id(), timeout=timeout)
 
 
 def _appends(command_id: UUID, body: bytes) -> tuple[list[Append], dict[str, Any]]:
@@ -268,22 +282,41 @@ def _check_size(text: bytes) -> None:
         raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(text))
 
 
-def _cloudevents(request: Request, stream: str | None, body: bytes) -> tuple[list[Append], str]:
-    """Return the appends for the CloudEvents of a request, and their idempotency key."""
+def _cloudevents(
+    request: Request, stream: str | None, body: bytes
+) -> tuple[list[Append], EventKeys]:
+    """Return the appends for the CloudEvents of a request, and the keys of their events."""
     if request.media_type == BATCH:
         texts = decode_body(list[msgspec.Raw], body)
     else:
         texts = [body if request.media_type == STRUCTURED else _structured(request, body)]
-    streams: dict[str | None, list[NewEvent]] = {}
+    streams: dict[str | None, dict[bytes, NewEvent]] = {}
+    contents: dict[bytes, bytes] = {}
     names: list[tuple[str, str]] = []
     for text in map(bytes, in_steps(texts)):
         _check_size(text)
-        found = decode_body(_Attributes, text)
-        target = stream or (None if found.subject == EVENTS else found.subject)
-        streams.setdefault(target, []).append(NewEvent.from_cloudevent(text))
-        names.append((found.source, found.id))
-    appends = [Append(name, events) for name, events in streams.items()]
-    return appends, str(derived_id(msgspec.json.encode(names).decode()))
+        named, event = decode_body(_Attributes, text), NewEvent.from_cloudevent(text)
+        target = stream or (None if named.subject == EVENTS else named.subject)
+        data = cloudevents.comparable(event.data, event.content_type)
+        key, content = event_key(named.source, named.id, target, named.subject, event.type, data)
+        if contents.setdefault(key, content) != content:
+            raise e.CommandMismatch(
+                f"Two different events of the batch have the source {named.source!r:.200} and the "
+                f"id {named.id!r:.200}. Nothing was stored. Use a new id for a new event."
+            )
+        streams.setdefault(target, {}).setdefault(key, event)
+        names.append((named.source, named.id))
+    appends = [Append(name, list(events.values())) for name, events in streams.items()]
+    digests = [(key, contents[key]) for events in streams.values() for key in events]
+    request_id = derived_id(msgspec.json.encode(names).decode())
+    return appends, EventKeys("cloudevents", digests, request_id.bytes)
+
+
+def _attribute(value: bytes) -> str:
+    """Decode the value of a header: first its quotes (RFC 7230), then its percent-encoding."""
+    if _QUOTED.fullmatch(value):
+        value = _ESCAPED.sub(rb"\1", value[1:-1])
+    return header_text(unquote_to_bytes(value))
 
 
 def _structured(request: Request, body: bytes) -> bytes:
@@ -295,7 +328,7 @@ def _structured(request: Request, body: bytes) -> bytes:
             name = header[3:].decode("latin-1")
             if name in attributes or name in ("data", "data_base64", "datacontenttype"):
                 raise e.InvalidEvent(f"The header ce-{name} is repeated or not allowed.")
-            attributes[name] = header_text(unquote_to_bytes(value))
+            attributes[name] = _attribute(value)
     content_type = request.headers.get("content-type")
     if content_type is not None:
         attributes["datacontenttype"] = content_type

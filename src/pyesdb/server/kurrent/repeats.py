@@ -1,0 +1,144 @@
+"""Stores the events of an append once, even if the client sends them again."""
+
+# pyright: reportPrivateUsage=false
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import TYPE_CHECKING
+from uuid import UUID, uuid4
+
+from pyesdb.model import errors as e
+from pyesdb.model import limits
+from pyesdb.model.appends import Append
+from pyesdb.model.commands import EventKeys, event_key
+from pyesdb.model.results import AppendManyResult, AppendResult
+from pyesdb.model.states import StreamState
+from pyesdb.server.kurrent.status import Code, Failure
+from pyesdb.server.kurrent.writing import code_of
+from pyesdb.server.web.event_keys import append_with_keys
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from pyesdb.api.aio.store import AsyncStore
+    from pyesdb.server.kurrent.request import Request
+
+_UNCOUNTED = StreamState.ANY, StreamState.EXISTS
+"""The expected states that do not determine the revisions of the new events."""
+
+Stored = tuple[int | None, int | None]
+"""The revision and the position of a stream's last event, if it has one."""
+
+
+async def store_once(request: Request, parts: list[Append]) -> list[Stored]:
+    """Store an append atomically, and return a result for each part. Parts with events come first.
+
+    Nothing here may wait before the command is sent, because batches must keep their order.
+    """
+    if not request.handle.has_event_keys:
+        return await store_without_keys(request, parts)
+    written = [part for part in parts if part.events]
+    digests = [
+        event_key(str(part.stream), event._record[1], event.type, event.data)
+        for part in written
+        for event in part.events
+    ]
+    is_uncounted = any(part.expected in _UNCOUNTED for part in written)
+    keys = EventKeys("kurrent", digests, _command_id(written).bytes if is_uncounted else b"")
+    return _results(await append_with_keys(request.store, parts, keys))
+
+
+async def store_without_keys(request: Request, parts: Sequence[Append]) -> list[Stored]:
+    """Like `store_once`, in a cluster before machine version 4. It recognizes only whole appends.
+
+    KurrentDB recognizes a repeated append by the ids of its events alone. A store also compares
+    their content, which differs if the client adds a new trace id to each attempt. So the ids are
+    compared here after a conflict, or else they become the command id.
+    """
+    written = [part for part in parts if part.events]
+    if any(part.expected in _UNCOUNTED or not request.may_read for part in written):
+        return await _store_with_command_id(request.store, parts, written)
+    try:
+        return _results(await _append(request.store, parts, None))
+    except e.WrongExpectedVersion:
+        if written and (found := await _find_stored(request, parts)):
+            return found
+        raise
+
+
+async def _store_with_command_id(
+    store: AsyncStore, parts: Sequence[Append], written: Sequence[Append]
+) -> list[Stored]:
+    """Store an append whose repetition a read cannot find. `written` begins `parts`.
+
+    A store also records a refusal, for the command id and the content, and it may be out of date.
+    So a refused append is sent again with the same id, and with a random check that always holds.
+    """
+    command_id = _command_id(written)
+    try:
+        try:
+            result = await _append(store, parts, command_id)
+        except (e.WrongExpectedVersion, e.StreamDeleted, e.LimitExceeded):
+            check = Append(str(uuid4()), [], expected=StreamState.ANY)
+            result = await _append(store, [*parts, check], command_id)
+    except e.CommandMismatch:
+        result = await store.outcome(command_id)
+        if result is None or result == "not applied":  # this node's replica may lag
+            text = "The append may have been stored: repeat it with the same event ids."
+            raise Failure(Code.ABORTED, text) from None
+    checks: list[Stored] = [(None, None)] * (len(parts) - len(written))
+    return _results(result)[: len(written)] + checks
+
+
+def _command_id(parts: Sequence[Append]) -> UUID:
+    """Derive an id from the streams, their expected revisions, and the event ids.
+
+    It begins with a zero byte. A store skips its look-up for an id above all recorded ones, so a
+    random high id would slow down the appends of all other clients.
+    """
+    digest = blake2b(digest_size=15)
+    for part in parts:
+        revision = None if part.expected in _UNCOUNTED else code_of(part.expected)
+        digest.update(f"{len(part.events)}@{revision}@{part.stream}\0".encode())
+        digest.update(b"".join([event._record[1] for event in part.events]))
+    return UUID(bytes=b"\0" + digest.digest())
+
+
+async def _append(
+    store: AsyncStore, parts: Sequence[Append], command_id: UUID | None
+) -> AppendResult | AppendManyResult:
+    if len(parts) > 1:
+        return await store.append_many(parts, command_id=command_id)
+    [part] = parts  # a store has a faster path for this call
+    return await store.append(
+        part.stream, part.events, expected=part.expected, command_id=command_id
+    )
+
+
+def _results(result: AppendResult | AppendManyResult) -> list[Stored]:
+    parts = (result,) if isinstance(result, AppendResult) else result.results
+    return [(part.version, part.position) for part in parts]
+
+
+async def _find_stored(request: Request, parts: Sequence[Append]) -> list[Stored] | None:
+    """Return the results if each stream has these event ids after its expected revision."""
+    results: list[Stored] = []
+    following: dict[str | None, int] = {}
+    for part in parts:
+        if not part.events:
+            results.append((None, None))
+            continue
+        first = following.get(part.stream, code_of(part.expected) + 1)
+        if not 0 <= first < limits.POSITION_MAX:
+            return None
+        stored = await request.store.read(
+            str(part.stream), from_version=first, limit=len(part.events), missing_ok=True
+        ).to_list()
+        if [event.id for event in stored] != [event.id for event in part.events]:
+            return None
+        if stored[0].version != first and part.expected is not StreamState.NO_STREAM:
+            return None
+        following[part.stream] = stored[-1].version + 1
+        results.append((stored[-1].version, stored[-1].position))
+    return results
