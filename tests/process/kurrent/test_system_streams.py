@@ -46,3 +46,19 @@ def test_a_max_age_in_milliseconds_is_kept(client: Any, native: Any, age: int) -
     assert len(client.get_stream("a")) == 1
     native.set_stream_metadata("a", max_age=60)
     assert client.get_stream_metadata("a")[0] == {"$maxAge": 60}
+
+
+def test_a_stream_with_only_metadata_exists(client: Any, native: Any) -> None:
+    exists, repeated = kurrent.StreamState.EXISTS, event()
+    for name in "abcde":
+        client.set_stream_metadata(name, metadata={"$maxCount": 10})
+    for _ in range(2):
+        client.append_to_stream("a", events=repeated, current_version=exists)
+    parts = [kurrent.NewEvents(name, [event()], exists) for name in ("b", "c", "missing")]
+    with pytest.raises(errors.WrongCurrentVersionError, match="missing"):
+        client.multi_append_to_stream(parts)
+    client.multi_append_to_stream(parts[:2])
+    client.delete_stream("d", current_version=exists)
+    client.tombstone_stream("e", current_version=exists)
+    assert [stored.stream for stored in native.read_all()] == ["a", "b", "c"]
+    assert native.stream_info("e").state == "tombstoned"

@@ -14,8 +14,8 @@ from pyesdb.model.kurrent_events import new_event
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import StreamState
 from pyesdb.server.kurrent import messages as m
+from pyesdb.server.kurrent.existence import store_parts
 from pyesdb.server.kurrent.metadata import METADATA_PREFIX, write_metadata
-from pyesdb.server.kurrent.repeats import store_once
 from pyesdb.server.kurrent.request import now
 from pyesdb.server.kurrent.status import Code, Failure, detail, failure_of, stream_deleted
 from pyesdb.server.kurrent.writing import (
@@ -65,7 +65,7 @@ async def _store(request: Request, target: m.Target, events: list[NewEvent]) -> 
         else:
             check_writable(stream)
             parts = [Append(stream, events, expected=expected)]
-            [(revision, position)] = await store_once(request, parts)
+            [(revision, position)] = await store_parts(request, parts)
     except (e.StreamTombstoned, e.StreamDeleted):
         raise stream_deleted(stream) from None
     if position is None or not events:

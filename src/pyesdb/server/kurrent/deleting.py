@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from pyesdb.model import errors as e
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent import messages as m
+from pyesdb.server.kurrent.existence import exists
 from pyesdb.server.kurrent.status import Code, Failure, stream_deleted
 from pyesdb.server.kurrent.writing import check_writable, code_of, expected_of
 
@@ -55,6 +56,8 @@ async def _delete(
         info = await request.stream_info(stream)
         if info is None:
             return -1
+        if expected is StreamState.EXISTS and exists(info):
+            return await _delete(request, stream, StreamState.ANY, tombstone=tombstone)
         # Deleting twice is no error, and neither is deleting a stream that has only metadata.
         return None if expected in (*_MAY_BE_MISSING, info.version) else info.version
     return None

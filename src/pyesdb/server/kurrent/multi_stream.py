@@ -17,7 +17,8 @@ from pyesdb.model.names import check_stream
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent import messages as m
-from pyesdb.server.kurrent.repeats import Stored, store_once
+from pyesdb.server.kurrent.existence import exists, store_parts
+from pyesdb.server.kurrent.repeats import Stored
 from pyesdb.server.kurrent.request import END
 from pyesdb.server.kurrent.status import SIZE_SETTINGS, Code, Failure, detail, failure_of
 from pyesdb.server.kurrent.writing import (
@@ -252,7 +253,7 @@ async def _append(request: Request, events: Events, checks: Checks) -> None:
         ]
 
     parts = await request.handle.work(parts_of, 0, len(events) + len(checks))
-    results = await request.run(lambda: store_once(request, parts))
+    results = await request.run(lambda: store_parts(request, parts))
     last: dict[str | None, Stored] = {}
     for part, result in zip(parts, results, strict=True):
         if part.events:  # a later part may consist of events that were stored before
@@ -276,8 +277,10 @@ async def _violations(request: Request, checks: Checks, written: set[str]) -> li
             holds = False
         elif isinstance(expected, int):
             holds = expected == last
+        elif expected is StreamState.EXISTS:
+            holds = exists(info)
         else:
-            holds = expected is StreamState.ANY or (expected is StreamState.EXISTS) == (actual >= 0)
+            holds = expected is StreamState.ANY or actual < 0
         if not holds:
             state = {"stream": stream, "expected": code_of(expected), "actual": actual}
             found.append(m.Violation(check_index=index, stream=state))
