@@ -248,6 +248,7 @@ class Http2Connection(asyncio.Protocol):
                     pass
 
     def _start(self, stream_id: int, headers: dict[bytes, bytes]) -> None:
+        headers.setdefault(b":authority", headers.get(b"host", b""))  # nginx sends only `host`
         call = Call(self, stream_id, headers)
         is_grpc = headers.get(b"content-type", b"").startswith(b"application/grpc")
         if self._last_stream_id is not None and stream_id > self._last_stream_id:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 from uuid import uuid4
 
+from pyesdb.server.access.tokens import uses_tls
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.status import Code, Failure
 from pyesdb.telemetry import clock
@@ -48,7 +49,8 @@ async def gossip(call: Call, health: Health) -> None:
     except ValueError:
         host = port = None
     if not host:
-        raise Failure(Code.INVALID_ARGUMENT, "The header :authority is not an address.")
+        raise Failure(Code.INVALID_ARGUMENT, "The header :authority or host is not an address.")
+    scheme = call.headers.get(b":scheme", b"https").decode("latin-1")
     high, low = (int.from_bytes(_MEMBER_ID[at : at + 8], signed=True) for at in (0, 8))
     member = m.GossipMember(
         id={"halves": {"high": high, "low": low}},
@@ -57,7 +59,7 @@ async def gossip(call: Call, health: Health) -> None:
         is_alive=True,
         endpoint={
             "host": f"[{host}]" if ":" in host else host,  # clients append the port to it
-            "port": port or (80 if call.headers.get(b":scheme") == b"http" else 443),
+            "port": port or (443 if uses_tls(call.headers, scheme) else 80),
         },
     )
     await call.send(m.Gossip(members=[member]).SerializeToString())
