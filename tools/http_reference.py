@@ -25,11 +25,15 @@ def _type(schema: Json) -> str:
     if "$ref" in schema:
         name = schema["$ref"].rpartition("/")[2]
         return f"[{name}](#http-{name.lower()})"
+    if "if" in schema:
+        return _type({"anyOf": [schema["then"], schema["else"]]})
     if "anyOf" in schema:
         return " or ".join(dict.fromkeys(map(_type, schema["anyOf"])))
     if "enum" in schema:
         return " or ".join(f"`{value}`" for value in schema["enum"])
     kind = schema.get("contentEncoding") or schema.get("format") or schema.get("type", "any JSON")
+    if kind in ("int64", "binary"):
+        return "integer" if kind == "int64" else "bytes"
     if kind == "array" and "items" in schema:
         return f"list of {_type(schema['items'])}"
     if isinstance(schema.get("additionalProperties"), dict):
@@ -57,8 +61,8 @@ def _table(heading: str, rows: list[str]) -> list[str]:
 def _content(content: Json) -> str:
     parts = []
     for media_type, found in content.items():
-        schemas = found.get("x-item-schemas") or ([found["schema"]] if found else [])
-        kinds = ", ".join(map(_type, schemas)) or "bytes"
+        schemas = found.get("x-item-schemas") or [found["schema"]]
+        kinds = ", ".join(map(_type, schemas))
         parts.append(kinds if media_type == "application/json" else f"{kinds} as `{media_type}`")
     return "; ".join(parts)
 

@@ -1,5 +1,6 @@
 """The types of ASGI, and helpers that all protocols need."""
 
+import re
 from collections.abc import Awaitable, Callable, MutableMapping
 from http import HTTPStatus
 from typing import Any
@@ -11,6 +12,13 @@ Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 Application = Callable[[Scope, Receive, Send], Awaitable[None]]
+_PREFIX = re.compile(rb"(/[\w~-][\w.~-]*)+")
+
+
+def forwarded_prefix(scope: Scope) -> str:
+    """Return the prefix that a proxy has removed from the path, or "" if it is not a plain path."""
+    sent = dict(scope["headers"]).get(b"x-forwarded-prefix", b"").removesuffix(b"/")
+    return sent.decode() if _PREFIX.fullmatch(sent) else ""
 
 
 def address_of(scope: Scope) -> str:

@@ -70,11 +70,15 @@ def _variants(schema: Json, document: Json) -> list[Json]:
         options = [target]
     elif isinstance(schema.get("type"), list):
         return [schema | {"type": name} for name in schema["type"]]
+    elif "if" in schema:  # a union of two types
+        options = [schema["then"], schema["else"]]
+    elif schema.get("format") == "binary":  # any bytes, like a body without a schema
+        return [{}]
     else:
         options = schema.get("anyOf") or schema.get("oneOf")
     if not options:
         return [schema]
-    shared = {key: schema[key] for key in schema.keys() - {"$ref", "anyOf", "oneOf"}}
+    shared = {key: schema[key] for key in schema.keys() - {"$ref", "anyOf", "oneOf", "if"}}
     return [variant | shared for option in options for variant in _variants(option, document)]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pkgutil
-import re
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -18,6 +17,7 @@ from starlette.routing import Route, Router
 from pyesdb.model import errors as e
 from pyesdb.model.console_records import Logouts
 from pyesdb.model.versions import Token
+from pyesdb.server.asgi import forwarded_prefix
 from pyesdb.server.console import audited, forms, frame, live, login, pages
 from pyesdb.server.console.cookies import YEAR_S, Cookies, signing_key
 from pyesdb.server.console.rendering import render, static_files
@@ -53,7 +53,6 @@ _HEADERS = {
     "cache-control": "no-store",
 }
 _MEDIA_TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
-_PREFIX = re.compile(rb"(/[\w~-][\w.~-]*)+")
 _AT_LEAST_S = 2.0
 Handler = Callable[[Visit], Awaitable[Response]]
 
@@ -181,8 +180,7 @@ def load_pages() -> None:
 
 def _with_prefix(scope: Scope) -> Scope:
     """Restore the prefix that a proxy has removed from the path, so that links contain it."""
-    sent = dict(scope["headers"]).get(b"x-forwarded-prefix", b"").removesuffix(b"/")
-    prefix = sent.decode() if _PREFIX.fullmatch(sent) else ""
+    prefix = forwarded_prefix(scope)
     return {**scope, **{name: prefix + scope.get(name, "") for name in ("root_path", "path")}}
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from http import HTTPStatus
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -56,6 +56,33 @@ def _message(items: list[Json]) -> Json:
     return {"type": "object", "properties": fields, "required": ["data"]}
 
 
+def _subschemas(schema: Json) -> Iterator[Json]:
+    """Yield the schemas inside a schema, and then the schema itself."""
+    nested = [schema.get("items"), schema.get("additionalProperties"), *schema.get("anyOf", ())]
+    for child in (*nested, *schema.get("properties", {}).values()):
+        if isinstance(child, dict):
+            yield from _subschemas(cast("Json", child))
+    yield schema
+
+
+def _to_conditional(options: list[Json]) -> Json:
+    """Return a union of two types in a form for which generators declare an untyped value."""
+    first, second = options
+    return {"if": {"type": first["type"]}, "then": first, "else": second}
+
+
+def _adapt_to_generators(root: Json) -> None:
+    """Rewrite what generators of clients misread. The schema accepts the same values afterwards."""
+    for schema in _subschemas(root):
+        schema.pop("default", None)  # generators treat a field with a default as required
+        if "contentEncoding" in schema:  # many tools know only this older keyword
+            schema["format"] = "byte"
+        if schema.get("type") == "integer":  # Java and Go would use 32 bits
+            schema["format"] = "int64"
+        if [option.get("type") for option in schema.get("anyOf", ())] == ["array", "object"]:
+            schema.update(_to_conditional(schema.pop("anyOf")))  # its Java class would not compile
+
+
 class _Schemas:
     """Collects the named schemas that the document refers to."""
 
@@ -64,13 +91,9 @@ class _Schemas:
 
     def of(self, hint: Any) -> Json:
         (schema,), named = msgspec.json.schema_components([hint], ref_template=_REF)
+        _adapt_to_generators(schema)
         for name, each in named.items():
-            # Generators of clients treat a field with a default as required.
-            for field in each.get("properties", {}).values():
-                field.pop("default", None)
-                for option in field.get("anyOf", [field]):
-                    if "contentEncoding" in option:  # many tools know only this older keyword
-                        option["format"] = "byte"
+            _adapt_to_generators(each)
             if self.named.setdefault(name, each) != each:
                 raise TypeError(f"Two structs of the API are named {name}. Rename one.")
         return schema
@@ -79,7 +102,7 @@ class _Schemas:
         found: Json = {}
         for media_type, hint in bodies.items():
             if hint is bytes:
-                found[media_type] = {}
+                found[media_type] = {"schema": {"type": "string", "format": "binary"}}
             elif media_type in (NDJSON, EVENT_STREAM):
                 items = [self.of(item) for item in hint]
                 schema = {"type": "string"} if media_type == NDJSON else _message(items)
@@ -95,8 +118,8 @@ class _Schemas:
             found["description"] = schema.pop("description")
         # None stands for a parameter that was omitted. It cannot be sent.
         options = [each for each in schema.pop("anyOf", ()) if each != {"type": "null"}]
-        if options:
-            schema |= options[0] if len(options) == 1 else {"anyOf": options}
+        if options:  # a Java client cannot omit a parameter that has anyOf
+            schema |= options[0] if len(options) == 1 else _to_conditional(options)
         if isinstance(default, str | int | float):
             schema["default"] = default
         return found | {"schema": schema}

@@ -15,7 +15,7 @@ from pyesdb.model.encoding import is_json
 from pyesdb.model.errors import RequestError
 from pyesdb.model.ids import derived_uuid, uuid7_bytes
 from pyesdb.server.calls import keyed
-from pyesdb.server.http.fields import KEY_BYTES_MAX
+from pyesdb.server.http.fields import JSON, KEY_BYTES_MAX
 from pyesdb.server.http.problems import with_status
 from pyesdb.server.web.bodies import read_body
 from pyesdb.wire import codec
@@ -35,7 +35,7 @@ T = TypeVar("T")
 STEP_EVENTS = 100
 """The number of events that are encoded before the request yields to other clients."""
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-_REFUSED = re.compile(r";\s*q=0(\.0*)?\s*(;|$)")
+_QUALITY = re.compile(r";\s*q=([01](?:\.[0-9]*)?|\.[0-9]+)\s*(?:;|$)")
 
 
 class Request:
@@ -131,10 +131,14 @@ class Request:
         first = command_id_of(self.key)
         return derived_id(f"{first}\n{step}") if step else first  # no key has a line break
 
-    def accepts(self, media_type: str) -> bool:
-        """True if the Accept header names this media type. Wildcards do not count."""
+    def prefers(self, media_type: str) -> bool:
+        """True if the Accept header ranks this media type above JSON.
+
+        Wildcards do not count. Of two types with the same quality, the first one wins.
+        """
         ranges = ",".join(self.headers.getlist("accept")).lower().split(",")
-        return any(_base(each) == media_type and not _REFUSED.search(each) for each in ranges)
+        offers = [item for item in ranges if _base(item) in (media_type, JSON) and _quality(item)]
+        return _base(max(offers, key=_quality, default=JSON)) == media_type
 
     @property
     def media_type(self) -> str:
@@ -162,6 +166,11 @@ class Request:
 
 def _base(media_type: str) -> str:
     return media_type.partition(";")[0].strip().lower()
+
+
+def _quality(media_range: str) -> float:
+    match = _QUALITY.search(media_range)
+    return float(match[1]) if match else 1.0
 
 
 def command_id_of(key: str) -> UUID:

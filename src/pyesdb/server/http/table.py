@@ -3,6 +3,7 @@
 from functools import cache
 from typing import Any
 
+from pyesdb.server.asgi import forwarded_prefix
 from pyesdb.server.http.openapi import document_of
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes import (
@@ -31,7 +32,8 @@ _own = Routes("Server")
 @_own.add("GET", "/openapi.json", right="none")
 async def get_openapi(request: Request) -> dict[str, Any]:
     """Return the OpenAPI document of this API."""
-    server = {"url": request.scope.get("root_path", "") + PREFIX}  # the server may be mounted
+    mount = request.scope.get("root_path", "")
+    server = {"url": forwarded_prefix(request.scope) + mount + PREFIX}
     return document() | {"servers": [server]}
 
 

@@ -86,7 +86,7 @@ def _message(name: bytes, data: Any) -> bytes:
 async def _answer(
     request: Request, run: Callable[[OnProgress | None], Awaitable[T]]
 ) -> T | Response:
-    if request.accepts(EVENT_STREAM):
+    if request.prefers(EVENT_STREAM):
         return await _Job(request, run).response()
     return await run(None)
 

@@ -139,7 +139,7 @@ _Fill = Callable[[_Page, str | None], Awaitable[None]]
 
 
 async def _answer(request: Request, query: Paged, fill: _Fill) -> Response:
-    streams = request.accepts(NDJSON)
+    streams = request.prefers(NDJSON)
     default = paging.PAGE_ITEMS_MAX if streams else paging.PAGE_ITEMS
     page = _Page(request, query.format, query.limit or default)
     await fill(page, query.page)
