@@ -139,7 +139,8 @@ async def authenticate(handles: Handles, call: Call) -> Request:
             raise Failure(
                 Code.INVALID_ARGUMENT,
                 "Without TLS, clients leave out the user name in some calls, so it cannot choose a "
-                "store. Remove it, and add connectionName=store.ID to the connection string.",
+                "store. Use TLS. Except in Go and Java, you can instead replace the user name by "
+                "connectionName=store.ID.",
             )
         store_id = user
     return Request(call, handle, handle.db.store(store_id).id, user)
