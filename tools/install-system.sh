@@ -4,10 +4,11 @@ set -eu
 cd "$(dirname "$0")/.."
 
 missing=""
-for program in make git openssl curl jq npm chromium strace; do
+for program in make git openssl curl jq npm chromium strace caddy; do
     command -v $program >/dev/null || missing="$missing $program"
 done
 command -v haproxy >/dev/null || [ -x /usr/sbin/haproxy ] || missing="$missing haproxy"
+command -v nginx >/dev/null || [ -x /usr/sbin/nginx ] || missing="$missing nginx"
 python=$(tools/find-python.sh)
 if ! "${python:-python3}" -c 'import ensurepip' 2>/dev/null &&
     ! "${python:-python3}" -m pip --version >/dev/null 2>&1; then
