@@ -71,7 +71,7 @@ export PATH := $(PATH):$(CURDIR)/$(BIN)
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-cluster nats test nodes web postgres versions slow contract-cluster stress chaos check lint format \
         types imports surface generated mutants docs coverage bench wheel encryption pythons lowest lock clean \
-        install ci release-check unit contract replicated soak mutants-changed cluster-appends
+        install clients ci release-check unit contract replicated soak mutants-changed cluster-appends
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -106,6 +106,11 @@ $(VENV)/.node: $(VENV)/.made requirements/package.json requirements/package-lock
 	mkdir -p $(VENV)/node
 	cp requirements/package.json requirements/package-lock.json $(VENV)/node
 	npm ci --silent --ignore-scripts --no-audit --no-fund --prefix $(VENV)/node
+	@touch $@
+
+# It has its own folder, because other stages use the environment while it is installed.
+$(VENV)/.generator: $(VENV)/.made requirements/generator.txt
+	$(PIP) install --quiet --no-deps --require-hashes --upgrade --target $(VENV)/generator -r requirements/generator.txt
 	@touch $@
 
 $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
@@ -162,6 +167,13 @@ nodes: $(VENV)/.test nats ## run a few tests on real cluster nodes
 
 web: $(VENV)/.check $(VENV)/.node ## run a few tests of the console, the HTTP API, KurrentDB's protocol and the booking example
 	$(BIN)/python $(TESTS) -q $(ON_WEB)
+
+clients: export OPENAPI_GENERATOR_JAR = $(abspath $(VENV))/generator/openapi_generator_cli/openapi-generator.jar
+clients: $(VENV)/.check $(VENV)/.node $(VENV)/.generator ## generate clients for Java, Python and TypeScript, and test them
+	command -v javac >/dev/null || tools/install-debian.sh default-jdk-headless
+	test -f /usr/share/java/httpmime.jar -a -f /usr/share/java/jakarta-annotation-api.jar \
+		|| tools/install-debian.sh libhttpmime-java libjakarta-annotation-api-java
+	$(BIN)/python -m pytest -q -m '' --require=web $(patsubst %,tests/process/http/test_%.py,generated_clients typescript)
 
 postgres: $(VENV)/.test ## test read models in PostgreSQL
 	$(BIN)/python $(TESTS) -q -m 'not stress' -k 'postgres or psycopg' $(PROJECTIONS)
@@ -265,7 +277,7 @@ $(foreach folder,$(PROCESS_FOLDERS),$(eval FILES_process-$(folder) = tests/proce
 
 CHECK_STAGES = lint types imports generated $(TEST_STAGES) docs python-$(NEWEST) replicated encryption lowest wheel
 # The newest Python's environment lacks the tools for browsers and for the manual.
-RELEASE_STAGES = $(filter-out python-$(NEWEST),$(PYTHONS:%=python-%)) $(addprefix matrix-,sync async remote remote-async) \
+RELEASE_STAGES = clients $(filter-out python-$(NEWEST),$(PYTHONS:%=python-%)) $(addprefix matrix-,sync async remote remote-async) \
         $(addprefix newest-,unit soak process-crash process-http process-console process-rest)
 NEWEST = $(lastword $(PYTHONS))
 RUN_STAGES = $(PYTHON) tools/stages.py $(if $(RESUME),--resume) $(STAGES:%=--only=%) build/$@ install

@@ -22,6 +22,7 @@ lock bench -c requirements/check.txt pyproject.toml --extra rich --extra cluster
 lock kurrent -c requirements/check.txt pyproject.toml --extra kurrent --extra kurrent-import
 lock encryption --no-deps requirements/encryption.in
 lock demo --no-deps requirements/demo.in
+lock generator --no-deps requirements/generator.in
 lock lock requirements/lock.in
 lock lowest --resolution lowest-direct pyproject.toml --extra rich --extra eventsourcing \
     --extra postgres --extra sqlalchemy --extra zstd --extra client --extra server \

@@ -23,6 +23,20 @@ console.log(refused.error?.code, refused.error?.actual);
 // @ts-expect-error: the types must refuse a word that the server refuses
 await client.POST(APPEND, { params, body: { events, expected: "new" } });
 
+const BACKUP = "/stores/{store}/backup";
+const backup = await client.GET(BACKUP, { params: { path }, parseAs: "blob" });
+const restored = { path: { store: "restored" } };
+await client.PUT(BACKUP, {
+  params: restored,
+  body: "",
+  bodySerializer: () => backup.data,
+  headers: { "Content-Type": "application/octet-stream" },
+});
+const rest = await client.GET("/stores/{store}/events", {
+  params: { ...restored, query: { after: 1 } },
+});
+console.log("restored", rest.data?.events.map((event) => event.type));
+
 const following = await client.GET("/stores/{store}/follow", {
   params: { path, query: { type: ["Sent", "Paid"] } },
   parseAs: "stream",
@@ -69,6 +83,7 @@ def test_a_generated_client_creates_appends_reads_and_follows(api: Api, tmp_path
     assert node("client.mjs").splitlines() == [
         "1 InvoiceIssued { total: 30 }",
         "wrong_expected_version 0",
+        "restored [ 'Sent' ]",
         "followed a/b #1? Sent { by: 'Ann' }",
         "followed a/b #1? Paid {}",
     ]
