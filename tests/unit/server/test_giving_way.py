@@ -16,6 +16,7 @@ from pyesdb import NewEvent, operations
 from pyesdb.model import limits
 from pyesdb.server.calls import shares
 from pyesdb.server.calls.shares import Recent, Share
+from pyesdb.server.web import traffic
 from tests.support.server.tools import Serving
 
 
@@ -176,3 +177,23 @@ def test_work_that_was_refused_for_lack_of_a_thread_never_runs(
                 share.queries.put(lambda: ran.append("refused"))
         share.queries.put(lambda: ran.append("accepted"))
     assert ran == ["accepted"]
+
+
+def test_converted_pages_make_a_token_expensive_and_its_requests_take_turns(
+    clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(traffic, "time", clock)
+    everyone = shares.Shares(ThreadPoolExecutor(1), 10)
+    noisy, quiet = (traffic.Traffic(everyone, Mock()) for _ in range(2))
+    quiet.share.begun(300)
+    quiet.share.ended(300)
+
+    async def finished_together() -> int:
+        requests = [asyncio.create_task(noisy.step_if_expensive()) for _ in range(20)]
+        await requests[0]
+        return sum(request.done() for request in requests)
+
+    assert asyncio.run(finished_together()) == 20
+    noisy.count_conversion(1 << 20)
+    assert asyncio.run(finished_together()) == 1
+    assert not quiet.share.is_expensive()

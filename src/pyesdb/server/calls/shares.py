@@ -260,15 +260,18 @@ class Share:
             return self._cost + self._cost_before
         return self._cost if now < self._window + 2 * WINDOW_S else 0.0
 
-    def gives_way(self) -> bool:
-        """True if the token's next step must wait for a small call of another token."""
+    def is_expensive(self) -> bool:
+        """True if the token costs much more than another token that has just made a call."""
         other, called = self._recent.other(self)
-        if other is None or not other.small:
-            return False
         now = time.monotonic()
-        if now > called + RECENT_S:
+        if other is None or now > called + RECENT_S:
             return False
         return self._cost_at(now) > MUCH_S + MUCH_MORE * other._cost_at(now)
+
+    def gives_way(self) -> bool:
+        """True if the token's next step must wait for a small call of another token."""
+        other = self._recent.other(self)[0]
+        return other is not None and other.small > 0 and self.is_expensive()
 
     def step(self, work: Work) -> None:
         """On a thread: yield to small calls of other tokens, then run one step of large work."""

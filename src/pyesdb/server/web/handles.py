@@ -105,10 +105,12 @@ class Handle:
     async def run(self, handler: Callable[[], Awaitable[T]]) -> T:
         """Run a request's handler. Run it once more if a cached store has been removed."""
         try:
-            return await handler()
+            result = await handler()
         except StoreRemoved:
             self._stores.clear()
-        return await handler()
+            result = await handler()
+        await self._traffic.step_if_expensive()
+        return result
 
     async def backend(self, store_id: str) -> AsyncStoreBackend:
         """Look up the cached store, and return its backend, which knows the incarnation."""
@@ -116,7 +118,9 @@ class Handle:
 
     async def ask(self, store_id: str, query: Query[T], timeout_s: float | None = None) -> T:
         """Run a query that has no public method."""
-        return await (await self.backend(store_id)).ask(query, timeout_s)
+        answer = await (await self.backend(store_id)).ask(query, timeout_s)
+        await self._traffic.step_if_expensive()
+        return answer
 
     async def submit(
         self, store_id: str, command: Command, timeout_s: float | None = None
@@ -155,7 +159,7 @@ class Handle:
         """
         if spent_s:
             self._traffic.share.add_cost(time.monotonic(), spent_s)
-        await self._traffic.step()
+        await self._traffic.step(is_long=True)
 
     async def decode(self, body: bytes, decode: Callable[[bytes], T]) -> T:
         """Return `decode(body)`. A large body is decoded on a thread of the token's share."""
@@ -168,6 +172,7 @@ class Handle:
             return decode()
         future: Future[T] = Future()
         share = self._traffic.share
+        self._traffic.count_conversion(size)
 
         def work() -> None:
             if future.set_running_or_notify_cancel():

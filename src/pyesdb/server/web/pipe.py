@@ -139,6 +139,7 @@ class _ServerEnd:
     async def send(self, message: Message) -> None:
         if message["type"] == "websocket.send":
             if len(message["bytes"]) > SMALL_BYTES:
+                self._traffic.count_conversion(len(message["bytes"]))
                 await self._traffic.make_room()  # meanwhile the session holds back its queries
             # A link expects its messages from a callback of the loop, and not from a task.
             asyncio.get_running_loop().call_soon(self._deliver, message["bytes"])

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import TYPE_CHECKING
 
 from pyesdb.model import limits
+from pyesdb.server.calls.shares import PAUSE_S
 
 if TYPE_CHECKING:
     from pyesdb.server.access.rights import Identity
     from pyesdb.server.calls.shares import Shares
 
 _CHECK_S = 0.02
+REQUEST_S, BYTE_S = 5e-4, 1e-7
+"""What a request costs beyond its calls, in seconds: a fixed part, and a part for each byte that is
+converted from or to JSON or protobuf."""
 
 
 class Traffic:
@@ -37,10 +42,27 @@ class Traffic:
         """Wait before a request. One starts in each turn of the loop, so that turns stay short."""
         await self._starts.acquire()
         asyncio.get_running_loop().call_soon(self._starts.release)
+        self.share.add_cost(time.monotonic(), REQUEST_S)
+        await self.step_if_expensive()
 
-    async def step(self) -> None:
-        """Wait before a step of large work. The token's steps take turns, and yield to others."""
+    def count_conversion(self, size: int) -> None:
+        """Account for a large body or answer of `size` bytes."""
+        self.share.add_cost(time.monotonic(), size * BYTE_S)
+
+    async def step_if_expensive(self) -> None:
+        """Keep the requests of an expensive token from continuing in the same turn of the loop."""
+        if self.share.is_expensive():
+            await self.step()
+
+    async def step(self, *, is_long: bool = False) -> None:
+        """Wait before a step of large work. The token's steps take turns, and yield to others.
+
+        An expensive token leaves the loop idle before a long step. A loop that never blocks reads
+        new calls only after that step, and keeps the interpreter lock from threads that commit.
+        """
         async with self._steps:
+            if is_long and self.share.is_expensive():
+                await asyncio.sleep(PAUSE_S)
             await self.share.give_way_on_loop()
 
     @property
@@ -50,7 +72,7 @@ class Traffic:
 
     async def make_room(self) -> None:
         """Wait until a request of the token may get a large answer from the database."""
-        await self.step()
+        await self.step(is_long=True)
         while self.is_full:
             await asyncio.sleep(_CHECK_S)
             await self.step()
