@@ -368,7 +368,8 @@ class Dispatcher(BaseExchange):
 
     def _pinned(self, key: str) -> Member:
         """Choose by a hash that moves few keys when members change, and none with open events."""
-        return max(self.members, key=lambda member: (key in member.keys, hash((key, id(member)))))
+        # The hashes of tuples with the same key are correlated, and would split the keys unevenly.
+        return max(self.members, key=lambda m: (key in m.keys, hash(f"{id(m)}/{key}")))
 
     def _next_member(self) -> Member | None:
         """Return the first member with room. Round robin begins after the last one chosen."""
