@@ -68,7 +68,7 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
     if before // deduplication.PRUNE_EVERY != tx.state.commands // deduplication.PRUNE_EVERY:
         deduplication.prune(tx)
     if event_keys.CURSOR in tx.meta:
-        event_keys.prune(tx, position)
+        event_keys.prune_keys(tx, position)
     tx.state.chain = chained(tx.state.chain, entry.seq, tx.now, parts)
     tx.finish(new_appends=few_new and all(isinstance(found, Appended) for found in outcomes))
     return outcomes

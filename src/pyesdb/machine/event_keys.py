@@ -1,7 +1,7 @@
 """Appends whose events have keys: an event is stored once, in whichever append it arrives again.
 
 Invariants:
-- An event counts as stored only if its key and its content match those of a stored event.
+- An event counts as stored only if a stored event has the same key and the same content.
 - A key is recorded in the transaction of its event, and is valid for `dedup_window`, even if a
   scavenge removes the event.
 """
@@ -24,9 +24,9 @@ from pyesdb.model.outcomes import Appended, Refused, decode_outcome
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
 CURSOR = "prune_keys_after"
-"""The row of `meta` where `prune` continues. It exists once a store has had a key."""
+"""The row of `meta` where `prune_keys` continues. It exists once a store has had a key."""
 PRUNE_EVERY = 1000
-"""After how many events `prune` is due."""
+"""After how many events `prune_keys` is due."""
 _END = b"\xff" * 17
 
 
@@ -62,6 +62,8 @@ def append_once(tx: Tx, command: AppendEvents, keys: EventKeys) -> Appended | Re
         return refusal
     if events and all(event.place for event in events):
         return Appended(tuple(map(_first_result, parts)), command.many, duplicate=True)
+    if any(event.place for event in events):
+        return _append_unstored(tx, command, parts)
     return _append_new(tx, command, parts)
 
 
@@ -167,16 +169,24 @@ def _first_result(events: Sequence[_Event]) -> Result:
 
 
 def _append_new(tx: Tx, command: AppendEvents, parts: Sequence[list[_Event]]) -> Appended | Refused:
-    """Append the events without a place, and record their keys. Results count only these events."""
+    outcome = append(tx, command)
+    if isinstance(outcome, Appended) and not outcome.duplicate:
+        _record(tx, parts, outcome.results)
+    return outcome
+
+
+def _append_unstored(
+    tx: Tx, command: AppendEvents, parts: Sequence[list[_Event]]
+) -> Appended | Refused:
+    """Append the events without a place. Results count only these events."""
     new = [[event for event in events if event.place is None] for events in parts]
-    appends = [
-        part
-        if len(events) == len(part.events)
-        else stream_append(part.stream, part.expected, [event.record for event in events])
+    remaining = [
+        (stream_append(part.stream, part.expected, [event.record for event in events]), events)
         for part, events in zip(command.appends, new, strict=True)
         if events or not part.events
     ]
-    outcome = append(tx, replace(command, appends=tuple(appends)))
+    reduced = replace(command, appends=tuple(part for part, _ in remaining))
+    outcome = _append_new(tx, reduced, [events for _, events in remaining])
     if isinstance(outcome, Refused):
         return outcome
     written, results = iter(outcome.results), list[Result]()
@@ -186,8 +196,6 @@ def _append_new(tx: Tx, command: AppendEvents, parts: Sequence[list[_Event]]) ->
             results.append((stream, 0, version, position))
         else:
             results.append(next(written))
-    if not outcome.duplicate:
-        _record(tx, new, results)
     return replace(outcome, results=tuple(results))
 
 
@@ -202,7 +210,7 @@ def _record(tx: Tx, parts: Sequence[Sequence[_Event]], results: Sequence[Result]
             tx.set_meta(CURSOR, b"")
 
 
-def prune(tx: Tx, position_before: int) -> None:
+def prune_keys(tx: Tx, position_before: int) -> None:
     """Delete old keys after an entry. Two are examined for each new event, so pruning keeps up."""
     rounds = tx.state.position // PRUNE_EVERY - position_before // PRUNE_EVERY
     if rounds:

@@ -8,6 +8,7 @@ A field that a later release adds has the default UNSET, which is not encoded. A
 keeps its digest, and an older release refuses a command with it (`needs_version_3`, and `_4`).
 """
 
+from binascii import crc_hqx
 from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Annotated, Any, Literal
@@ -486,8 +487,8 @@ def event_key(scope: str, name: str | bytes, *content: object) -> tuple[bytes, b
 
     The keys of one scope share two bytes, so a batch changes few pages.
     """
-    key = digest_of(scope)[:2] + digest_of((scope, name))[2:]
-    return key, digest_of((name, *content))
+    key = blake2b(_encode((scope, name)), digest_size=14).digest()
+    return crc_hqx(scope.encode(), 0).to_bytes(2) + key, digest_of((name, content))
 
 
 def with_keys(command: AppendEvents, keys: EventKeys) -> AppendEvents:
