@@ -64,4 +64,5 @@ def test_a_client_creates_appends_reads_backs_up_and_restores(
         output = run(sys.executable, PROGRAMS / "scenario.py", language)
 
     incarnation = api.client.get(f"/stores/{language}").json()["incarnation"]
-    assert output == f"{incarnation}\nrefused 409\nread 2 30\nread 1 30\nlist\nmap\n"
+    reads = "read 2 30", "read 1 30", '{"total":30}', "list", "map"
+    assert output.splitlines() == [str(incarnation), "refused 409", *reads]

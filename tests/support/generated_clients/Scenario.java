@@ -1,5 +1,6 @@
 import java.io.File;
 import java.net.http.HttpRequest.BodyPublishers;
+import java.nio.file.Files;
 import java.util.List;
 import java.util.Map;
 import org.openapitools.client.*;
@@ -50,6 +51,8 @@ public class Scenario {
       var data = (Map<?, ?>) page.getEvents().get(0).getData();
       System.out.println("read " + page.getEvents().size() + " " + data.get("total"));
     }
+    File raw = reading.getEventData(restored, 1L, null, null, null);
+    System.out.println(Files.readString(raw.toPath()));
     for (Object parameters : List.of(List.of("list"), Map.of("word", "map"))) {
       var sql = parameters instanceof List ? "select ?" : "select :word";
       var statement = new SqlStatement().sql(sql).parameters(parameters);

@@ -22,6 +22,7 @@ stores.restore_backup(restored, bytes(stores.download_backup(store)))
 for as_of in None, 1:
     page = api.ReadingApi(client).read_stream(restored, stream, as_of=as_of)
     print("read", len(page.events), page.events[0].data["total"])
+print(api.ReadingApi(client).get_event_data(restored, 1).decode().replace(" ", ""))
 for sql, parameters in ("select ?", ["list"]), ("select :word", {"word": "map"}):
     answer = api.SQLApi(client).run_sql(restored, api.SqlStatement(sql=sql, parameters=parameters))
     print(answer.rows[0][0].actual_instance)

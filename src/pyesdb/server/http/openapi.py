@@ -99,17 +99,19 @@ class _Schemas:
         return schema
 
     def content(self, bodies: Any) -> Json:
-        found: Json = {}
+        content: Json = {}
         for media_type, hint in bodies.items():
             if hint is bytes:
-                found[media_type] = {"schema": {"type": "string", "format": "binary"}}
+                content[media_type] = {"schema": {"type": "string", "format": "binary"}}
+                if media_type == "*/*":  # validators parse JSON, and would then demand a string
+                    content[JSON] = {"schema": {}}
             elif media_type in (NDJSON, EVENT_STREAM):
                 items = [self.of(item) for item in hint]
                 schema = {"type": "string"} if media_type == NDJSON else _message(items)
-                found[media_type] = {"schema": schema, "x-item-schemas": items}
+                content[media_type] = {"schema": schema, "x-item-schemas": items}
             else:
-                found[media_type] = {"schema": self.of(hint)}
-        return found
+                content[media_type] = {"schema": self.of(hint)}
+        return content
 
     def parameter(self, name: str, place: str, hint: Any, default: Any, *, required: bool) -> Json:
         schema = self.of(hint)
