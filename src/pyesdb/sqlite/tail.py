@@ -91,6 +91,8 @@ def check_unused(path: Path) -> None:
 def _check(path: Path, log: Path, end_of_log: Callable[[], int]) -> None:
     while True:
         seen = _header(log), end_of_log()
+        if not seen[0]:  # without a header, a log that was written and emptied seems unchanged
+            return
         if seen[1] < 0 or not _damaged(log, seen[1]):
             return
         end = end_of_log()

@@ -54,6 +54,8 @@ T = TypeVar("T")
 _SWEEP_FIRST, _SWEEP, _SWEEP_BYTES = 32, 500, 4 << 20
 _READER_KEPT_S = 10.0
 """How long a small store keeps a read connection that it needed beside its write connection."""
+_BRIEF_STREAMS = 500
+"""Checking this many streams for expired events counts as a brief read."""
 _OF_THE_FILE = Corrupt, NewerFormat, StoreFailed
 
 
@@ -500,10 +502,13 @@ class StoreRuntime:
         began = time.monotonic()
         self._check_max_age()
         expired = partial(answers.has_expired, now=now_us(), max_age=self.config.max_age)
-        if self.has_max_age and self.peek(expired, is_brief=True):
+        if self.has_max_age and self.peek(expired, is_brief=self._has_few_streams()):
             with suppress(StoreFrozen):  # in a frozen store nothing expires
                 self.expire(self.config.timeout)
         self._expired = began
+
+    def _has_few_streams(self) -> bool:
+        return self.peek(answers.state, is_brief=True).streams <= _BRIEF_STREAMS
 
     def _check_max_age(self) -> None:
         """Set `has_max_age`. Another process may have given a stream its max_age."""
@@ -582,6 +587,11 @@ class StoreRuntime:
         self.sizes = self.applier.sizes = self.readers.sizes = sizes
         self.applier.must_resize = True
 
+    def apply_sizes(self) -> bool:
+        """Limit and measure the writer's caches if that is due; returns whether it ran."""
+        applier = self.applier
+        return applier.must_resize and applier.open and self.queue.run_if_idle(applier.resize)
+
     def shrink(self) -> bool:
         """Free what exceeds the sizes. Returns False if this must be repeated later.
 
@@ -625,7 +635,10 @@ class StoreRuntime:
 
     def _learn_max_age(self) -> None:
         """As the leader: set `has_max_age`, so that expiry need not open the store for that."""
-        if self.has_max_age or self.config.max_age is not None:
+        if self.has_max_age or not self.open:
+            return
+        self.has_max_age = None  # if it cannot be read now, expiry must check
+        if self.config.max_age is not None:
             return
         with suppress(NotAtOnceError, PyesdbError, *FAILURES), in_sqlite():
             if (reader := self.applier.as_reader()) is not None:

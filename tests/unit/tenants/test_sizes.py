@@ -1,12 +1,15 @@
 """Among many stores, only busy ones have large caches and long write-ahead logs."""
 
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 from pyesdb import Append, NewEvent
+from pyesdb.node.upkeep import open_stores
+from pyesdb.sqlite import files, tail
 from pyesdb.sqlite.connection import Connection
 from pyesdb.store.cache_sizes import LARGE, SMALL
-from tests.support.scale.tools import let_rest, node_of, runtime_of, written_stores
+from tests.support.scale.tools import let_rest, node_of, open_ids, runtime_of, written_stores
 
 
 def log_of(store: Any) -> Path:
@@ -70,3 +73,66 @@ def test_a_small_store_empties_its_log_before_it_closes_unless_the_log_was_repla
     let_rest(intact)
     let_rest(replaced)
     assert emptied == [str(runtime_of(intact).path)]
+
+
+def test_stores_that_are_rarely_used_stay_open(database: Any) -> None:
+    """Closing the large stores leaves few open. That must not make the next ones large again."""
+    stores, opened = [database.create_store(f"t{n}") for n in range(6)], node_of(database).opened
+    for store in stores * 2:
+        write(store, 1)
+        opened.resize()
+    assert len(open_ids(database)) == 6
+
+
+def test_few_stores_are_large_again_after_the_others_became_idle(
+    database: Any, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(open_stores, "CROWDED_S", 0.0)
+    store, opened = written_stores(database, 4)[-1], node_of(database).opened
+    opened.resize()
+    opened.close_idle(float("inf"))
+    write(store, 1)
+    assert runtime_of(store).sizes is LARGE
+
+
+def test_a_store_without_room_for_large_caches_opens_small(database: Any) -> None:
+    (first, second), opened = written_stores(database, 2), node_of(database).opened
+    runtime_of(first).names.streams.update(dict.fromkeys(range(10, 30_000), "name"))
+    for _ in range(2):
+        write(first, 30)
+        write(second, 1)
+        opened.resize()
+    assert len(open_ids(database)) == 2
+
+
+def test_a_visit_shrinks_no_store(database: Any) -> None:
+    stores, opened = written_stores(database, 3), node_of(database).opened
+    let_rest(stores[2])
+    with opened.visit("tenant-2"):
+        runtime_of(stores[2]).poll()
+        opened.resize()
+    assert open_ids(database) == ["tenant-0", "tenant-1"]
+
+
+def test_a_log_that_is_written_and_emptied_during_its_check_is_not_damaged(
+    database: Any, monkeypatch: Any
+) -> None:
+    """A reader opens while another process commits twice, and then evicts the store."""
+    store, is_damaged, frame = written_stores(database, 3)[-1], tail._damaged, tail._Log.frame
+    let_rest(store)
+    unfinished = [b"the first frame is being written"]
+
+    def check_beside_writer(log: Path, end: int) -> bool:
+        write(store, 2)
+        result = is_damaged(log, end)
+        let_rest(store)
+        return result
+
+    monkeypatch.setattr(tail, "_damaged", check_beside_writer)
+    monkeypatch.setattr(
+        tail._Log, "frame", lambda *args: unfinished.pop() if unfinished else frame(*args)
+    )
+    path = runtime_of(store).path
+    with closing(files.open_reader(path, read_only=False)) as connection:
+        tail.check(connection, path)
+    assert log_of(store).stat().st_size == 0

@@ -27,6 +27,8 @@ _WEIGHT = 0.3
 """The weight of the last interval in that average."""
 _HYSTERESIS = 4
 """A store with large caches counts as this many times as busy, so that sizes rarely change."""
+CROWDED_S = 300.0
+"""How long quiet stores stay small after the large caches last did not suffice for all."""
 _CLOSERS = 8
 """Threads that close stores at shutdown. They mostly wait for the disk."""
 _NOTHING = Usage()
@@ -64,6 +66,9 @@ class OpenStores:
         self._candidates: dict[StoreRuntime, float] = {}
         """Stores to evict, from the end, each with its `used` at the time they were sorted."""
         self._visits: dict[str, _Visit] = {}
+        self._crowded_until = 0.0
+        """Until then, only busy stores are large. The number of open stores cannot decide that,
+        because shrinking closes stores that are still active."""
         self._closed: set[StoreRuntime] = set()
         """Stores that closed since the last expiry run, which must still expire their events."""
         self._failed: set[StoreRuntime] = set()
@@ -87,7 +92,8 @@ class OpenStores:
         with self._mutex:
             first, visit = runtime not in self._open, self._visits.get(runtime.store_id)
             if first:
-                runtime.set_sizes(LARGE if len(self._open) < self.budget.large_stores else SMALL)
+                has_room = self.budget.used.stores < self.budget.large_stores
+                runtime.set_sizes(LARGE if has_room and not self._is_crowded() else SMALL)
                 self._open[runtime] = _Account(runtime.operations)
                 if visit is not None:
                     visit.opened = runtime
@@ -98,10 +104,18 @@ class OpenStores:
         self.trim(runtime)
         return first
 
+    def _is_crowded(self) -> bool:
+        return time.monotonic() < self._crowded_until
+
+    def _is_visited(self, runtime: StoreRuntime) -> bool:
+        """Whether a store is open only for a periodic task, and so outside the budget."""
+        visit = self._visits.get(runtime.store_id)
+        return visit is not None and visit.opened is runtime
+
     def _count(self, runtime: StoreRuntime) -> None:
         """Under the mutex: update what a store uses of the budget."""
-        account, visit = self._open.get(runtime), self._visits.get(runtime.store_id)
-        if account is not None and not (visit and visit.opened is runtime):
+        account = self._open.get(runtime)
+        if account is not None and not self._is_visited(runtime):
             usage = Usage(1, runtime.descriptors, runtime.memory)
             if usage != account.usage:
                 self.budget.replace(account.usage, usage)
@@ -124,6 +138,8 @@ class OpenStores:
                 self._candidates = {store: store.used for store in reversed(self.all())}
                 is_sorted = True
                 continue
+            if self._is_visited(runtime):  # closing it would free none of the budget
+                continue
             if runtime is not but and runtime.used == used and self.close(runtime):
                 with self._mutex:
                     self.budget.on_evicted(runtime.incarnation, limit)
@@ -143,8 +159,8 @@ class OpenStores:
                 if self._visits.get(store_id) is visit:
                     del self._visits[store_id]
             if (runtime := visit.opened) is not None:
-                is_kept = keep_if_used and runtime.was_used and runtime.used >= visit.began
-                if is_kept or not self.close(runtime, was_used=False):
+                was_used = runtime.was_used and runtime.used >= visit.began
+                if (keep_if_used and was_used) or not self.close(runtime, was_used=was_used):
                     with self._mutex:
                         self._count(runtime)
                     self.trim(runtime)
@@ -176,18 +192,21 @@ class OpenStores:
                 stores.discard(runtime)
 
     def close_in_parallel(self) -> None:
-        """At shutdown: close idle stores on several threads, because each close syncs twice."""
+        """At shutdown: close idle stores on several threads, because each close syncs twice.
+
+        This does not take the mutex, because a signal handler may have interrupted its holder.
+        """
         if len(self._open) > LARGE_MAX:
-            # If no thread can be started, the node closes the stores one after another.
+            # Afterwards the node closes each store that is still open, for whatever reason.
             with suppress(RuntimeError), ThreadPoolExecutor(_CLOSERS) as closers:
-                closers.map(self.close, self.all())
+                closers.map(StoreRuntime.close_if_idle, self._open.copy())
 
     # -- periodic tasks
 
     def resize(self) -> None:
         """Give the large caches to the busiest stores, and count what all stores use now."""
         with self._mutex:
-            accounts = list(self._open.items())
+            accounts = [item for item in self._open.items() if not self._is_visited(item[0])]
         for runtime, account in accounts:
             if operations := runtime.operations - account.operations:
                 account.operations += operations
@@ -212,7 +231,9 @@ class OpenStores:
 
     def _choose_large(self, accounts: list[tuple[StoreRuntime, _Account]]) -> set[StoreRuntime]:
         places, memory = self.budget.large_stores, self.budget.memory // 2
-        least = BUSY if len(accounts) > places else 0.0
+        if len(accounts) > places:
+            self._crowded_until = time.monotonic() + CROWDED_S
+        least = BUSY if self._is_crowded() else 0.0
         scores = {
             runtime: score
             for runtime, account in accounts
@@ -223,15 +244,23 @@ class OpenStores:
             if (needed := max(runtime.memory, LARGE_BYTES)) <= memory:
                 memory -= needed
                 large.add(runtime)
+            else:
+                self._crowded_until = time.monotonic() + CROWDED_S
         return large
 
     def close_idle(self, now: float | None = None) -> None:
-        """Close stores that were idle for their `idle_close_after`; `now` is monotonic."""
+        """Close stores that were idle for their `idle_close_after`; `now` is monotonic.
+
+        Also measures the stores that have not committed since their caches last grew.
+        """
         now = time.monotonic() if now is None else now
         closed = 0
         for runtime in self.all():
             if now - runtime.used >= runtime.config.idle_close_after:
                 closed += self.close(runtime)
+            elif runtime.apply_sizes():
+                with self._mutex:
+                    self._count(runtime)
         with self._mutex:  # a signal may have interrupted a change of the sums
             usages = [account.usage for account in self._open.values()]
             self.budget.used = Usage(*map(sum, zip(*usages, strict=True)))

@@ -623,6 +623,12 @@ class Applier:
         names = 0 if tx is None else tx.cached_names
         return CONNECTION_BYTES + (cache_kib << 10) + statements + names * NAME_BYTES
 
+    def resize(self) -> None:
+        """Apply `sizes` now, instead of before the next transaction."""
+        with suppress(*FAILURES), in_sqlite():
+            if (connection := self._intact_connection()) is not None:
+                self._resize(connection)
+
     def _resize(self, connection: files.Connection) -> None:
         """Between transactions: apply `sizes` to the caches and to the write-ahead log."""
         self.must_resize = False  # first, because another thread may change the sizes meanwhile

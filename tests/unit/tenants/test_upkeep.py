@@ -1,0 +1,88 @@
+"""Expiry, accounting and shutdown, when stores close or become quiet at an awkward moment."""
+
+from pathlib import Path
+from typing import Any
+
+import apsw
+import pytest
+
+from pyesdb import Append, NewEvent
+from pyesdb.node.upkeep import open_stores
+from pyesdb.store.reading import answers
+from tests.support.contract.tools import output_of
+from tests.support.scale.tools import let_rest, node_of, open_ids, runtime_of, written_stores
+from tests.support.stress.interrupts import interrupt
+
+
+def test_the_statements_of_a_last_burst_are_counted(database: Any) -> None:
+    opened, before = node_of(database).opened, apsw.memory_used()
+    for store in written_stores(database, 8):
+        for count in range(30, 50):  # each count has its own statement
+            store.append("s", [NewEvent("E") for _ in range(count)])
+    opened.resize()
+    opened.close_idle()
+    assert apsw.memory_used() - before < opened.budget.used.memory
+
+
+def test_a_visited_store_is_not_evicted(database: Any) -> None:
+    opened = node_of(database).opened
+    opened.budget.stores = 1
+    stores = written_stores(database, 3)
+    with opened.visit("tenant-0"):
+        runtime_of(stores[0]).poll()
+        stores[1].version("s")
+        assert open_ids(database) == ["tenant-0", "tenant-1"]
+    assert opened.budget.evictions["stores"] == 3
+
+
+def test_a_write_during_a_backup_is_followed_by_expiry(clock: Any, database: Any) -> None:
+    [store], opened = written_stores(database, 1, max_age=60), node_of(database).opened
+    let_rest(store)
+    opened.expire()
+    clock.move(seconds=61)
+    with opened.visit(store.id, keep_if_used=False):
+        store.append("s", NewEvent("E"))
+    opened.expire()
+    assert [event.version for event in store.read("s")] == [1]
+
+
+def test_a_new_max_age_applies_although_the_close_could_not_read_it(
+    clock: Any, database: Any, data_dir: Path
+) -> None:
+    store, opened = written_stores(database, 3)[-1], node_of(database).opened
+    opened.expire()
+    output_of(
+        "import sys, pyesdb\nwith pyesdb.open(sys.argv[1]) as db: "
+        "db.store('tenant-2').set_stream_metadata('s', max_age=60)",
+        str(data_dir),
+    )
+    with pytest.raises(KeyboardInterrupt):
+        runtime_of(store).ask_briefly(lambda _: interrupt())
+    let_rest(store)
+    clock.move(seconds=61)
+    opened.expire()
+    assert store.read("s").to_list() == []
+
+
+@pytest.mark.parametrize(("streams", "is_lent"), [(10, True), (1000, False)])
+def test_writes_do_not_wait_while_expiry_scans_many_streams(
+    database: Any, monkeypatch: Any, streams: int, is_lent: bool
+) -> None:
+    written_stores(database, 2)
+    store, blocked = database.create_store("aging", max_age=60), []
+    store.append_many([Append(f"s{n}", [NewEvent("E")]) for n in range(streams)])
+    queue: Any = runtime_of(store).queue
+    monkeypatch.setattr(answers, "has_expired", lambda *_, **__: blocked.append(not queue.is_idle))
+    node_of(database).opened.expire()
+    assert blocked == [is_lent]
+
+
+def test_shutdown_needs_no_mutex_that_a_signal_may_have_interrupted(
+    database: Any, monkeypatch: Any
+) -> None:
+    stores, opened = written_stores(database, 4), node_of(database).opened
+    with monkeypatch.context() as patch:
+        patch.setattr(open_stores, "LARGE_MAX", 2)
+        patch.setattr(opened, "_mutex", None)
+        opened.close_in_parallel()
+    assert not any(runtime_of(store).open for store in stores)
