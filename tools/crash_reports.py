@@ -1,6 +1,6 @@
 """Keeps what the last long runs of the crash laboratories found, for docs/reference/faults.md.
 
-`make stress` leaves build/crash/kills.json and build/crash/power.json; this adds them to
+`make stress` leaves kills.json, power.json and tenants.json in build/crash; this adds them to
 tests/support/crash/reports, in the form of the page: a title, and of each seed its figures and
 rows. The run of a seed takes the place of an older one.
 """
@@ -11,7 +11,20 @@ from typing import Any
 
 ROOT = Path(__file__).parents[1]
 FROM, TO = ROOT / "build/crash", ROOT / "tests/support/crash/reports"
-TITLES = {"kills": "Killed under load", "power": "Power cuts"}
+TITLES = {
+    "kills": "Killed under load",
+    "power": "Power cuts",
+    "tenants": "Many stores in two processes",
+}
+PHASES = {
+    "opening": "while a store opens",
+    "promotion": "in the first commit with large caches",
+    "shrinking": "while a store shrinks",
+    "small checkpoint": "in a checkpoint of a quiet store's short log",
+    "lent read": "in a read with the write connection",
+    "eviction": "while a store is evicted",
+    "recovery": "soon after the previous fault",
+}
 Run = dict[str, Any]
 
 
@@ -41,6 +54,26 @@ def power(found: Run) -> Run:
     return {"seed": found["seed"], "figures": figures, "rows": found["rows"]}
 
 
+def tenants(run: Run) -> Run:
+    """`tests/process/crash/test_tenants.py`, which leaves a report only if nothing was lost."""
+    figures = {
+        "kills": sum(run["kill"].values()),
+        "power cuts": sum(run["cut"].values()),
+        "disk images checked": run["images"],
+        "events acknowledged": run["acknowledged"],
+        "events lost": 0,
+    }
+    rows = [
+        {"fault": f"{name} {when}", "times": run[fault][phase], "seen": seen, "lost": "nothing"}
+        for fault, name, seen in (
+            ("kill", "kill", "the other process continues; all stores verify"),
+            ("cut", "power cut", "all stores verify"),
+        )
+        for phase, when in PHASES.items()
+    ]
+    return {"seed": run["seed"], "figures": figures, "rows": rows}
+
+
 def added(runs: list[Run], one: Run) -> list[Run]:
     """The runs of all seeds, in their order."""
     others = [run for run in runs if run["seed"] != one["seed"]]
@@ -48,8 +81,8 @@ def added(runs: list[Run], one: Run) -> list[Run]:
 
 
 def main() -> None:
-    """Write both; a missing one says which run it needs."""
-    for name, form in (("kills", kills), ("power", power)):
+    """Write all reports; a missing one says which run it needs."""
+    for name, form in (("tenants", tenants), ("kills", kills), ("power", power)):
         source = FROM / f"{name}.json"
         if not source.exists():
             raise SystemExit(f"{source.relative_to(ROOT)} is missing: run `make stress` first")

@@ -294,12 +294,12 @@ def faults_page() -> str:
     """docs/reference/faults.md, from the reports of the crash laboratory."""
     lines = [_FAULTS_HEAD.rstrip()]
     lines += _faults_tables(_report("faults")["rows"])
-    for name in ("kills", "power"):
+    for name in ("kills", "power", "tenants"):
         lines += _lab_table(_report(name))
     lines += [
         "",
         f"Generated from `{_REPORTS}` by `tools/generated.py`. The tests compare each row of the",
-        "chapters with what happens; the two laboratories are the long runs of `make stress`, kept",
+        "chapters with what happens; the laboratories are the long runs of `make stress`, kept",
     ]
     return "\n".join([*lines, "by `tools/crash_reports.py`."]) + "\n"
 

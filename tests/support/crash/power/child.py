@@ -12,12 +12,14 @@ import traceback
 from pathlib import Path
 
 from pyesdb.machine import transaction
-from tests.support.crash.power import index_runs, sweeps, vfs
+from tests.support.crash.power import index_runs, sweeps, tenants, vfs
 from tests.support.crash.power.calls import Call, Journal
 from tests.support.crash.power.disk import Disk
 from tests.support.crash.power.system import watch
 from tests.support.crash.power.work import session
 from tests.support.machine.lab import SHORT_RUN
+
+WORKLOADS = {"index runs": index_runs.session, "sweeps": sweeps.session, "tenants": tenants.session}
 
 
 def work(job: Call) -> None:
@@ -27,7 +29,7 @@ def work(job: Call) -> None:
     record = os.open(job["record"], flags)
     cut = vfs.Cut(job["kind"], job["number"], record, job["lies"])
     kept = watch(Disk(base), cut)
-    run = {"index runs": index_runs.session, "sweeps": sweeps.session}.get(job.get("work"), session)
+    run = WORKLOADS.get(job.get("work"), session)
     for number in range(job["sessions"]):
         raised = run(str(base / "data"), journal, number, job)
         for error in raised:

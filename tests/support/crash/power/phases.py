@@ -1,0 +1,90 @@
+"""Tracks what a process does with its open stores, so that a fault can hit a chosen phase.
+
+A step of a phase is an operation on the disk, or the phase's start or end.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from typing import Any
+from weakref import WeakSet
+
+from pyesdb.node.upkeep.open_stores import OpenStores
+from pyesdb.store import runtime
+from pyesdb.store.cache_sizes import SMALL
+from pyesdb.store.writing.applier import Applier
+from tests.support.crash.power import vfs
+
+PHASES = ("opening", "promotion", "shrinking", "small checkpoint", "lent read", "eviction")
+
+
+class Phases:
+    """Wraps functions of the package for the rest of this process's life."""
+
+    def __init__(self) -> None:
+        self.completed: Counter[str] = Counter()
+        """How often each phase had its effect."""
+        self._stack = ["other"]
+        self._small_connections: WeakSet[Any] = WeakSet()
+        vfs.kind_of = self._phase_of
+        _wrap(Applier, "_open", self._open)
+        _wrap(Applier, "run_commit", self._commit)
+        _wrap(OpenStores, "trim", self._trim)
+        _wrap(runtime.StoreRuntime, "shrink", self._shrink)
+        _wrap(runtime, "read_with_writer", self._read)
+
+    def _phase_of(self, what: str, name: str, node: object) -> str:
+        if self._stack[-1] == "small commit" and name.endswith("store.db"):
+            self._stack[-1] = "small checkpoint"
+        return self._stack[-1]
+
+    @contextmanager
+    def _phase(self, name: str, has_effect: Callable[[], bool] = lambda: True) -> Generator[None]:
+        self._stack.append(name)
+        vfs.operation("start", "", None, vfs.nothing)
+        yield
+        vfs.operation("end", "", None, vfs.nothing)
+        self.completed[self._stack.pop()] += has_effect()
+
+    def _open(self, original: Any, applier: Applier) -> Any:
+        with self._phase("opening"):
+            return original(applier)
+
+    def _commit(self, original: Any, applier: Any) -> None:
+        """A promotion is the first commit with a large cache, on a connection that was small."""
+        connection, name = applier._connection, "large commit"
+        if connection.pragma("cache_size") == -SMALL.writer_kib:
+            self._small_connections.add(connection)
+            name = "small commit"
+        elif connection in self._small_connections:
+            self._small_connections.remove(connection)
+            name = "promotion"
+        with self._phase(name):
+            original(applier)
+
+    def _trim(self, original: Any, opened: OpenStores, *args: Any) -> None:
+        if not opened.budget.exceeded():
+            return original(opened, *args)
+        stores = [store for store in opened.all() if store.open]
+        with self._phase("eviction", lambda: not all(store.open for store in stores)):
+            return original(opened, *args)
+
+    def _shrink(self, original: Any, store: runtime.StoreRuntime) -> bool:
+        if not (store._must_close and store.applier.open):
+            return original(store)
+        with self._phase("shrinking", lambda: not store.open):
+            return original(store)
+
+    def _read(self, original: Any, queue: Any, applier: Any, path: Any, question: Any) -> Any:
+        def ask(reader: Any) -> Any:
+            with self._phase("lent read", lambda: reader.connection is applier._connection):
+                return question(reader)
+
+        return original(queue, applier, path, ask)
+
+
+def _wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> None:
+    original = getattr(owner, name)
+    setattr(owner, name, lambda *args: wrapper(original, *args))
