@@ -113,7 +113,11 @@ def run_reference(document: Any, port: int, token: str) -> dict[str, Any]:
                 responses[f"{route.name} again"] = tour.send(client, route)
         for route in routes:
             responses[f"{route.name} anonymous"] = tour.send(anonymous, route)
-    return {name: summary_of(response) for name, response in responses.items()}
+    summaries = {name: summary_of(response) for name, response in responses.items()}
+    scavenges = [summaries[name]["body"] for name in ("scavenge_store", "scavenge_store again")]
+    for body in *scavenges, *summaries["list_trash"]["body"]["stores"]:
+        body["bytes"] = type(body["bytes"])  # the size of a file depends on its format
+    return summaries
 
 
 def test_documented_requests_get_the_same_responses(
