@@ -77,6 +77,17 @@ SELECT s.*, max(
 FROM stream s;
 
 -- name: format_4
+-- In `events`, the data of every JSON content type becomes text (`model.encoding.is_json`).
+-- Earlier releases accepted any bytes under these types.
+PRAGMA writable_schema=ON;
+UPDATE sqlite_schema SET sql = replace(sql, 'iif(e.content_type IS NULL,',
+    'iif(e.content_type IS NULL OR (
+        SELECT base IN (''application/json'', ''text/json'') OR base LIKE ''%+json'' FROM (
+            SELECT lower(trim(substr(e.content_type, 1, instr(e.content_type || '';'', '';'') - 1)))
+            AS base)
+        ) AND json_valid(CAST(e.data AS TEXT)),')
+WHERE name = 'events';
+PRAGMA writable_schema=RESET;
 PRAGMA user_version=4;
 
 CREATE TABLE event_key (            -- recognizes repeated events (machine.event_keys)

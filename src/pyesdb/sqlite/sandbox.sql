@@ -2,7 +2,8 @@
 -- views of the same name.
 
 -- name: sandbox_events
-SELECT sql FROM sqlite_schema WHERE name = 'events';
+-- This turns off the conversion of format 4. `text_if_json` serves all formats, and checks UTF-8.
+SELECT replace(sql, 'json_valid(CAST(e.data AS TEXT))', '0') FROM sqlite_schema WHERE name = 'events';
 
 -- name: sandbox_views
 -- SQLite may evaluate a user's condition before the WHERE clause of a view, and an error message can

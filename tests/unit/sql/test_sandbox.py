@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import sqlite3
 from collections.abc import Callable
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -218,3 +220,5 @@ def test_the_data_of_every_json_type_is_text(tmp_path: Path) -> None:
     statement = "SELECT data FROM events ORDER BY position"
     expected = [("[1]",)] * len(texts) + [(b"[1]",)] * len(others)
     assert sandbox.run(sandbox.Request(path, None, {}, statement, [], 2.0)).rows == expected
+    with closing(sqlite3.connect(f"file:{path.decode()}?mode=ro", uri=True)) as other_program:
+        assert other_program.execute(statement).fetchall() == expected
