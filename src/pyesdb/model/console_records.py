@@ -1,10 +1,12 @@
-"""The catalog's streams that the console writes. Earlier releases ignore them.
+"""The catalog's streams that the console writes.
 
 `$action-<store>` has the audit of actions inside a store. `$session-<token>` has the logouts in a
 cluster, whose nodes all accept the same cookies.
 """
 
 ACTION_PREFIX, SESSION_PREFIX = "$action-", "$session-"
+RECORDS_SINCE = 4
+"""The machine version from which the catalog gets these streams."""
 LOGGED_OUT = "LoggedOut"
 LOGOUTS_MAX = 1000
 """The most unexpired logouts of one token, so that a reader cannot fill the memory or the disk."""

@@ -156,6 +156,30 @@ def test_only_the_readers_of_a_store_see_its_actions(
             assert ("Stream deleted" in user.get("/audit").text) == (store_id == store.id)
 
 
+@pytest.mark.release
+def test_a_writer_cannot_fill_the_catalog(
+    server: HttpServer, db: pyesdb.Database, store: pyesdb.Store, base: str
+) -> None:
+    store.save_subscription("mail", select.everything)
+    token = operations.add_token(db, "resetter", stores=[store.id], may=["read", "write"])
+    address = f"{base}/subscription/reset?name=mail"
+    with browser(server.port, token) as user:
+        fields = fields_of(user.get(address).one(".sheet")) | {
+            "after": "end",
+            "typed_name": "mail",
+        }
+        responses = (
+            user.client.post(
+                address,
+                data=fields | {"idempotency_key": str(number)},
+                headers={"origin": user.origin},
+            )
+            for number in range(1001)
+        )
+        assert [response.status_code for response in responses] == [303] * 1000 + [429]
+    assert sum(entry.type == "SubscriptionReset" for entry in db.audit(store_id=store.id)) == 1000
+
+
 # -- lag
 
 

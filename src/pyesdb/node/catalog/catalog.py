@@ -214,7 +214,7 @@ class Fold:
             record = self.records[store_id]
             if event.type not in (CREATED, READY) or self._replicas(record):
                 self._rules = None
-        if not event.stream.startswith(PREFIX):
+        if event.stream.startswith((TEMPLATE_PREFIX, NODE_PREFIX, ZONE_PREFIX)):
             self._rules = None
 
     def _concerned(self, event: RecordedEvent) -> Iterable[str]:

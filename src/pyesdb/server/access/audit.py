@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING
 
+from pyesdb.model.console_records import RECORDS_SINCE
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.versions import ANY
@@ -110,6 +111,10 @@ def record_for(
     node: Node, identity: Identity, stream: str, kind: str, data: dict[str, object]
 ) -> None:
     """Record what a user has done in the console. It blocks until the entry is stored."""
+    if node.system.applier.next_machine < RECORDS_SINCE:
+        text = "%s in %s by %s from %s was not recorded. Run `pyesdb cluster upgrade`."
+        logger.warning(text, kind, stream, identity.name, identity.host)
+        return
     with on_behalf_of(identity.name, identity.host, "console"):
         append_to_catalog(node.system, stream, ANY, kind, data)
 

@@ -76,6 +76,7 @@ class Console:
         self._key = signing_key(handles.options.access.get("cluster"))
         self._submissions = forms.Submissions()
         self._logouts = Logouts()
+        self._allowance = audited.Allowance()
         table: list[tuple[str, list[str], Handler]] = [
             ("/static/{digest}/{name}", ["GET"], _static_file),
             ("/login", ["GET", "POST"], partial(login.log_in, handles, self._logouts)),
@@ -155,7 +156,7 @@ class Console:
         local = visit.handle
         if visit.options.nodes:  # a lagging replica could still have the replaced object
             visit.handle = self._handles.use(visit.request.scope, local.identity)
-        submit = partial(visit.handle.run, partial(_submit, visit, action, form))
+        submit = partial(visit.handle.run, partial(_submit, visit, action, form, self._allowance))
         try:
             # An upload ends with its request, so a repetition cannot wait for its result.
             result = await (submit() if form.file else self._submissions.once(form.key, submit))
@@ -206,11 +207,19 @@ async def _ask(
     return await _show(visit, view, 200 if error is None else usual_status(type(error)))
 
 
-async def _submit(visit: Visit, action: Action, form: Form) -> Done | View:
+async def _submit(
+    visit: Visit, action: Action, form: Form, allowance: audited.Allowance
+) -> Done | View:
+    user = visit.handle.identity.name
+    is_limited = not visit.may("manage")  # that right can append to the catalog anyway
+    if is_limited:
+        allowance.check(user)
     question = await action(visit)
     await forms.check_answer(visit, question, form)
     result = await question.submit(form)
     if isinstance(result, Done):
+        if is_limited and result.audit:
+            allowance.count(user)
         result = await audited.record_action(visit, result)
     in_this_store = visit.store_id and visit.url("/stores/{store}")
     if isinstance(result, Done) and in_this_store and visit.options.nodes is not None:

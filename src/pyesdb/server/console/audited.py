@@ -6,13 +6,15 @@ the position of its last event, and to a subscription by its number.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from pyesdb.model import browsing as b
 from pyesdb.model.console_records import ACTION_PREFIX
-from pyesdb.model.errors import PyesdbError
+from pyesdb.model.errors import PyesdbError, RateLimited
 from pyesdb.model.selectors import select
 from pyesdb.server.console.visit import Visit
+from pyesdb.telemetry import clock
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
@@ -21,6 +23,33 @@ if TYPE_CHECKING:
 
 FIELDS = ("events", "last_event", "before_version", "version", "position", "new_position")
 """The numbers of an entry that the audit's page shows."""
+ENTRIES_PER_DAY_MAX = 1000
+_DAY_S = 86_400
+
+
+class Allowance:
+    """Limits the entries of each token, because no store's quota covers the catalog."""
+
+    def __init__(self) -> None:
+        self._day = 0
+        self._entries = Counter[str]()
+
+    def check(self, token: str) -> None:
+        """Raise RateLimited if the token with this name has used up today's entries."""
+        day, second = divmod(clock.now_us() // 1_000_000, _DAY_S)
+        if day != self._day:
+            self._day = day
+            self._entries.clear()
+        if self._entries[token] >= ENTRIES_PER_DAY_MAX:
+            raise RateLimited(
+                f"This token has run {ENTRIES_PER_DAY_MAX:,} audited actions today, so nothing was "
+                "changed. Use the HTTP API, or a token with the right 'manage'.",
+                retry_after=_DAY_S - second,
+            )
+
+    def count(self, token: str) -> None:
+        """Count one entry."""
+        self._entries[token] += 1
 
 
 async def stream(visit: Visit, name: str, **details: object) -> dict[str, object]:

@@ -1,0 +1,43 @@
+"""What the console's audit entries and logouts may do to the catalog."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb.model.errors import RateLimited
+from pyesdb.server.access.audit import record_for
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.console import audited
+from pyesdb.store.writing.applier import Applier
+from pyesdb.telemetry import clock
+
+
+def test_an_entry_needs_version_4_and_keeps_the_placement(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    db: Any = pyesdb.open(tmp_path, durability="os")
+    with db:
+        node = db._backend.node
+        placement = node.catalog.placement()
+        with monkeypatch.context() as patch:
+            patch.setattr(Applier, "next_machine", 3)
+            record_for(node, Identity("ops"), "$action-shop", "Before", {})
+        record_for(node, Identity("ops"), "$action-shop", "After", {})
+        assert [entry.type for entry in db.audit(store_id="shop")] == ["After"]
+        assert node.catalog.placement() is placement  # computing it visits all stores
+
+
+def test_the_entries_of_a_token_are_limited_each_day(monkeypatch: pytest.MonkeyPatch) -> None:
+    allowance = audited.Allowance()
+    monkeypatch.setattr(clock, "now_us", lambda: 86_399_000_000)
+    for _ in range(audited.ENTRIES_PER_DAY_MAX):
+        allowance.check("app")
+        allowance.count("app")
+    allowance.check("other")
+    with pytest.raises(RateLimited) as refusal:
+        allowance.check("app")
+    assert refusal.value.retry_after == 1
+    monkeypatch.setattr(clock, "now_us", lambda: 86_400_000_000)
+    allowance.check("app")
