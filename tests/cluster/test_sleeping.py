@@ -370,7 +370,14 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
     upgraded.open()
     node = node_of(upgraded.databases[0])
     last = record(upgraded, "outdated").last
-    until(lambda: last_entry(stores / "outdated" / "store.db", None) == last)
+
+    def is_renewed() -> bool:
+        try:
+            return last_entry(stores / "outdated" / "store.db", None) == last
+        except pyesdb.PyesdbError:  # the file is missing while the node replaces its folder
+            return False
+
+    until(is_renewed)
     until(lambda: "unchanged" in node.reconciler._known)
     (store,) = overview(upgraded).describe("unchanged").stores
     assert [(copy.equal, copy.problem) for copy in store.copies] == [(True, "")] * 3
