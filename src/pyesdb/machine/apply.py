@@ -86,6 +86,8 @@ def _decided(tx: Tx, command: c.Command, known: deduplication.Known) -> tuple[Ou
     """The outcome of a command, recorded or new, and the same encoded."""
     if command.id in known and not isinstance(command, _REQUIRED):
         outcome = deduplication.recall(known, command)
+        if isinstance(outcome, Refused) and outcome.code == "command_mismatch":
+            outcome = event_keys.recall_events(tx, known, command) or outcome
         if outcome is not None:
             return outcome, encode_outcome(outcome)
     return _fresh(tx, command, known)
@@ -111,7 +113,8 @@ def _blocked(tx: Tx, command: c.Command) -> Outcome | None:
     if tx.sealed and not isinstance(command, _SEALING):
         return refuse("store_removed", expires=command.expires)
     if tx.frozen and not isinstance(command, _CONTROL):
-        return refuse("store_frozen", expires=command.expires)
+        repetition = event_keys.as_repetition(tx, command)
+        return repetition or refuse("store_frozen", expires=command.expires)
     return None
 
 

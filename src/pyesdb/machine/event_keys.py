@@ -18,7 +18,7 @@ from pyesdb.machine.parts import Result
 from pyesdb.machine.refusals import deleted, refuse, tombstoned, wrong_version
 from pyesdb.machine.state import DELETED, TOMBSTONED, Stream
 from pyesdb.machine.transaction import Tx
-from pyesdb.model.commands import AppendEvents, EventKeys, stream_append
+from pyesdb.model.commands import AppendEvents, Command, EventKeys, stream_append, weight
 from pyesdb.model.events import Record
 from pyesdb.model.outcomes import Appended, Refused, decode_outcome
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
@@ -48,23 +48,56 @@ class _Event(msgspec.Struct, gc=False):
 
 def append_once(tx: Tx, command: AppendEvents, keys: EventKeys) -> Appended | Refused:
     """Append the events that are not stored yet, all or nothing."""
+    parts = _events_of(command, keys)
+    if outcome := _recognize(tx, command, keys, parts):
+        return outcome
+    if any(event.place for events in parts for event in events):
+        return _append_unstored(tx, command, parts)
+    return _append_new(tx, command, parts)
+
+
+def as_repetition(tx: Tx, command: Command) -> Appended | None:
+    """The outcome of an append with keys whose events are all stored, else None."""
+    if not isinstance(command, AppendEvents) or not command.keys:
+        return None
+    outcome = _recognize(tx, command, command.keys, _events_of(command, command.keys))
+    return outcome if isinstance(outcome, Appended) else None
+
+
+def recall_events(tx: Tx, known: deduplication.Known, command: Command) -> Appended | None:
+    """The recorded success of the command's id, if it was for the same events.
+
+    The digest of a command cannot show this, because it includes the metadata.
+    """
+    repetition = as_repetition(tx, command)
+    if repetition and sum(result[1] for result in repetition.results) == weight(command)[0]:
+        for _, encoded in known[command.id]:
+            outcome = decode_outcome(encoded)
+            if isinstance(outcome, Appended) and outcome.results == repetition.results:
+                return repetition
+    return None
+
+
+def _events_of(command: AppendEvents, keys: EventKeys) -> list[list[_Event]]:
     digests = iter(keys.digests)
-    parts = [[_Event(record, *next(digests)) for record in part.events] for part in command.appends]
+    return [[_Event(record, *next(digests)) for record in part.events] for part in command.appends]
+
+
+def _recognize(
+    tx: Tx, command: AppendEvents, keys: EventKeys, parts: Sequence[list[_Event]]
+) -> Appended | Refused | None:
+    """Set the places of the stored events. Return an outcome if nothing is to be written."""
     events = [event for part in parts for event in part]
     if keys.request:
-        _find_by_request(tx, keys.request, parts)
+        _find_by_request(tx, command, keys.request, parts)
     if keys.rules == "kurrent":
         refusal = _recognize_in_streams(tx, command, parts)
     else:
         _find_by_key(tx, events)
         refusal = _mismatch(events)
-    if refusal:
-        return refusal
-    if events and all(event.place for event in events):
+    if refusal is None and events and all(event.place for event in events):
         return Appended(tuple(map(_first_result, parts)), command.many, duplicate=True)
-    if any(event.place for event in events):
-        return _append_unstored(tx, command, parts)
-    return _append_new(tx, command, parts)
+    return refusal
 
 
 def _find_by_key(tx: Tx, events: Sequence[_Event]) -> None:
@@ -92,13 +125,19 @@ def _find_at_version(tx: Tx, events: Sequence[_Event], stream: int, first: int) 
     return True
 
 
-def _find_by_request(tx: Tx, request: bytes, parts: Sequence[Sequence[_Event]]) -> None:
+def _find_by_request(
+    tx: Tx, command: AppendEvents, request: bytes, parts: Sequence[Sequence[_Event]]
+) -> None:
     """Find the events that the same request stored without keys, before machine version 4."""
     known = deduplication.load(tx, [request], recent=tx.may_carry([request]))
     for _, encoded in known.get(request, ()):
         if isinstance(outcome := decode_outcome(encoded), Appended):
-            for events, (stream, count, last, _) in zip(parts, outcome.results, strict=False):
-                _find_at_version(tx, events, stream, last - count + 1)
+            for part, events, result in zip(command.appends, parts, outcome.results, strict=False):
+                stream_id, count, last, _ = result
+                if (stream := tx.stream(part.stream)) and stream.id == stream_id:
+                    _find_at_version(tx, events, stream_id, last - count + 1)
+                for event in events:
+                    event.is_key_used = True
 
 
 def _mismatch(events: Sequence[_Event]) -> Refused | None:

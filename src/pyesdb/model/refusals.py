@@ -37,7 +37,7 @@ _LIMITS = {
 }
 """For each limit: what is counted, and what to do."""
 
-NAMES = ("stream", "source", "name")
+NAMES = ("stream", "source", "name", "event_id")
 """Fields that quote a name, which may be personal data. A scavenge empties them."""
 
 _ERASED = (

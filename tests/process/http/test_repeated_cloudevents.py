@@ -50,6 +50,14 @@ def test_a_broker_may_change_the_mode_the_extensions_and_the_layout(shop: Shop) 
     assert ids(shop) == ["a"]
 
 
+def test_the_order_of_headers_does_not_matter_with_an_idempotency_key(shop: Shop) -> None:
+    headers = {f"ce-{name}": value for name, value in sold("a").items()}
+    headers |= {"content-type": "application/json", "idempotency-key": "k"}
+    ok(shop.send("POST", "/events", "{}", headers))
+    assert ok(shop.send("POST", "/events", "{}", dict(reversed(headers.items()))))["duplicate"]
+    problem(post(shop, sold("b"), key="k"), 422, "command_mismatch")
+
+
 def test_another_source_may_use_the_same_id(shop: Shop) -> None:
     name = str(uuid4())
     for source in "/one", "/two":

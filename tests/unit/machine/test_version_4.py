@@ -14,7 +14,7 @@ from pyesdb.machine import event_keys
 from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.model import commands as c
 from pyesdb.model.admission import admit
-from pyesdb.model.outcomes import Appended, Outcome
+from pyesdb.model.outcomes import Appended, Outcome, Refused, error_of
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 from pyesdb.store.checking.verify import verify_file
 from pyesdb.store.offline import fork
@@ -143,3 +143,42 @@ def test_a_new_store_has_the_schema_of_a_migrated_one(lab: Lab, tmp_path: Path) 
         assert (shop.tx.state.seq, shop.meta()["machine"]) == (0, MACHINE_VERSION)
         for text in "SELECT name, sql FROM sqlite_schema ORDER BY 1", "PRAGMA user_version":
             assert shop.rows(text) == lab.rows(text)
+
+
+@both_rules
+def test_a_frozen_store_acknowledges_a_repetition(new: Lab, rules: str) -> None:
+    send(new, rules, 1)
+    new.freeze(True)
+    assert is_duplicate(send(new, rules, 1))
+    assert refused(send(new, rules, 2, 1)) == "store_frozen"
+    assert refused(send(new, rules, 1, data=b"7")) == "store_frozen"
+
+
+def test_a_command_id_is_bound_to_its_events_but_not_to_their_metadata(new: Lab) -> None:
+    first = keyed(new, "cloudevents", 1)
+    new.send(first, keyed(new, "cloudevents", 2))
+    assert is_duplicate(new.send(replace(keyed(new, "cloudevents", 1), id=first.id))[0])
+    for ids in [2], [3], [1, 2], [1, 3], [2, 1]:
+        other = replace(keyed(new, "cloudevents", *ids), id=first.id)
+        assert refused(new.send(other)[0]) == "command_mismatch"
+
+
+@pytest.mark.parametrize(("stream", "data"), [("other", b"1"), ("s", b"7")])
+def test_an_older_request_binds_its_stream_and_data(new: Lab, stream: str, data: bytes) -> None:
+    older = new.appending((stream, ANY, [event(id=1, data=data)]))
+    new.send(older)
+    command = keyed(new, "cloudevents", 1, data=b"1")
+    assert command.keys
+    command = replace(command, keys=replace(command.keys, request=older.id))
+    assert refused(new.send(command)[0]) == "command_mismatch"
+
+
+def test_an_erasure_removes_the_event_id_from_a_refusal(new: Lab) -> None:
+    send(new, "cloudevents", 1)
+    command = keyed(new, "cloudevents", 1, data=b"7")
+    new.send(command)
+    new.do(c.Forget, (), (), (), ((command.id, command.digest),))
+    [outcome] = new.send(command)
+    assert isinstance(outcome, Refused)
+    assert not any(outcome.fields.values())
+    assert isinstance(error_of(outcome), pyesdb.CommandMismatch)
