@@ -77,6 +77,31 @@ def test_paused_readers_continue_with_the_next_event(
             assert received(raw, call, len(responses)) == responses
 
 
+def test_a_paused_read_keeps_the_events_that_it_began_with(
+    open_server: KurrentServer, native: Any
+) -> None:
+    every = [*range(1, 901)]  # several pages
+    native.append("a-1", [NewEvent("T", bytes(1000)) for _ in every])
+    with RawClient(open_server, native.id) as raw:
+        expected: dict[int, list[Any]] = {
+            start_read(raw, stream=STREAM): every,
+            start_read(raw, stream=STREAM, count=850): every[:850],
+            start_read(raw, all={}): [0, *every],
+            start_read(raw, all={}, count=851): [0, *every[:850]],
+        }
+        subscription = start_read(raw, stream=STREAM, subscribe=m.Flag())
+        while not all(response.headers for response in raw.responses.values()):
+            raw.read()
+        assert "too slow" in raw.call(GOSSIP).status[1]
+        native.append("a-1", NewEvent("Later"))
+        native.truncate_stream("a-1", before_version=800)
+        raw.open_windows(*expected, subscription)
+        for call, responses in expected.items():
+            assert raw.response(call).status == (0, "")
+            assert received(raw, call, len(responses)) == responses
+        assert received(raw, subscription, 903) == ["confirmation", *every, "caught_up", 901]
+
+
 @pytest.mark.parametrize("cut", [0, 4, 12])
 def test_open_calls_continue_after_the_goaway_of_a_client(
     open_server: KurrentServer, native: Any, cut: int

@@ -36,6 +36,8 @@ TOMBSTONE_CHECK_S, TOMBSTONE_CHECK_MAX_S = 1.0, 10.0
 grows with the idle time."""
 CHECKPOINT_CHECK_S = 1.0
 """How often a filtered subscription checks how many events its selector has skipped."""
+_LIMIT_MAX = 10_000
+"""A read of `$all` for more events passes no limit to the store, and so learns the store's head."""
 _DEFAULT_WINDOW = 32
 _FIRST_EVENT = made_up_event("$store", 0, 0, "$StoreCreated", b"", 0)
 
@@ -169,10 +171,6 @@ class _Reader(ABC):
             await self.flush()
             await self.request.handle.give_way()
 
-    async def emit_all(self, events: AsyncEvents) -> None:
-        async for event in events:
-            await self.emit(event)
-
     async def flush(self) -> None:
         responses, self._responses, self._size = self._responses, [], 0
         if responses:
@@ -202,13 +200,17 @@ class _StreamReader(_Reader):
     """Reads one stream, or its metadata."""
 
     _position = 0
-    """The position after which a live subscription continues."""
+    """The position after which a forward read or a subscription continues."""
+    _head = 0
+    """The store's head when a subscription began. A read with a limit does not report it."""
+    _last_version: int | None = None
+    """The stream's last version when the read began."""
 
     def advance(self, event: RecordedEvent) -> None:
         if self.is_subscription:
             self.start, self._position = event.version, event.position
         elif not self.options.backwards:
-            self.start = event.version + 1
+            self._position = event.position
         elif event.version:
             self.start = event.version - 1
         else:
@@ -234,13 +236,31 @@ class _StreamReader(_Reader):
             backwards=backwards,
         )
         try:
-            async with events:
-                await self.emit_all(events)
+            await self._emit_stored(events, self.count)
         except (StreamNotFound, StreamDeleted):
             self.say_not_found()
             return
-        if self.options.control.compatibility and isinstance(events.version, int):
-            self.say(last_revision=events.version)
+        if self.options.control.compatibility and self._last_version is not None:
+            self.say(last_revision=self._last_version)
+
+    async def _emit_stored(self, events: AsyncEvents, limit: int | None) -> None:
+        """Send the events of a read. After a pause, send the rest of the interrupted read instead.
+
+        A new read of the stream would end later, and skip the events that were hidden meanwhile.
+        """
+        if self._position:
+            selector = select.stream(self.stream)
+            events = self.store.read_all(select=selector, after=self._position, limit=limit)
+        async with events:
+            if not self._position:
+                self._head = events.head
+                self._last_version = events.version if isinstance(events.version, int) else None
+            if self.is_subscription:
+                self.confirm()
+            async for event in events:
+                if self._last_version is not None and event.version > self._last_version:
+                    break
+                await self.emit(event)
 
     async def _read_metadata(self) -> None:
         event, start = await read_metadata(self.request, self.stream), self.start or 0
@@ -275,12 +295,10 @@ class _StreamReader(_Reader):
     async def _catch_up(self) -> None:
         await self._check_tombstone()
         first = 0 if self.start is None else min(self.start + 1, END)
-        async with self.store.read(self.stream, from_version=first, missing_ok=True) as events:
-            self.confirm()
-            await self.emit_all(events)
-        last = events.version if isinstance(events.version, int) else None
-        self.say(caught_up={"time": now(), "revision": last})
-        self.is_live, self._position = True, events.head
+        events = self.store.read(self.stream, from_version=first, missing_ok=True)
+        await self._emit_stored(events, None)
+        self.say(caught_up={"time": now(), "revision": self._last_version})
+        self.is_live, self._position = True, self._head
 
     async def _check_tombstone(self) -> None:
         try:
@@ -307,6 +325,8 @@ class _AllReader(_Reader):
         self._needs_test, self._testing_s = selection.needs_test, 0.0
         self._is_whole = (start or 0) == (END if options.backwards else 0)
         self._checkpoint = 0
+        self._before: int | None = None
+        """Where a long read ends. Otherwise a slow client that also appends would read forever."""
 
     def advance(self, event: RecordedEvent) -> None:
         if self.is_subscription:
@@ -353,14 +373,17 @@ class _AllReader(_Reader):
         self.has_begun = True
         if self.count and not (backwards or start):
             await self._emit_first_event()
+        is_long = self.count > (0 if self._needs_test else _LIMIT_MAX)
         async with self.store.read_all(
             after=0 if backwards else max(0, start - 1),
-            before=start + self._is_virtual if backwards and start != END else None,
+            before=start + self._is_virtual if backwards and start != END else self._before,
             select=self._selection.selector(),
-            limit=None if self._needs_test and self.count else self.count,
+            limit=None if is_long else self.count,
             backwards=backwards,
             hidden=not self._is_virtual,
         ) as events:
+            if is_long:
+                self._before = events.head + 1
             async for event in events:
                 await self._emit_selected(event)
                 if not self.count:
