@@ -15,7 +15,7 @@ from tests.support.cluster.protocol_clients import Target
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.kurrent.overlapping import Senders
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.timeout(300)
