@@ -30,6 +30,7 @@ from pyesdb.sqlite import formats
 from pyesdb.sqlite.statements import ROWS, rows, statement
 
 CACHE_MAX = 100_000
+PARAMETERS_MAX = 1 << 20
 TIDY = "tidy "
 """The beginning of the keys in `meta` that say what is left to do (`machine.tidy`)."""
 EVENT_COLUMNS = 13
@@ -75,6 +76,8 @@ class Tx:
 
         Outcomes depend on it, so it must be exact (`forget_newest`).
         """
+        self.parameters_max = PARAMETERS_MAX
+        """A statement with more bytes is not cached, because it would keep a copy of them."""
         self.now = 0
         self.has_recent = True
         """Whether the file has the format with recent events."""
@@ -88,7 +91,8 @@ class Tx:
 
     def run(self, name: str, *args: Any) -> None:
         """Execute a named statement at once."""
-        self._execute(statement(name), args).fetchall()
+        size = sum([len(value) for value in args if value.__class__ is bytes])
+        self._execute(statement(name), args, can_cache=size <= self.parameters_max).fetchall()
 
     def find(self, name: str, keys: Sequence[Any], *first: Any) -> list[tuple[Any, ...]]:
         """All rows of a statement that ends in `IN (?)`, for any number of keys.
@@ -104,12 +108,14 @@ class Tx:
     def insert(self, name: str, columns: int, values: list[Any]) -> None:
         """Insert buffered rows, which are flat in one list, and empty the list."""
         step = columns * ROWS
-        if len(values) <= step:
+        statements = len(values) // step or 1
+        is_small = self.state.bytes - self._flushed_bytes <= self.parameters_max * statements
+        if len(values) <= step and is_small:
             self._execute(rows(name, len(values) // columns), values)
         else:
             for start in range(0, len(values), step):
                 part = values[start : start + step]
-                self._execute(rows(name, len(part) // columns), part)
+                self._execute(rows(name, len(part) // columns), part, can_cache=is_small)
         values.clear()
 
     # -- lifecycle

@@ -236,10 +236,13 @@ class Connection(apsw.Connection):
                 finally:
                     self.set_busy_timeout(BUSY_MS)
 
-    def measure_statements(self) -> None:
-        """Update `statement_bytes` if statements were compiled. The caller is `in_sqlite`."""
+    def measure_statements(self, *, always: bool) -> None:
+        """Update `statement_bytes` if statements were compiled. The caller is `in_sqlite`.
+
+        `always` is for statements that may keep large parameters.
+        """
         compiled = self.cache_stats()["misses"]
-        if compiled != self._compiled:
+        if always or compiled != self._compiled:
             self._compiled = compiled
             self.statement_bytes = self.status(apsw.SQLITE_DBSTATUS_STMT_USED)[0]
 

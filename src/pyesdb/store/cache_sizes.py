@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from pyesdb.machine.transaction import CACHE_MAX
+from pyesdb.machine.transaction import CACHE_MAX, PARAMETERS_MAX
 from pyesdb.sqlite import files
 
 
@@ -15,6 +15,8 @@ class CacheSizes(NamedTuple):
     idle_readers: int
     names: int
     """Cached streams, types and tags, for writing and again for reading."""
+    parameters: int
+    """The bytes of events that a cached statement may keep."""
     log_pages: int
     """The length of the write-ahead log at which a checkpoint runs."""
     log_bytes: int
@@ -22,10 +24,16 @@ class CacheSizes(NamedTuple):
 
 
 LARGE = CacheSizes(
-    files.WRITER_KIB, files.READER_KIB, 4, CACHE_MAX, files.LOG_PAGES, files.LOG_KEPT
+    files.WRITER_KIB,
+    files.READER_KIB,
+    4,
+    CACHE_MAX,
+    PARAMETERS_MAX,
+    files.LOG_PAGES,
+    files.LOG_KEPT,
 )
 """For a busy store, and for all stores while few are open."""
-SMALL = CacheSizes(128, 128, 1, 128, 160, 900_000)
+SMALL = CacheSizes(128, 128, 1, 128, 32 << 10, 160, 900_000)
 """For a quiet store among many. The cache has room for the pages that an append needs."""
 
 # These estimates include what the allocator wastes when stores keep opening and closing.

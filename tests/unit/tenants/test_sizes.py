@@ -4,6 +4,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import apsw
+import pytest
+
 from pyesdb import Append, NewEvent
 from pyesdb.node.upkeep import open_stores
 from pyesdb.sqlite import files, tail
@@ -136,3 +139,13 @@ def test_a_log_that_is_written_and_emptied_during_its_check_is_not_damaged(
     with closing(files.open_reader(path, read_only=False)) as connection:
         tail.check(connection, path)
     assert log_of(store).stat().st_size == 0
+
+
+@pytest.mark.parametrize(("count", "size"), [(1, 900_000), (2, 900_000), (150, 20_000)])
+def test_a_quiet_store_keeps_no_large_value(database: Any, count: int, size: int) -> None:
+    store, before = written_stores(database, 3)[-1], apsw.memory_used()
+    store.append("s", [NewEvent("E", b"x" * size) for _ in range(count)])
+    store.record_snapshot("source", "s", count, b"x" * 900_000)
+    assert len(store.read("s").to_list()) == count + 1
+    assert len(store.read_snapshot("source", "s", count).data) == 900_000
+    assert apsw.memory_used() - before < 400_000

@@ -353,7 +353,7 @@ class Shares:
             raise Unavailable(
                 f"the clients of {identity.name!r} have {share.connections:,} connections, half of "
                 "the server's limit: close unused connections, and share one database object "
-                "among the threads of a process"
+                "among the threads of a process. The server's `ulimit -n` sets this limit"
             )
         share.calls_per_second = identity.calls_per_second
         share.connections += 1

@@ -264,6 +264,7 @@ class Applier:
     def _first_tx(self, connection: files.Connection) -> Tx:
         """The machine on a file just opened; raises MovedError for another store's history."""
         tx = Tx(connection)
+        tx.parameters_max = self.sizes.parameters
         other = self._database not in (None, tx.meta.get("database"))
         if other or self._incarnation not in (None, tx.meta["incarnation"]):
             self.close()
@@ -642,9 +643,10 @@ class Applier:
             )
             self._log_grows = sizes is LARGE and self._opened_with == "fsync"
             self._sizes_in_effect = sizes
-        connection.measure_statements()
+        connection.measure_statements(always=sizes is LARGE)
         if self._tx is not None:
             self._tx.limit_cache(sizes.names)
+            self._tx.parameters_max = sizes.parameters
 
     def _intact_connection(self) -> files.Connection | None:
         """The connection, unless it is in a transaction or its file must be opened again."""
