@@ -155,8 +155,8 @@ def ensure_log(connection: Connection, path: Path) -> None:
 
 def set_pragmas(connection: Connection, *pragmas: str) -> None:
     """Change settings of a connection, without keeping the statements in its memory."""
-    script = ";".join([f"PRAGMA {pragma}" for pragma in pragmas])
-    connection.execute(script, can_cache=False).fetchall()
+    for pragma in pragmas:  # not as one script: if that is interrupted, `close` fails
+        connection.execute(f"PRAGMA {pragma}", can_cache=False).fetchall()
 
 
 def open_reader(
