@@ -40,13 +40,22 @@ def finish_request(node: Node, request: a.Request[Any], event: RequestEvent) -> 
         return event.type != CREATE_FAILED
     reconcile(node, event.store_id, time.monotonic() + FINISH_S)
     if isinstance(request, a.RemoveStore) and request.purge:
-        purging.purge(node, event.store_id, event.position)
+        _finish_purge(node, event)
     elif isinstance(request, a.EraseFromTrash):
         purging.erase_from_trash(node, event.store_id, request.incarnation, event.position)
     if event.type == CREATED:
         wait_for_copies(node, event.store_id, event.position)
     record = node.catalog.get(event.store_id)
     return record is None or (record.incarnation, record.last) != (event.position, CREATE_FAILED)
+
+
+def _finish_purge(node: Node, event: RequestEvent) -> None:
+    """If the id is used again, keep its set-aside directories: they may be the new store's."""
+    record = node.catalog.get(event.store_id)
+    if record is not None and record.incarnation > event.position:
+        purging.erase_from_trash(node, event.store_id, None, event.position)
+    else:
+        purging.purge(node, event.store_id, event.position)
 
 
 def _reach_log(node: Node, request: a.Request[Any], event: RequestEvent) -> None:

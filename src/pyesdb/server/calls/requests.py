@@ -120,7 +120,8 @@ def _administer(
 ) -> Any:
     client, identity = call.client, call.client.identity
     with on_behalf_of(identity.name, identity.host, f"pyesdb {client.version}", call.sent.id.hex()):
-        node, is_keyed = client.shared.database.node, keyed.is_keyed(call.sent.id)
+        node = client.shared.database.node
+        is_keyed = request.CHANGES and keyed.is_keyed(call.sent.id)  # a reader must not add events
         try:
             if isinstance(request, files.TransferRequest):
                 answer = client.shared.transfers.answer(client, request, on_step, is_stale=is_stale)
