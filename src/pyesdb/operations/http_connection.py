@@ -1,5 +1,6 @@
 """One HTTP/1.1 connection of a webhook. Every wait ends at the deadline of its request."""
 
+import re
 import socket
 import ssl
 import time
@@ -12,6 +13,7 @@ ANSWER_BYTES_MAX = 64 << 10
 """How much of a response's body is read. After a longer body, the connection is closed."""
 ERRORS = OSError, h11.RemoteProtocolError
 """The errors of a request that gets no valid response."""
+_FINAL_STATUS = re.compile(rb"^HTTP/1\.[01] +([2-5][0-9]{2})\s", re.MULTILINE)
 
 
 class Response(NamedTuple):
@@ -27,6 +29,8 @@ class HttpConnection:
 
     def __init__(self, host: str, port: int, tls: ssl.SSLContext | None, end: float) -> None:
         self._protocol = h11.Connection(h11.CLIENT, max_incomplete_event_size=1 << 20)
+        self._start = bytearray()
+        """The first bytes that were received for the current request."""
         self._socket = socket.create_connection((host, port), _left_s(end))
         try:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -55,8 +59,15 @@ class HttpConnection:
                 unsent = unsent[self._socket.send(unsent) :]
         except (ConnectionError, ssl.SSLError):  # the endpoint may have refused the request early
             protocol.send_failed()
-        while not isinstance(response := self._receive(end), h11.Response):
-            pass  # an interim response, such as 103
+        self._start.clear()
+        try:
+            while not isinstance(response := self._receive(end), h11.Response):
+                pass  # an interim response, such as 103
+        except (ConnectionError, h11.RemoteProtocolError):
+            # an endpoint with malformed headers would otherwise get the same event forever
+            if status := _FINAL_STATUS.search(self._start):
+                return Response(int(status[1]), {}, b"")
+            raise
         text = bytearray()
         with suppress(*ERRORS):  # the status is what counts
             while len(text) < ANSWER_BYTES_MAX and isinstance(part := self._receive(end), h11.Data):
@@ -71,6 +82,7 @@ class HttpConnection:
             self._socket.settimeout(_left_s(end))
             if not (data := self._socket.recv(ANSWER_BYTES_MAX)):
                 raise ConnectionError("the connection was closed")
+            self._start += data[: ANSWER_BYTES_MAX - len(self._start)]
             self._protocol.receive_data(data)
         return event
 
