@@ -263,6 +263,8 @@ class SubscriptionState(msgspec.Struct, frozen=True):
     """Differs from the number of every other subscription that has had this name in the store."""
     blocked: int = 0
     """How many events wait for a parked event of their stream; at most BLOCKED_MAX."""
+    checkpoint: int = 0
+    """Every selected event up to this position is settled or parked. Earlier releases omit it."""
 
 
 class SubscriptionPage(msgspec.Struct, frozen=True):

@@ -65,6 +65,11 @@ SELECT (SELECT min(position) FROM delivery INDEXED BY delivery_in_flight
             AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1)
         ORDER BY due, position LIMIT 10000));
 
+-- name: first_unsettled
+SELECT position FROM delivery WHERE subscription = ?1 AND state <> 2
+    AND NOT EXISTS (SELECT 1 FROM meta WHERE key = 'tidy deliveries ' || ?1)
+ORDER BY position LIMIT 1;
+
 -- name: last_parked_reason
 SELECT reason FROM delivery INDEXED BY delivery_parked WHERE subscription = ? AND state = 2
 ORDER BY position DESC LIMIT 1;

@@ -10,8 +10,10 @@ import pytest
 
 import pyesdb
 from pyesdb import transfer
+from tests.support.kurrent.groups import figures
 from tests.support.kurrent.server import KurrentServer, event, new_store, official
 from tests.support.server.serve_command import COMMAND
+from tests.support.waiting import until
 
 ANY = official().StreamState.ANY
 
@@ -89,6 +91,55 @@ def test_groups_are_created_or_listed(
         target.reset_subscription("a::g", after=4)
         done = transfer.import_kurrentdb(target, address)
         assert "already in use" in {one.group: one.reason for one in done.groups}["g"]
+
+
+@pytest.mark.parametrize(("acked", "first"), [((0, 1, 2), 3), ((), 0), ((0, 2, 9), 1)])
+def test_an_imported_group_delivers_the_unacknowledged_events(
+    open_server: KurrentServer, native: pyesdb.Store, client: Any, acked: Any, first: int
+) -> None:
+    client.append_to_stream("a", events=[event() for _ in range(10)], current_version=ANY)
+    client.create_subscription_to_stream("g", "a")
+    with client.read_subscription_to_stream("g", "a") as events:
+        received = [next(events) for _ in range(10)]
+        for revision in acked:
+            events.ack(received[revision])
+        until(lambda: figures(native, "a::g") == (0, 10 - len(acked), 0))
+    until(lambda: figures(native, "a::g") == (10 - len(acked), 0, 0))
+    with open_server.open() as db:
+        target = new_store(db)
+        (group,) = transfer.import_kurrentdb(target, open_server.address(native.id)).groups
+    assert (group.created, group.checkpoint) == (True, str(first - 1) if first else "")
+    with (
+        open_server.client(target.id) as moved,
+        moved.read_subscription_to_stream("g", "a") as events,
+    ):
+        assert [next(events).stream_position for _ in range(first, 10)] == list(range(first, 10))
+
+
+def test_a_checkpoint_passes_parked_events_but_none_in_flight(
+    native: pyesdb.Store, client: Any
+) -> None:
+    client.append_to_stream("a", events=[event() for _ in range(3)], current_version=ANY)
+    client.create_subscription_to_all("g")
+    with client.read_subscription_to_all("g") as events:
+        first, _, last = (next(events) for _ in range(3))
+        events.nack(first, "park")
+        events.ack(last)
+        until(lambda: figures(native, native.subscriptions()[0].name) == (0, 1, 1))
+        assert client.get_subscription_info("g").last_checkpointed_event_position == "C:1/P:1"
+
+
+def test_a_retry_with_an_expected_revision_recognizes_imported_events(
+    open_server: KurrentServer, native: pyesdb.Store, client: Any
+) -> None:
+    events = [event() for _ in range(3)]
+    client.append_to_stream("a", events=events, current_version=ANY)
+    with open_server.open() as db:
+        target = new_store(db)
+        transfer.import_kurrentdb(target, open_server.address(native.id))
+    with open_server.client(target.id) as moved:
+        moved.append_to_stream("a", events=events[1:], current_version=0)
+        assert seen(moved, "a") == seen(client, "a")
 
 
 def test_a_group_that_starts_past_the_end_of_its_stream_keeps_its_start(

@@ -10,6 +10,7 @@ from google.protobuf.message import DecodeError
 from msgspec.structs import asdict, replace
 
 from pyesdb.model import limits
+from pyesdb.model.browsing import SubscriptionStates
 from pyesdb.model.errors import SubscriptionAlreadyExists, SubscriptionNotFound
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.group import (
@@ -230,7 +231,7 @@ class Groups:
                 return ""
             return f"C:{number}/P:{number}" if group.source == ALL else str(number)
 
-        last, checkpoint = await _progress(request, group, info)
+        last, checkpoint = await _progress(request, group)
         running = self._dispatchers(request, group)
         members = [member for one in running for member in one.members]
         return m.GroupInfo(
@@ -332,19 +333,26 @@ def _settle(dispatcher: Dispatcher, member: Member, data: bytes) -> int:
     return len(given.ids)
 
 
-async def _progress(
-    request: Request, group: Group, info: SubscriptionInfo
-) -> tuple[int | None, int | None]:
-    """Return the last revision or position of the source, and the last one that was delivered."""
+async def _progress(request: Request, group: Group) -> tuple[int | None, int | None]:
+    """Return the last revision or position of the source, and the group's checkpoint.
+
+    The checkpoint precedes every unacknowledged event that is not parked, so an import can
+    continue after it.
+    """
+    try:
+        page = await request.handle.ask(request.store_id, SubscriptionStates(group.name))
+    except SubscriptionNotFound:  # another client has just deleted the group
+        return None, None
+    checkpoint = page.subscriptions[0].checkpoint
     if group.has_positions:
-        return await request.head(), info.position
+        return await request.head(), checkpoint or None
     stream = await request.stream_info(group.source)
     if stream is None or stream.version < 0:
         return None, None
-    delivered = await request.store.read(
-        group.source, as_of=info.position, backwards=True, limit=1, missing_ok=True
+    settled = await request.store.read(
+        group.source, as_of=checkpoint, backwards=True, limit=1, missing_ok=True
     ).first()
-    return stream.version, None if delivered is None else delivered.version
+    return stream.version, None if settled is None else settled.version
 
 
 def _connection_of(member: Member) -> m.GroupConnection:

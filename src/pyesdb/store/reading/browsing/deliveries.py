@@ -33,7 +33,10 @@ def subscription_state(reader: Reader, name: str) -> b.SubscriptionState:
     blocked = 0
     if info.parked and info.settings.get("on_poison") == "park_stream":
         blocked = reader.all("count_all_blocked", row.number, b.BLOCKED_MAX)[0][0]
-    return b.SubscriptionState(info, since, reasons[0][0] if reasons else "", row.number, blocked)
+    unsettled = reader.all("first_unsettled", row.number)
+    checkpoint = unsettled[0][0] - 1 if unsettled else info.position
+    reason = reasons[0][0] if reasons else ""
+    return b.SubscriptionState(info, since, reason, row.number, blocked, checkpoint)
 
 
 def _waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datetime | None:
