@@ -222,7 +222,7 @@ def _measure_counts(plan: Plan, name: str, server: Sequence[str] | None) -> Setu
 
 
 def run(plan: Plan) -> list[Case]:
-    """Rates, 99th percentiles and costs; then those of a server with tight limits."""
+    """Rates, 99th percentiles and costs; then the same for a server with tight limits."""
     with _limit_of_descriptors() as limit:
         for who, stores in STORES.items():
             create_stores(plan.folder / str(stores), stores_of(plan, who), int(10 * plan.effort**3))

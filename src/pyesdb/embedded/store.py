@@ -118,11 +118,11 @@ class EmbeddedStore:
             return cast(T, self.sql(cast(Sql, query), timeout_s))
         runtime = self.runtime
         ask = runtime.ask_briefly if query.__class__ in BRIEF else runtime.ask
-        found = ask(partial(answer, self._source, runtime.clock, query))
-        if query.__class__ is Poll and found is not None:
+        result = ask(partial(answer, self._source, runtime.clock, query))
+        if query.__class__ is Poll and result is not None:
             # The file may still have an older machine version. The claim will raise it.
-            found = replace(found, defers=runtime.applier.defers)
-        return cast(T, found)
+            result = replace(result, defers=runtime.applier.defers)
+        return cast(T, result)
 
     def sql(
         self, query: Sql, timeout_s: float | None, going: Callable[[], None] = lambda: None

@@ -313,11 +313,11 @@ class Requests:
         So does an answered keyed request: the catalog has its result, unless its error may pass.
         """
         with self._mutex:
-            found = self._known.get((client, id_))
-            if found is not None and found.answered and keyed.is_keyed(id_):
-                found = None
-            if found is not None and not found.is_postponed:
-                return found, False
+            earlier = self._known.get((client, id_))
+            if earlier is not None and earlier.answered and keyed.is_keyed(id_):
+                earlier = None
+            if earlier is not None and not earlier.is_postponed:
+                return earlier, False
             self._known.pop((client, id_), None)  # it moves to the end
             self._forget()
             made = self._known[client, id_] = RunningRequest()

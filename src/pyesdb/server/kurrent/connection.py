@@ -216,11 +216,11 @@ class Http2Connection(asyncio.Protocol):
             self.close(ErrorCodes.FRAME_SIZE_ERROR)
             return
         try:
-            found = self._h2.receive_data(checked)
+            events = self._h2.receive_data(checked)
         except Exception:  # noqa: BLE001  (h2 also raises ValueError and others for bad frames)
             self.close(ErrorCodes.PROTOCOL_ERROR)
             return
-        self._handle(found)
+        self._handle(events)
         self._flush_soon()
         if self._frames.has_goaway:
             self.go_away()
