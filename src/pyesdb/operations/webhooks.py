@@ -125,6 +125,7 @@ class Endpoint:
         headers = signed(self._keys, message_id, now_us() // 1_000_000, body)
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
         headers |= {"host": self._host, "accept-encoding": "identity"}
+        backoff_s = self._backoff_s  # so that simultaneous requests double it only once
         try:
             response = self._send(headers, body, end)
         except ERRORS as error:
@@ -132,10 +133,10 @@ class Endpoint:
             why = f"within {self._timeout_s:g} s" if late else f"({error!r:.200})"
             raise EndpointDown(f"{self.name} did not answer {why}") from None
         if response.status >= 300:
-            raise self._to_error(response)
+            raise self._to_error(response, backoff_s)
         self._backoff_s = _BACKOFF_FIRST_S
 
-    def _to_error(self, response: Response) -> Exception:
+    def _to_error(self, response: Response, backoff_s: float) -> Exception:
         status = response.status
         if status < 400:
             return EventRefused(f"{self.name} answered {status}: redirects are not followed")
@@ -147,7 +148,7 @@ class Endpoint:
         if pause_s is None and status != 429:
             return EndpointDown(message) if status in _DOWN else EventRefused(message)
         if pause_s is None or pause_s <= 0:
-            pause_s, self._backoff_s = self._backoff_s, min(2 * self._backoff_s, _BACKOFF_MAX_S)
+            pause_s, self._backoff_s = backoff_s, min(2 * backoff_s, _BACKOFF_MAX_S)
         return EndpointBusy(message, min(pause_s, PAUSE_MAX_S))
 
     def _send(self, headers: dict[str, str], body: bytes, end: float) -> Response:

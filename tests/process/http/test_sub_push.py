@@ -14,6 +14,7 @@ import threading
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -307,6 +308,17 @@ def test_the_endpoint_chooses_the_pause(
         with pytest.raises(EndpointBusy) as raised:
             endpoint.post(event, "id")
         assert raised.value.pause_s == pause_s
+
+
+def test_simultaneous_refusals_double_the_pause_once(
+    receiver: Receiver, endpoint: Endpoint, event: Any
+) -> None:
+    arrived = threading.Barrier(3)
+    receiver.answer = lambda request: (arrived.wait(60), request.reply(429))
+    with ThreadPoolExecutor(3) as pool:
+        for pause_s in 1, 2:
+            posts: list[Any] = [pool.submit(endpoint.post, event, id_) for id_ in "abc"]
+            assert [post.exception().pause_s for post in posts] == [pause_s] * 3
 
 
 @pytest.fixture
