@@ -231,7 +231,7 @@ def test_an_unknown_file_of_a_log_server_is_reported(db: pyesdb.Database, runnin
 def test_a_stream_that_a_recovery_has_dropped_is_erased(
     db: pyesdb.Database, running: Running
 ) -> None:
-    """It looks like a spare that may still be recorded, but it has entries."""
+    """It looks like a new stream that may still be recorded, but it has entries."""
     store = with_deleted_customer(db, running, "Gil-of-Elm-Street")
     kept = json.loads((running.cluster.folder / "a" / "log" / "server.json").read_bytes())
     connection = NatsConnection(f"nats://127.0.0.1:{kept['port']}", USER, kept["password"])

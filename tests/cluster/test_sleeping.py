@@ -14,8 +14,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, StoreStatus, select
-from pyesdb.cluster.logs import spares
-from pyesdb.cluster.upkeep import memory, sleeping
+from pyesdb.cluster.logs.new_streams import name_stream
+from pyesdb.cluster.upkeep import memory, sleeping, unused_streams
 from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
 from pyesdb.embedded.database import node_of
 from pyesdb.model.commands import Barrier, with_digest
@@ -414,7 +414,7 @@ def test_errors_of_the_catalog_cost_a_store_no_further_streams(
     shop = upgraded.databases[0].create_store("shop")
     records, replication = periods(upgraded).records, upgraded.replications[0]
     of_shop = shop.info().incarnation
-    write, offered, returned = records.write, list[Any](), list[Any]()
+    write, offered, discarded = records.write, list[Any](), list[Any]()
 
     answered = threading.Event()
 
@@ -433,11 +433,11 @@ def test_errors_of_the_catalog_cost_a_store_no_further_streams(
         return write(incarnation, wanted, on_done, *more)
 
     monkeypatch.setattr(records, "write", failing)
-    monkeypatch.setattr(replication, "return_spare", lambda _, spare: returned.append(spare))
+    monkeypatch.setattr(replication, "discard_stream", discarded.append)
     shop.append("s", NewEvent("E", 1))
     assert answered.wait(60)
     assert offered == [record(upgraded, "shop").current.stream] * 4
-    assert returned == []
+    assert discarded == []
 
 
 def test_a_stream_that_is_lost_after_an_error_of_the_catalog_is_not_recorded(
@@ -480,17 +480,20 @@ def test_a_stream_that_can_no_longer_be_recorded_is_deleted(
 ) -> None:
     logs = upgraded.replications[0]
     fill(upgraded, 1)
-    until(lambda: len(logs._spares[3]._ready) == spares.KEPT)
-    before = set(logs.stream_names())
-    logs._connection.call(logs._make_spare(3, "s1x" + "0" * 16), 60)
-    upgraded.sleeping[1].sweep()
-    assert set(logs.stream_names()) == before
+    node, recorded = node_of(upgraded.databases[0]), set(logs.stream_names())
+    new, expired = (
+        {name_stream(now, 3, is_shared=shares).key for shares in (False, True)}
+        for now in (periods(upgraded).records.now() + 3_600_000_000, 0)
+    )
+    for key in new | expired:
+        logs._connection.call(logs._make_empty(key, 3), 60)
+    unused_streams.sweep(node, logs)
+    assert set(logs.stream_names()) == recorded | new
 
-    monkeypatch.setattr(sleeping, "recordable_until", lambda _: 0)  # as in an hour
-    upgraded.sleeping[1].sweep()
-    assert not {spare.stream for spare in logs._spares[3]._ready} & set(logs.stream_names())
-    assert record(upgraded, "shop").current.stream in logs.stream_names()
-    upgraded.databases[0].create_store("other").append("s", NewEvent("E"))  # its spares are gone
+    monkeypatch.setattr(unused_streams, "recordable_until", lambda _: 0)  # as in two hours
+    unused_streams.sweep(node, logs)
+    assert set(logs.stream_names()) == recorded
+    assert record(upgraded, "shop").current.stream in recorded
 
 
 @pytest.mark.parametrize("is_first_period", [True, False])
@@ -509,7 +512,7 @@ def test_the_upkeep_deletes_a_stream_that_a_purge_could_not(
     for logs in nodes.replications:
         monkeypatch.setattr(logs, "delete", fail)
     nodes.databases[0].remove_store("shop", purge=True)
-    nodes.sleeping[0].sweep()
+    unused_streams.sweep(node_of(nodes.databases[0]), nodes.replications[0])
     until(lambda: stream not in nodes.replications[0].stream_names())
 
 

@@ -1,10 +1,10 @@
-"""A store's log as a series of periods, each with a stream of its own.
+"""A store's log as a series of periods, each in a stream of its own or in a shared stream.
 
-The first `Close` in a stream ends its period. The catalog records which stream comes next, and the
-store *sleeps* until there is one.
+The first `Close` of a period ends it. The catalog records which stream comes next, and the store
+*sleeps* until there is one.
 
 Invariants:
-- No message after the first `Close` of a stream is delivered.
+- No message after the first `Close` of a period is delivered.
 - A batch is sent only to a stream that the catalog has recorded.
 - A file never follows a period that began before the file's last `Close`.
 - No delivery from a stream begins after the stream was abandoned.
@@ -54,7 +54,7 @@ class Progress(NamedTuple):
 
 
 class Period(msgspec.Struct, frozen=True, array_like=True):
-    """A part of a log. Message n of its stream is entry `after` + n."""
+    """A part of a log. Its nth batch in the stream is entry `after` + n."""
 
     stream: str
     after: int
@@ -78,6 +78,8 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
     """The last entry of a store that sleeps; None while its newest period is open."""
     chain: bytes = b""
     """The chain after entry `last`; empty if it is not known."""
+    traces: tuple[str, ...] = ()
+    """The shared streams that may still have bytes of periods that have left this record."""
 
     @property
     def first(self) -> int:
@@ -158,7 +160,7 @@ class PeriodSource(Protocol):
         ...
 
     def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
-        """Record a period with a new stream, unless the catalog has a newer record than this."""
+        """Record a new period, unless the catalog has a newer record than this."""
         ...
 
     def catch_up(self, on_done: OnDone) -> None:
@@ -271,9 +273,14 @@ class PeriodLog:
 
     # -- periods
 
-    def end_period(self, successor: str = "") -> None:
-        """Send `Close` to the open stream, if there is one. It is never sent to a later stream."""
+    def end_period(self, successor: str = "", *, after: int | None = None) -> None:
+        """Send `Close` to the open stream, if there is one. It is never sent to a later stream.
+
+        With `after`, only the period that began after that entry is ended.
+        """
         with self._mutex:
+            if after is not None and (period := self._following[0]) and period.after != after:
+                return
             stream, now = self._open_stream(), max(now_us(), self._clock)
             if stream is not None and (self._closing is None or self._closing.expires < now):
                 close = required(Close, ("", 0), self.end.entry, successor)

@@ -3,8 +3,10 @@
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec import UNSET
+
 from pyesdb.machine.transaction import Tx
-from pyesdb.model.commands import Close, RecordLog
+from pyesdb.model.commands import SHARED_LIST, Close, RecordLog
 from pyesdb.model.outcomes import Done
 
 PERIODS_SINCE = 3
@@ -42,10 +44,16 @@ def record_log(tx: Tx, command: RecordLog) -> Done:
     if LOG_RECORDS not in tx.meta:
         tx.run("create_log_records")
         tx.set_meta(LOG_RECORDS, 0)
-    found = tx.all("log_record_version", command.incarnation)
-    if command.expected != (found[0][0] if found else 0):
+    if command.expected != _version(tx, command.incarnation):
+        return Done(value=False)
+    if command.listed is not UNSET and command.listed != _version(tx, SHARED_LIST):
         return Done(value=False)
     version = tx.meta[LOG_RECORDS] + 1
     tx.run("set_log_record", version, command.incarnation, command.record)
     tx.set_meta(LOG_RECORDS, version)
     return Done(value=True)
+
+
+def _version(tx: Tx, incarnation: int) -> int:
+    rows = tx.all("log_record_version", incarnation)
+    return rows[0][0] if rows else 0

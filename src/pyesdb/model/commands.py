@@ -27,6 +27,8 @@ _encode = msgspec.msgpack.Encoder().encode
 _set = msgspec.structs.force_setattr
 KEYS_SINCE = 4
 """The first machine version with `EventKeys`."""
+SHARED_LIST = -1
+"""The `incarnation` under which `RecordLog` stores the list of shared streams."""
 AT_END = -1
 """The start position of a subscription that begins at the end, when the command is applied."""
 
@@ -348,6 +350,8 @@ class RecordLog(Base, frozen=True, tag="record_log"):
     incarnation: int
     expected: int
     record: bytes
+    listed: int | UnsetType = UNSET
+    """A second condition: the version that the list of shared streams must have."""
 
 
 Command = (
@@ -430,6 +434,9 @@ def needs_version_3(command: Command) -> str:
 
 def needs_version_4(command: Command) -> str:
     """Say what a command does that machine version 3 cannot do. Return "" if there is nothing."""
+    if isinstance(command, RecordLog):
+        shares = command.listed is not UNSET or command.incarnation == SHARED_LIST
+        return "share streams" if shares else ""
     has_keys = isinstance(command, AppendEvents) and command.keys is not UNSET
     return "recognize single events" if has_keys else ""
 

@@ -1,6 +1,8 @@
 """This node's view of the catalog's records of logs (`log.periods.LogRecord`), and their changes.
 
-Invariant: `refresh` runs after each entry of the catalog, before the entry's calls are answered.
+Invariants:
+- `refresh` runs after each entry of the catalog, before the entry's calls are answered.
+- A shared stream with bytes of a store is in that store's periods or traces, or nothing names it.
 """
 
 from __future__ import annotations
@@ -10,11 +12,15 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
+from msgspec import UNSET
+from msgspec.structs import replace
 
+from pyesdb.log import sharing
 from pyesdb.log.catalog_periods import period_of, record_of
 from pyesdb.log.periods import FIRST, LogRecord, OnDone, Period
+from pyesdb.log.sharing import SharedList, is_shared
 from pyesdb.machine.periods import LOG_RECORDS
-from pyesdb.model.commands import Command, RecordLog, with_digest
+from pyesdb.model.commands import SHARED_LIST, Command, RecordLog, with_digest
 from pyesdb.model.errors import Internal, PyesdbError
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import EXPIRES_US, POSITION_MAX
@@ -35,12 +41,19 @@ OnWritten = Callable[[bool | PyesdbError], None]
 """Called with True if a record was replaced, and with False if the catalog has a newer one."""
 
 _decode = msgspec.msgpack.Decoder(LogRecord).decode
+_decode_list = msgspec.msgpack.Decoder(SharedList).decode
 
 
-def recording(incarnation: int, record: LogRecord) -> RecordLog:
+def recording(
+    incarnation: int, record: LogRecord | SharedList, listed: SharedList | None = None
+) -> RecordLog:
     """Return the command that replaces the record that has `record.version`."""
-    encoded = msgspec.msgpack.encode(record)
-    return with_digest(RecordLog, uuid7_bytes(), incarnation, record.version, encoded)
+    encoded, condition = msgspec.msgpack.encode(record), listed.version if listed else UNSET
+    return with_digest(RecordLog, uuid7_bytes(), incarnation, record.version, encoded, condition)
+
+
+def _shared_in(record: LogRecord) -> set[str]:
+    return {period.stream for period in record.periods if is_shared(period.stream)}
 
 
 class LogRecords:
@@ -53,11 +66,17 @@ class LogRecords:
         self._streamless = streamless
         self.id_of = id_of
         self._mutex = new_lock()
-        self._version = 0
+        self.version = 0
+        """The version of the newest record."""
         self._records: dict[int, LogRecord] = {}
         """By incarnation."""
         self._with_streams: set[int] = set()
+        self._needing_upkeep: set[int] = set()
         self._owners: dict[str, tuple[int, Period]] = {}
+        self.listed = SharedList()
+        self._stores: dict[str, set[int]] = {}
+        """The incarnations that have a period in each shared stream."""
+        self._shared: frozenset[str] = frozenset()
         self.abandoned: set[str] = set()
         """The streams of which this process applies no further entry (`replicas.abandoning`)."""
         self.listeners: list[Callable[[set[int]], None]] = []
@@ -71,7 +90,7 @@ class LogRecords:
         return found or (NEVER_WRITTEN if incarnation in self._streamless else ONLY_FIRST)
 
     def owner(self, stream: str) -> tuple[int, Period] | None:
-        """The incarnation and the period that a stream is recorded for. It does not block."""
+        """The incarnation and the period of a stream that is not shared. It does not block."""
         catalog = period_of(self._system.applier.end)
         return (0, catalog) if stream == catalog.stream else self._owners.get(stream)
 
@@ -79,6 +98,35 @@ class LogRecords:
         """The incarnations whose stored records have periods."""
         with self._mutex:
             return set(self._with_streams)
+
+    def needing_upkeep(self) -> set[int]:
+        """Like `with_streams`, without the stores whose only period is open in a listed stream."""
+        with self._mutex:
+            return set(self._needing_upkeep)
+
+    def shared_streams(self) -> frozenset[str]:
+        """The shared streams that the list or a period names. It does not block."""
+        return self._shared
+
+    def stores_in(self, key: str) -> set[int]:
+        """The incarnations that have a period, open or ended, in a shared stream."""
+        with self._mutex:
+            return set(self._stores.get(key, ()))
+
+    def count_stores(self, key: str) -> int:
+        """How many stores have a period in a shared stream. It does not block."""
+        return len(self._stores.get(key, ()))
+
+    def has_room(self, key: str) -> bool:
+        """Whether a shared stream may take another store. It does not block."""
+        return self.count_stores(key) < sharing.PERIODS_MAX
+
+    def traced(self, incarnation: int, entry: int = POSITION_MAX) -> set[str]:
+        """The shared streams that are in use, and may have a store's bytes from up to an entry."""
+        with self._mutex:
+            record = self.of(incarnation)
+            earlier = {period.stream for period in record.periods if period.after < entry}
+            return earlier.union(record.traces) & self._shared
 
     def now(self) -> int:
         """The time (us) that the catalog's next entry will have at least, if clocks agree."""
@@ -89,33 +137,87 @@ class LogRecords:
         with self._mutex:
             rows = self._system.peek(self._changed)
             for version, incarnation, encoded in rows:
-                self._keep(incarnation, msgspec.structs.replace(_decode(encoded), version=version))
-                self._version = version
+                if incarnation == SHARED_LIST:
+                    self._keep_list(replace(_decode_list(encoded), version=version))
+                else:
+                    self._keep(incarnation, replace(_decode(encoded), version=version))
+                self.version = version
+            if rows:  # last, because a stream may seem unused until all rows are read
+                self._shared = frozenset([*self.listed.streams, *self._stores])
         for listener in self.listeners if rows else ():
-            listener({incarnation for _, incarnation, _ in rows})
+            listener({incarnation for _, incarnation, _ in rows} - {SHARED_LIST})
 
     def _changed(self, reader: Reader) -> list[tuple[int, int, bytes]]:
-        if not self._version and LOG_RECORDS not in dict(reader.all("meta")):
+        if not self.version and LOG_RECORDS not in dict(reader.all("meta")):
             return []
-        return reader.all("log_records_after", self._version)
+        return reader.all("log_records_after", self.version)
+
+    def _keep_list(self, listed: SharedList) -> None:
+        changed, self.listed = set(self.listed.streams) ^ set(listed.streams), listed
+        for key in changed:
+            for incarnation in self._stores.get(key, ()):
+                self._classify(incarnation)
 
     def _keep(self, incarnation: int, record: LogRecord) -> None:
-        former = self._records.get(incarnation, NEVER_WRITTEN).periods
-        self._owners |= {one.stream: (incarnation, one) for one in record.periods if one.stream}
+        previous, shared = self._records.get(incarnation, NEVER_WRITTEN), _shared_in(record)
+        periods = {period.stream: period for period in record.periods if period.stream}
+        self._owners |= {key: (incarnation, periods[key]) for key in periods.keys() - shared}
+        for key in shared:
+            self._stores.setdefault(key, set()).add(incarnation)
         self._records[incarnation] = record
-        for period in set(former).difference(record.periods):
-            self._owners.pop(period.stream, None)
+        for key in {period.stream for period in previous.periods}.difference(periods):
+            self._owners.pop(key, None)
+            if (stores := self._stores.get(key)) is not None:
+                stores.remove(incarnation)
+                if not stores:
+                    del self._stores[key]
+        self._classify(incarnation)
+
+    def _classify(self, incarnation: int) -> None:
+        record = self._records[incarnation]
         (self._with_streams.add if record.periods else self._with_streams.discard)(incarnation)
+        only = record.current if len(record.periods) == 1 else None
+        if not record.periods or (only and only.stream in self.listed.streams):
+            self._needing_upkeep.discard(incarnation)
+        else:
+            self._needing_upkeep.add(incarnation)
 
     # -- requests, which return at once
 
     def write(
-        self, incarnation: int, record: LogRecord, on_done: OnWritten, until: int = POSITION_MAX
+        self,
+        incarnation: int,
+        record: LogRecord,
+        on_done: OnWritten,
+        until: int = POSITION_MAX,
+        listed: SharedList | None = None,
     ) -> None:
-        """Replace the record that has `record.version`, unless the log's time is past `until`."""
-        command = recording(incarnation, record)
-        expires = min(until, self.now() + EXPIRES_US)
-        self._post(msgspec.structs.replace(command, expires=expires), on_done)
+        """Replace the record that has `record.version`, unless the log's time is past `until`.
+
+        If `listed` is passed, the list must be unchanged, too. The traces are carried over.
+        """
+        previous = self.of(incarnation)
+        left = {period.stream for period in previous.periods if period not in record.periods}
+        if traces := {key for key in left.union(previous.traces) if is_shared(key)}:
+            traces &= self.traced(incarnation)
+        traced = replace(record, traces=tuple(sorted(traces)))
+        self._post_until(recording(incarnation, traced, listed), on_done, until)
+
+    def write_list(self, listed: SharedList, on_done: OnWritten, until: int = POSITION_MAX) -> None:
+        """Replace the list that has `listed.version`, unless the log's time is past `until`."""
+        self._post_until(recording(SHARED_LIST, listed), on_done, until)
+
+    def retire(self, keys: Collection[str], on_done: OnWritten) -> None:
+        """Take shared streams off the list, unless the catalog has a newer list than this node."""
+        listed = self.listed
+        left = tuple([key for key in listed.streams if key not in keys])
+        if left == listed.streams:
+            on_done(True)  # noqa: FBT003
+        else:
+            self.write_list(SharedList(listed.version, left), on_done)
+
+    def _post_until(self, command: RecordLog, on_done: OnWritten, until: int) -> None:
+        self._post(replace(command, expires=min(until, self.now() + EXPIRES_US)), on_done)
 
     def catch_up(self, on_done: OnDone) -> None:
         """Get all records that were committed before this call."""

@@ -148,9 +148,7 @@ class Node(Context):
     def _follow_catalog(self, replication: Replication) -> None:
         if (version := self.system.peek(answers.machine)) > MACHINE_VERSION:
             raise newer_machine(version)
-        self.periods = Periods(
-            self.system, self.catalog, replication, self.runtimes, self._configure
-        )
+        self.periods = Periods(self.system, self.catalog, replication, self._configure)
         self.periods.records.refresh()
         self.file_states.load()
         self.duties.add("file states", self._save_file_states, SAVE_EVERY_S)
@@ -248,7 +246,7 @@ class Node(Context):
             log=PeriodLog(source) if source else log,
         )
         if source:
-            source.runtime = made
+            source.attach(made)
             made.applier.catalog = self.system.applier
         return made
 

@@ -33,17 +33,19 @@ class PlacementRules(NamedTuple):
     """The zone of each node that has one."""
     replicas: Mapping[int, int] = MappingProxyType({})
     """The setting `replicas` of each store that has it, by incarnation."""
+    raft_groups: Mapping[int, str] = MappingProxyType({})
+    """The setting `raft_group` of each store that has it, by incarnation."""
 
 
-class Spare(NamedTuple):
+class NewStream(NamedTuple):
     """An empty stream that the catalog has not recorded."""
 
-    stream: str
+    key: str
     until: int
     """The last time of the catalog's log (us) at which it may be recorded."""
 
 
-OnSpare = Callable[[Spare | PyesdbError], None]
+OnCreated = Callable[[NewStream | PyesdbError], None]
 ConfirmElsewhere = Callable[[str, int, float], int | None]
 """Takes a barrier of a store on another node, given the store's id, its incarnation and a timeout.
 
@@ -54,8 +56,11 @@ Returns an entry up to which the log has every acknowledged event, or None if th
 class Erasure(Protocol):
     """Removes erased data from the logs and from the files of all nodes."""
 
-    def finish_scavenge(self, runtime: StoreRuntime) -> bool:
-        """After a scavenge has cleaned this node's copy: return whether no node has the data."""
+    def finish_scavenge(self, runtime: StoreRuntime, *, is_scheduled: bool) -> bool:
+        """After a scavenge has cleaned this node's copy: return whether no node has the data.
+
+        A scheduled scavenge retires no shared stream, because age does that within minutes.
+        """
         ...
 
     def finish_purge(self, store_id: str) -> bool:
@@ -99,19 +104,25 @@ class Replication(Protocol):
         """From now on, answer other nodes with `read(store_id, incarnation)`, which may block."""
         ...
 
-    def take_spare(self, incarnation: int, on_taken: OnSpare) -> None:
-        """Pass a stream for a store's next period to `on_taken`. It does not block."""
-        ...
+    def new_stream(
+        self, replicas: int, previous: NewStream | None, on_created: OnCreated, *, is_shared: bool
+    ) -> None:
+        """Pass an empty stream to `on_created`. It does not block.
 
-    def retake_spare(self, incarnation: int, spare: Spare, on_taken: OnSpare) -> None:
-        """Like `take_spare`, but pass on a stream that the store has got before, if it still works.
-
-        It may have been lost with the logs since.
+        That is `previous`, if it still works. It may have been lost with the logs.
         """
         ...
 
-    def return_spare(self, incarnation: int, spare: Spare) -> None:
-        """Take back a stream that the catalog has refused to record. It does not block."""
+    def discard_stream(self, key: str) -> None:
+        """Delete a new stream that the catalog has refused to record. It does not block."""
+        ...
+
+    def log_replicas(self, incarnation: int) -> int:
+        """How many replicas the streams of a store should have."""
+        ...
+
+    def raft_group(self, incarnation: int) -> str | None:
+        """A store's setting `raft_group`, if it has one. With one replica, it is always "own"."""
         ...
 
     def place_by(self, rules: PlacementRules) -> None:
@@ -184,5 +195,5 @@ class Replication(Protocol):
         ...
 
     def delete(self, incarnation: int) -> None:
-        """Delete the streams of an erased store that are still there."""
+        """Delete the streams of an erased store that are still there, and not shared."""
         ...

@@ -55,6 +55,7 @@ def scavenge(
     going: Callable[[], None],
     *,
     rewrite: bool | None,
+    is_scheduled: bool = False,
 ) -> ScavengeResult:
     """Remove hidden events from a store and its files; `going` is called between steps.
 
@@ -74,7 +75,7 @@ def scavenge(
     is_done = erased and not held_by
     is_kept = is_done and node.replication is not None
     if is_kept and node.erasure is not None:
-        is_kept = not node.erasure.finish_scavenge(runtime)
+        is_kept = not node.erasure.finish_scavenge(runtime, is_scheduled=is_scheduled)
     return ScavengeResult(events, given_back, held_by, is_done and not is_kept, is_kept)
 
 

@@ -82,9 +82,13 @@ class ScavengeSchedule:
         if not has_failed and not is_worthwhile(runtime):
             return False  # a scavenge commits, so the next backup would be a full one
         limit_s = runtime.config.timeout
-        done = scavenge(node, runtime, limit_s, None, self._check_running, rewrite=None)
+        done = scavenge(
+            node, runtime, limit_s, None, self._check_running, rewrite=None, is_scheduled=True
+        )
         logger.info("Scavenged store %s: %d events removed", store_id, done.events)
-        if done.kept_by_cluster and node.periods and node.periods.is_on:
+        periods = node.periods if done.kept_by_cluster else None
+        # Age retires a shared stream, so repeating the scavenge would gain nothing there.
+        if periods and periods.is_on and not periods.records.traced(runtime.incarnation):
             self._failed.add(runtime.incarnation)
         if done.held_by:
             names = ", ".join(done.held_by)

@@ -17,7 +17,7 @@ from pyesdb.model.limits import POSITION_MAX
 from pyesdb.node import registry
 from pyesdb.node.directory import is_database
 from pyesdb.node.node import Node
-from pyesdb.node.replication import OnSpare, Spare
+from pyesdb.node.replication import NewStream, OnCreated
 from pyesdb.store.offline.commit import incarnation_of, last_entry
 from pyesdb.telemetry.clock import now_us
 from tests.support.replicated.simulated import FaultRates, SharedLog, SimulatedLog
@@ -32,7 +32,7 @@ class Replicated:
         self._rates = rates
         self.logs: dict[int, SharedLog] = {}
         """The first streams, by incarnation."""
-        self.spares: dict[str, SharedLog | None] = {}
+        self.streams: dict[str, SharedLog | None] = {}
         """The other streams. Each is made when its period is known."""
         self._records: Any = None
 
@@ -44,9 +44,9 @@ class Replicated:
     def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> StoreLog:
         if period == FIRST:
             return StoreLog(self.logs[incarnation])
-        found = self.spares[period.stream]
-        found = found or SharedLog(len(self.spares), now_us, self._rates, period.after)
-        self.spares[period.stream] = found
+        found = self.streams[period.stream]
+        found = found or SharedLog(len(self.streams), now_us, self._rates, period.after)
+        self.streams[period.stream] = found
         return StoreLog(found)
 
     def follow_records(self, records: Any) -> None:
@@ -55,16 +55,21 @@ class Replicated:
     def report_progress(self, read: Any) -> None:
         pass
 
-    def take_spare(self, incarnation: int, on_taken: OnSpare) -> None:
-        name = uuid4().hex
-        self.spares[name] = None
-        on_taken(Spare(name, POSITION_MAX))
+    def new_stream(
+        self, replicas: int, previous: NewStream | None, on_created: OnCreated, *, is_shared: bool
+    ) -> None:
+        stream = previous or NewStream(uuid4().hex, POSITION_MAX)
+        self.streams.setdefault(stream.key, None)
+        on_created(stream)
 
-    def retake_spare(self, incarnation: int, spare: Spare, on_taken: OnSpare) -> None:
-        on_taken(spare)
+    def discard_stream(self, key: str) -> None:
+        del self.streams[key]
 
-    def return_spare(self, incarnation: int, spare: Spare) -> None:
-        del self.spares[spare.stream]
+    def log_replicas(self, incarnation: int) -> int:
+        return 3
+
+    def raft_group(self, incarnation: int) -> str:
+        return "own"
 
     def place_by(self, rules: Any) -> None:
         pass
@@ -106,12 +111,12 @@ class Replicated:
 
     def has_log(self, incarnation: int) -> bool:
         periods = self._records.of(incarnation).periods
-        return incarnation in self.logs or any(one.stream in self.spares for one in periods)
+        return incarnation in self.logs or any(one.stream in self.streams for one in periods)
 
     def delete(self, incarnation: int) -> None:
         self.logs.pop(incarnation, None)
         for period in self._records.of(incarnation).periods:
-            self.spares.pop(period.stream, None)
+            self.streams.pop(period.stream, None)
 
 
 class StoreLog:

@@ -25,7 +25,7 @@ from pyesdb.model.errors import DatabaseClosed, Internal, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.results import CopyState
 from pyesdb.node.periods.periods import Periods
-from pyesdb.node.replication import OnSpare, Spare
+from pyesdb.node.replication import NewStream, OnCreated
 from pyesdb.sqlite import files
 from pyesdb.store.reading import progress
 from pyesdb.store.runtime import StoreRuntime
@@ -53,6 +53,7 @@ class SimulatedNode:
             streamless={STORE} if cluster.is_streamless else set(),
             id_of=lambda _: "shop",
             is_ready=lambda _: True,
+            count=lambda: (1, 0),
             erased_among=lambda _: [],
             changed_after=lambda _: ([SimpleNamespace(incarnation=STORE)], 0),
         )
@@ -69,14 +70,14 @@ class SimulatedNode:
         log, entries = self.cluster.catalog.member(), self.cluster.catalog.entries
         self.system = self._runtime(folder / "catalog.db", 0, entries[:catalog_entry], log)
         this: Any = self
-        self.periods = Periods(self.system, this.catalog, this, self.runtimes, self._configure)
+        self.periods = Periods(self.system, this.catalog, this, self._configure)
         self.periods.awake_max = 0
         self.system._on_commit = [lambda _: self.periods.records.refresh()]
         source: Any = self.periods.source()
         source.later = lambda _, function: self.cluster.timers.append(function)
         entries = self.cluster.entries[:store_entry]
         self.store = self._runtime(folder / "store.db", STORE, entries, PeriodLog(source))
-        source.runtime = self.store
+        source.attach(self.store)
         this.store.queue._on_applied = self.cluster.note
         self.periods.records.refresh()
         peers: Any = self.cluster
@@ -144,9 +145,6 @@ class SimulatedNode:
 
     # -- as a context
 
-    def runtimes(self) -> list[StoreRuntime]:
-        return [self.store]
-
     def running(self, store_id: str) -> StoreRuntime:
         return self.store
 
@@ -162,24 +160,23 @@ class SimulatedNode:
         assert cluster.streams[period.stream].after == period.after, "two periods share a stream"
         return cluster.streams[period.stream].member()
 
-    def take_spare(self, incarnation: int, on_taken: OnSpare) -> None:
+    def new_stream(
+        self, replicas: int, previous: NewStream | None, on_created: OnCreated, *, is_shared: bool
+    ) -> None:
         cluster, periods = self.cluster, self.periods
-        found: Any = Spare(f"s{cluster.random.getrandbits(64)}", POSITION_MAX)
+        answer: Any = previous or NewStream(f"s{cluster.random.getrandbits(64)}", POSITION_MAX)
         if cluster.random.random() < cluster.rates.lost:
-            found = Unavailable("no stream can be made")
-        elif cluster.returned:
-            found = cluster.returned.pop()
-        cluster.timers.append(lambda: on_taken(found) if periods is self.periods else None)
+            answer = Unavailable("no stream can be made")
+        cluster.timers.append(lambda: on_created(answer) if periods is self.periods else None)
 
-    def retake_spare(self, incarnation: int, spare: Spare, on_taken: OnSpare) -> None:
-        periods = self.periods
-        self.cluster.timers.append(lambda: on_taken(spare) if periods is self.periods else None)
+    def discard_stream(self, key: str) -> None:
+        assert key not in self.cluster.streams, "a stream in use is discarded"
 
-    def is_low_on_spares(self) -> bool:
-        return False
+    def log_replicas(self, incarnation: int) -> int:
+        return 3
 
-    def return_spare(self, incarnation: int, spare: Spare) -> None:
-        self.cluster.returned.append(spare)
+    def raft_group(self, incarnation: int) -> str:
+        return "own"
 
     def delete_periods(self, periods: Mapping[int, Iterable[Period]]) -> list[int]:
         if self.cluster.random.random() < self.cluster.rates.lost:
@@ -198,7 +195,6 @@ class SimulatedCluster:
         self.catalog = SharedLog(seed, now_us, rates)
         self.streams: dict[str, SharedLog] = {}
         self.deleted: set[str] = set()
-        self.returned: list[Spare] = []
         self.timers: list[Callable[[], None]] = []
         self.entries: list[c.Entry] = []
         """The store's history: each entry as the first node has applied it."""

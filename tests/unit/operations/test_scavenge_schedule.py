@@ -83,7 +83,9 @@ def test_a_failed_scavenge_is_repeated_before_the_next_round(
         replicate(monkeypatch)
     with pyesdb.open(data_dir) as db:
         if in_cluster:
-            erasure = SimpleNamespace(finish_scavenge=lambda _: not (failures and failures.pop()))
+            erasure = SimpleNamespace(
+                finish_scavenge=lambda *_, **__: not (failures and failures.pop())
+            )
             monkeypatch.setattr(node_of(db), "erasure", erasure)
         else:
             monkeypatch.setattr(scavenge_schedule, "scavenge", fail)

@@ -60,7 +60,7 @@ def test_a_store_that_takes_no_entries_can_be_removed_recovered_and_read(
     with pyesdb.open(data_dir) as db:
         incarnation = db.create_store("a").append("s", NewEvent("E")).token.incarnation
         logs: Any = node_of(db).replication
-        stream = logs.spares[logs._records.of(incarnation).current.stream]
+        stream = logs.streams[logs._records.of(incarnation).current.stream]
         stream.standing = Standing(State.OPEN, error=pyesdb.StoreFailed("lost"))
         db.remove_store("a")
         assert [event.type for event in db.recover_store("a").read("s")] == ["E"]

@@ -200,32 +200,12 @@ def test_a_period_does_not_end_before_the_call_that_began_it(
     assert second.periods.records.of(STORE).last == 2
 
 
-@pytest.mark.parametrize(("lack", "most"), [("lacks_spares", 1), ("is_low_on_spares", 0)])
-def test_no_period_ends_while_spares_are_short_unless_far_too_many_are_awake(
-    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, lack: str, most: int
-) -> None:
-    node = cluster.nodes[0]
-    node.post(append(1))
-    cluster.settle()
-    monkeypatch.setattr(node, "lacks_spares", lambda: False, raising=False)
-    monkeypatch.setattr(node, lack, lambda: True)
-    monkeypatch.setattr(type(node.periods), "is_on", True)
-    for excess, last in (most + 1, 1), (most, 2):
-        monkeypatch.setattr(sleeping, "EXCESS_MAX", excess)
-        node.sleeping._changed.set()
-        node.sleeping._earliest = 0.0
-        node.sleeping._run_if_due()
-        cluster.settle()
-        assert node.entry == last
-
-
 def test_a_change_waits_for_the_next_round_if_there_are_many_logs(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = cluster.nodes[0]
     node.post(append(1))
     cluster.settle()
-    monkeypatch.setattr(node, "lacks_spares", lambda: False, raising=False)
     monkeypatch.setattr(type(node.periods), "is_on", True)
     monkeypatch.setattr(sleeping, "CALM_S", 3600.0)
     monkeypatch.setattr(sleeping, "_VISITED_PER_S", 1e-6)

@@ -1,7 +1,8 @@
 """Completes a scavenge or a purge on all nodes, and finds out whether any file still has the data.
 
-Erased data leaves a log only with its stream, so an erasure ends the period. Each node then
-examines its own files, because no other node knows what it has.
+Erased data leaves a log only with its stream, so an erasure ends the period, and retires the shared
+streams that the store has used. Each node then examines its own files, because no other node knows
+what it has.
 
 Invariant: data is reported as erased only if every node of the cluster has confirmed that.
 """
@@ -9,6 +10,7 @@ Invariant: data is reported as erased only if every node of the cluster has conf
 from __future__ import annotations
 
 import os
+import threading
 import time
 from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager
@@ -18,13 +20,15 @@ from typing import TYPE_CHECKING
 from pyesdb.cluster.nats import leftovers
 from pyesdb.cluster.peers import answers_of, ask_each
 from pyesdb.cluster.upkeep.catalog_periods import CatalogPeriods
-from pyesdb.cluster.upkeep.sleeping import unused_streams
+from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.concurrency.background import repeating
 from pyesdb.log.periods import Period
+from pyesdb.log.sharing import is_shared
 from pyesdb.model.administration import DescribeServer, EraseTraces
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.names import SYSTEM
+from pyesdb.node.periods.periods import log_of
 from pyesdb.node.recovery import drafts, reconcile
 from pyesdb.node.recovery.redacting import clean_catalog_copy
 from pyesdb.node.replicas import copies
@@ -51,6 +55,7 @@ WAIT_S = 15.0
 _ANSWER_S = 2.0
 """A node that does not answer within this time is away, so the erasure does not wait for it."""
 _POLL_S = 0.05
+_NAMED_MAX = 3
 
 
 class Erasure:
@@ -77,13 +82,20 @@ class Erasure:
 
     # -- on the node that the client has called
 
-    def finish_scavenge(self, runtime: StoreRuntime) -> bool:
+    def finish_scavenge(self, runtime: StoreRuntime, *, is_scheduled: bool) -> bool:
         """See `node.replication.Erasure`."""
+        records, incarnation = self._periods.records, runtime.incarnation
+        if is_scheduled and records.traced(incarnation):
+            period = records.of(incarnation).current
+            if period is not None and not is_shared(period.stream):
+                log_of(runtime).end_period()
+            return False
 
         def finish() -> None:
             last = self._periods.end(runtime, time.monotonic() + WAIT_S)
             self._check_all_answer()
-            self._erase_everywhere(EraseTraces(runtime.store_id, runtime.incarnation, last))
+            self._empty(records.traced(incarnation, last))
+            self._erase_everywhere(EraseTraces(runtime.store_id, incarnation, last))
 
         return self._succeeds(runtime.store_id, finish)
 
@@ -93,7 +105,9 @@ class Erasure:
         def finish() -> None:
             self._check_all_answer()
             self._node.system.catch_up(WAIT_S)  # the purge may have come through another node
-            if any(self._purged(store_id).values()):
+            purged = self._purged(store_id)
+            self._empty(set[str]().union(*map(self._periods.records.traced, purged)))
+            if any(purged.values()):
                 _wait(self._catalog.drop_erased_texts, "the catalog's log has its description")
             self._erase_everywhere(EraseTraces(store_id))
 
@@ -117,6 +131,28 @@ class Erasure:
         found = answers_of(self._peers, others, DescribeServer(), _ANSWER_S)
         if away := [member.name for member in others if member.name not in found]:
             raise Unavailable(f"no answer from node {' and '.join(away)}")
+
+    def _empty(self, streams: set[str]) -> None:
+        """Retire shared streams, and wait while their stores leave. Raises Unavailable."""
+        records = self._periods.records
+
+        def retire() -> bool:
+            answered = threading.Event()
+            records.retire(streams, lambda _: answered.set())
+            answered.wait(WAIT_S)
+            return streams.isdisjoint(records.listed.streams)
+
+        def count() -> int:
+            return sum(map(records.count_stores, streams))
+
+        _wait(retire, "the catalog has not retired a shared stream")
+        while left := count():
+            try:
+                _wait(lambda left=left: self._node.check() or count() < left, "")
+            except Unavailable:
+                stores = set[int]().union(*map(records.stores_in, streams))
+                ids = ", ".join(sorted(map(self._node.catalog.id_of, stores))[:_NAMED_MAX])
+                raise Unavailable(f"a shared stream still waits for stores such as {ids}") from None
 
     def _erase_everywhere(self, request: EraseTraces) -> None:
         cluster = self._server.cluster
@@ -172,12 +208,12 @@ class Erasure:
             for incarnation, entry in last.items()
             for period in self._periods.records.of(incarnation).periods
             if period.after < entry
-        }
+        }.union(*map(self._periods.records.traced, last, last.values()))
 
         def delete_unrecorded() -> bool:
             """A recovery leaves streams that no record names, so they may belong to any store."""
             written = [name.rpartition("-")[2] for name in leftovers.written_streams(server)]
-            for key in unused_streams(self._node, written, are_written=True):
+            for key in unused_streams(self._node, written, were_recorded=True):
                 former.add(key)
                 replication.delete_stream(key)
             return True

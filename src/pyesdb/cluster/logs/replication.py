@@ -17,8 +17,8 @@ from typing import Any, NamedTuple, Protocol
 from nats.aio.msg import Msg
 
 from pyesdb.cluster.logs.full_servers import FullServers
+from pyesdb.cluster.logs.new_streams import NewStreams
 from pyesdb.cluster.logs.roll_call import Question, RollCall
-from pyesdb.cluster.logs.spares import Spares, Streams
 from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.cluster.logs.stream_info import (
     ask_leader,
@@ -44,10 +44,11 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.log.catalog_periods import SUCCESSOR, made_after
 from pyesdb.log.contract import State
 from pyesdb.log.periods import FIRST, LogRecord, Period, Progress
-from pyesdb.model.errors import LeaderUnavailable, Unavailable
+from pyesdb.log.sharing import is_shared
+from pyesdb.model.errors import LeaderUnavailable, PyesdbError, Unavailable
 from pyesdb.model.results import CopyState
 from pyesdb.node.log_records import ONLY_FIRST, LogRecords
-from pyesdb.node.replication import OnSpare, PlacementRules, Spare
+from pyesdb.node.replication import NewStream, OnCreated, PlacementRules
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
@@ -73,9 +74,6 @@ STALE_S = 10.0
 
 An election takes less time.
 """
-_LACKING_US = 1_000_000
-"""How long a spare stream with too few replicas is used. The missing node may be back by then, and
-the stream would not survive the loss of another one."""
 _UNRECORDED_MAX = 1000
 _ELECTED = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*"
 
@@ -174,8 +172,7 @@ class Replication:
         self._unrecorded: dict[str, int] = {}
         """The last message of each stream whose record has not reached this node yet, by key."""
         self._records: LogRecords | None = None
-        self._spares: dict[int, Spares] = {}
-        """By their number of replicas."""
+        self._new_streams = NewStreams(self._make_empty, self._delete)
         self._on_entry: Callable[[int], None] = lambda _: None
         self._check_at = 0.0
         """When the logs are next checked for missed entries (monotonic seconds)."""
@@ -195,10 +192,7 @@ class Replication:
         self._connection.start(self._check_always())
 
     def close(self) -> None:
-        """Delete the spare streams, and end the threads. The logs must already be closed."""
-        for spares in list(self._spares.values()):
-            with suppress(Unavailable):
-                self._connection.call(spares.close(), _LEADER_S)
+        """End the threads. The logs must already be closed."""
         self._pool.shutdown(wait=True)
 
     # -- for the node
@@ -443,81 +437,52 @@ class Replication:
             logger.debug("creating the log %s: %s", config["name"], error)
             return None
 
-    def take_spare(self, incarnation: int, on_taken: OnSpare) -> None:
+    def new_stream(
+        self, replicas: int, previous: NewStream | None, on_created: OnCreated, *, is_shared: bool
+    ) -> None:
         """See `node.replication.Replication`."""
-        self._connection.soon(self._spares_for(incarnation).take, on_taken)
+        assert self._records is not None
+        now = self._records.now
 
-    def retake_spare(self, incarnation: int, spare: Spare, on_taken: OnSpare) -> None:
-        """See `node.replication.Replication`."""
-
-        async def retake() -> None:
+        async def create() -> None:
             try:
-                found = await self._spare_info(spare.stream)
-                works = found is not None and not found["state"]["last_seq"]
+                if previous is not None and await self._is_empty(previous.key):
+                    answer = previous
+                else:
+                    answer = await self._new_streams.create(now, replicas, is_shared=is_shared)
+            except PyesdbError as error:
+                answer = error
             except Exception as error:  # noqa: BLE001  (the store must get an answer)
-                logger.debug("a stream cannot be offered again: %r", error)
-                works = False
-            if works:
-                on_taken(spare)
-            else:
-                self.take_spare(incarnation, on_taken)
+                answer = Unavailable(f"a stream cannot be created: {error!r}")
+            on_created(answer)
 
         with suppress(RuntimeError):  # the connection is closed
-            self._connection.start(retake())
+            self._connection.start(create())
 
-    def return_spare(self, incarnation: int, spare: Spare) -> None:
-        """See `node.replication.Replication`. If `replicas` has changed, the spare is not used."""
-        self._connection.soon(self._spares_for(incarnation).put_back, spare)
+    def discard_stream(self, key: str) -> None:
+        """See `node.replication.Replication`."""
+        self._connection.soon(self._new_streams.discard, key)
 
-    def lacks_spares(self) -> bool:
-        """Whether stores wake faster than this node gets streams for them."""
-        return any(spares.is_short() for spares in list(self._spares.values()))
+    def log_replicas(self, incarnation: int) -> int:
+        """See `node.replication.Replication`."""
+        return self.placement.log_replicas(incarnation)
 
-    def is_low_on_spares(self) -> bool:
-        """Whether this node's spares would not last through an election."""
-        return any(spares.is_low() for spares in list(self._spares.values()))
+    def raft_group(self, incarnation: int) -> str | None:
+        """See `node.replication.Replication`."""
+        is_single = self.placement.replicas_of(incarnation) == 1
+        return "own" if is_single else self.placement.rules.raft_groups.get(incarnation)
 
-    def _spares_for(self, incarnation: int) -> Spares:
-        replicas = self.placement.log_replicas(incarnation)
-        if replicas not in self._spares:
-            assert self._records is not None
-            make, is_usable = (
-                partial(self._make_spare, replicas),
-                partial(self._is_usable, replicas),
-            )
-            made = Spares(Streams(make, is_usable, self._delete), self._records.now)
-            self._spares.setdefault(replicas, made)
-        return self._spares[replicas]
-
-    async def _make_spare(self, replicas: int, key: str) -> None:
+    async def _make_empty(self, key: str, replicas: int) -> None:
         await self._make_placed(self._config(key, replicas, 1 + secrets.randbelow(1000)))
 
-    async def _is_usable(self, replicas: int, key: str) -> bool:
-        """Whether a spare stream has the servers that a new stream would get.
-
-        Raises Unavailable while it has no leader.
-        """
-        found = await self._spare_info(key)
-        if found is None:
-            return False
-        nodes, count = nodes_of(found), found["config"]["num_replicas"]
-        is_placed = count == replicas and not self.placement.is_crowded(nodes, count)
-        is_new = count <= replicas and now_us() - microseconds(found["created"]) < _LACKING_US
-        is_off_drained = self.placement.rules.drained.isdisjoint(nodes)
-        return is_off_drained and (is_placed or is_new)
-
-    async def _spare_info(self, key: str) -> dict[str, Any] | None:
-        """Return the info of a stream; None if it is gone. Raises Unavailable without a leader."""
+    async def _is_empty(self, key: str) -> bool:
+        """Whether a stream exists, has a leader and has no message."""
         try:
             name = f"{self._prefix}-{key}"
-            found = await self._connection.ask(f"STREAM.INFO.{name}", None, _LEADER_S / 2)
-        except StreamError as error:
-            if error.number != NO_STREAM:
-                raise
-            return None
-        if not has_majority(found):
-            raise Unavailable("the stream has no leader at the moment")
-        return found
+            info = await self._connection.ask(f"STREAM.INFO.{name}", None, _LEADER_S / 2)
+        except Unavailable:
+            return False
+        return has_majority(info) and not info["state"]["last_seq"]
 
     def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> StreamLog:
         """See `node.replication.Replication`."""
@@ -536,7 +501,8 @@ class Replication:
     def delete(self, incarnation: int) -> None:
         """See `node.replication.Replication`."""
         for period in self.record_of(incarnation).periods:
-            self.delete_stream(period.stream or str(incarnation))
+            if not is_shared(period.stream):
+                self.delete_stream(period.stream or str(incarnation))
 
     def delete_stream(self, key: str) -> None:
         """Delete a stream, if it is still there. Raises Unavailable."""

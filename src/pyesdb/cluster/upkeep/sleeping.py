@@ -1,12 +1,13 @@
-"""Puts idle stores to sleep when too many are awake, and deletes streams that no node needs.
+"""Ends periods, and drops those that no node needs, with their own streams.
 
+A period ends if it must leave its stream, or if it is idle while too many stores have own streams.
 Every step can be repeated, so any node may take it. A store's first node does so at once, and each
 of its other nodes a little later.
 
 Invariants:
-- The stream of a period is deleted only after the catalog has recorded the period's end, and the
-  store's nodes have synced that entry (`is_safe`).
-- A period leaves its record only after its stream was deleted, unless the log is lost.
+- A period is dropped only after the catalog has recorded its end, and the store's nodes
+  have synced that entry (`is_safe`).
+- A period leaves its record only after its own stream was deleted, unless the log is lost.
 """
 
 from __future__ import annotations
@@ -21,10 +22,12 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from pyesdb.cluster.logs.comparison import same_history
-from pyesdb.cluster.logs.spares import recordable_until
 from pyesdb.cluster.peers import answers_of
+from pyesdb.cluster.upkeep.rotation import Rotation
+from pyesdb.cluster.upkeep.unused_streams import sweep
 from pyesdb.concurrency.background import repeating
 from pyesdb.log.periods import FIRST, LogRecord, Period
+from pyesdb.log.sharing import is_shared
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.node.periods.periods import log_of
@@ -36,14 +39,16 @@ if TYPE_CHECKING:
     from pyesdb.cluster.members import Member
     from pyesdb.cluster.peers import Peers
     from pyesdb.model.results import CopyState
-    from pyesdb.node.context import Context
+    from pyesdb.node.node import Node
     from pyesdb.store.runtime import StoreRuntime
 
 EVERY_S = 0.1
 CALM_S = 1.0
 """The time between two rounds while there is nothing to do."""
 _VISITED_PER_S = 500
-"""A round visits each log that has a stream, so rounds are further apart if there are many."""
+"""A round visits each log that needs upkeep, so rounds are further apart if there are many."""
+_PERIODS_PER_S = 5_000
+"""The same for ended periods, of which thousands may wait for a node that is away."""
 TURN_S = 2.0
 """How long each node of a store waits for the node before it."""
 IDLE_S = 2.0
@@ -55,14 +60,21 @@ AWAY_S = 3600.0
 """How long a stream waits for all nodes of its store. Then a majority is enough."""
 WAITING_MAX = 200
 """How many streams wait for all nodes. For the older ones, a majority is enough."""
-EXCESS_MAX = 100
-"""How many stores beyond `max_awake_stores` may keep their streams while others wait to wake."""
+CLOSED_MAX = 64
+"""How many periods that must leave their streams one round closes, so that few stores wait."""
+CLOSE_AGAIN_S = 5.0
+"""The pause before a store gets another turn among these. It may be stuck."""
+SURVEY_S = 2.0
+"""The least time between two visits of the stores in listed streams, which only a change of the
+catalog causes."""
 SWEEP_S = 30.0
 """How often to search for streams that the catalog has not recorded."""
 _DELETE_TURNS = 15
 """A deletion makes all nodes sync a file, so a busy node gets more time before others repeat it."""
-_DELETED_MAX = 16
+_SYNCED_MAX = 64
 """How many stores one round examines for deletion. The nodes must sync them within `_ASK_S`."""
+_DELETED_MAX = 16
+"""How many of these may have own streams, whose deletion takes far longer."""
 _ASK_S = 5.0
 _AGAIN_MAX_S = 10.0
 _ERASED = LogRecord(last=-1)
@@ -102,35 +114,11 @@ def corrected(
     return replace(record, periods=tuple(periods), chain=agreed(record.last or 0, record.chain))
 
 
-def unused_streams(node: Context, streams: Collection[str], *, are_written: bool) -> list[str]:
-    """Select the streams that the catalog does not record, and never will. Raises Unavailable.
-
-    `streams` are keys that were listed before this call. A stream with messages (`are_written`) has
-    been recorded before, so it does not wait for the time in its name.
-    """
-    assert node.periods is not None
-    records = node.periods.records
-
-    def is_unused(stream: str, now: int) -> bool:
-        if stream.isdecimal():
-            is_needed = FIRST in records.of(int(stream)).periods
-            return stream != "0" and (not is_needed or node.catalog.erased(int(stream)))
-        until = recordable_until(stream)
-        return until is not None and (are_written or until < now) and records.owner(stream) is None
-
-    if not any(is_unused(stream, records.now()) for stream in streams):
-        return []
-    node.system.catch_up(_ASK_S)
-    clock = node.system.applier.clock  # no later entry has an earlier time
-    records.refresh()
-    return [stream for stream in streams if is_unused(stream, clock)]
-
-
 class Sleeping:
     """A thread that ends periods and deletes their streams. `others` are the other nodes."""
 
     def __init__(
-        self, node: Context, replication: Replication, peers: Peers, others: Sequence[Member]
+        self, node: Node, replication: Replication, peers: Peers, others: Sequence[Member]
     ) -> None:
         assert node.periods is not None
         self._node = node
@@ -146,6 +134,16 @@ class Sleeping:
         """Since when each step has been due: in the previous round, and in this round."""
         self._again: dict[int, float] = {}
         """When to ask again for the replicas of a store whose streams are still needed."""
+        self._closed_at: dict[tuple[int, Period, bool], float] = {}
+        """When a period last had its turn to be closed, with or without a runtime."""
+        self._silent: set[str] = set()
+        """The nodes that did not answer the last request for replicas."""
+        self._unfit: set[int] = set()
+        """The stores that must leave a listed stream, or were erased, at the last survey."""
+        self._surveyed: tuple[int, int] | None = None
+        """The position of the catalog and the version of its records at that time."""
+        self._next_survey = 0.0
+        self.rotation = Rotation(node, replication)
         self._writing: set[int] = set()
         """The stores with a change of their record in flight."""
         self._earliest = self._next_round = 0.0
@@ -161,30 +159,44 @@ class Sleeping:
     def _run_if_due(self) -> None:
         now = time.monotonic()
         is_due = self._due or self._changed.is_set() or now >= self._next_round
-        if self._periods.is_on and is_due and now >= self._earliest and not self._gives_way():
+        if self._periods.is_on and is_due and now >= self._earliest:
             self._changed.clear()
             self._next_round = now + CALM_S
             self.run()
             if now >= self._next_sweep:
                 self._next_sweep = now + SWEEP_S
-                self.sweep()
-
-    def _gives_way(self) -> bool:
-        """Whether to leave the servers to the stores that wait to wake, as after an election."""
-        most = self._periods.awake_max + EXCESS_MAX
-        return self._replication.lacks_spares() and len(self._periods.with_streams()) < most
+                sweep(self._node, self._replication)
 
     def run(self) -> None:
         """Take the next step for each log that has a stream."""
         self._since, self._due = self._since | self._due, {}
         self._records.refresh()
-        logs = self._periods.with_streams()
-        self._earliest = time.monotonic() + min(len(logs) / _VISITED_PER_S, CALM_S / 2)
+        logs = self._periods.needing_upkeep() | self._survey()
+        periods = sum(len(log.periods) for log in logs.values())
+        pause_s = max(min(len(logs) / _VISITED_PER_S, CALM_S / 2), periods / _PERIODS_PER_S)
+        self._earliest = time.monotonic() + pause_s
         for incarnation in self._node.catalog.erased_among(logs):
             self._erase(incarnation, logs.pop(incarnation))
         self._end_periods({one: log.current for one, log in logs.items() if log.current})
         self._delete_streams(logs)
         self._since = {}
+        self.rotation.run()
+
+    def _survey(self) -> dict[int, LogRecord]:
+        """Return the logs that need upkeep although they are in a listed stream."""
+        records, catalog = self._records, self._node.catalog
+        if not records.listed.streams:
+            return {}
+        state, now = (catalog.count()[1], records.version), time.monotonic()
+        if state != self._surveyed and now >= self._next_survey:
+            stores = set[int]().union(*map(records.stores_in, records.listed.streams))
+            self._unfit = {
+                store
+                for store in stores
+                if (period := records.of(store).current) and not self._periods.fits(store, period)
+            }.union(catalog.erased_among(stores))
+            self._surveyed, self._next_survey = state, now + SURVEY_S
+        return {store: log for store in self._unfit if (log := records.of(store)).periods}
 
     def _waited_s(self, step: _Step) -> float:
         """Note that a step is due, and return for how long it has been."""
@@ -194,11 +206,13 @@ class Sleeping:
 
     def _is_my_turn(self, step: _Step) -> bool:
         """Note that a step is due, and return whether the nodes before this one had their time."""
+        turn_s = TURN_S * (_DELETE_TURNS if step[0] == "delete" else 1)
+        return self._waited_s(step) >= self._rank(step[1]) * turn_s
+
+    def _rank(self, incarnation: int) -> int:
+        """How many nodes of a store come before this node."""
         placement = self._replication.placement
-        before = (*placement.hosts(step[1]), placement.own).index(placement.own)
-        return self._waited_s(step) >= before * TURN_S * (
-            _DELETE_TURNS if step[0] == "delete" else 1
-        )
+        return (*placement.hosts(incarnation), placement.own).index(placement.own)
 
     def _write(self, incarnation: int, record: LogRecord) -> None:
         self._writing.add(incarnation)
@@ -207,8 +221,9 @@ class Sleeping:
     # -- ending periods
 
     def _end_periods(self, periods: Mapping[int, Period]) -> None:
-        """Record the periods that have ended, and put the stores idle longest to sleep."""
+        """Record the periods that have ended, and close those that are unfit or idle longest."""
         now, awake = time.monotonic(), dict[int, tuple[int, float]]()
+        unfit: dict[int, Period] = {}
         for incarnation, period in periods.items():
             runtime = self._runtime(incarnation)
             # read first, so that a `Close` does not count as a write
@@ -216,12 +231,14 @@ class Sleeping:
             if runtime is not None and log_of(runtime).end.entry > period.after:
                 if self._is_my_turn(("record", incarnation, period.after)):
                     self._record_end(runtime)
-            elif self._may_sleep(incarnation):
+            elif not self._periods.fits(incarnation, period):
+                if self._must_leave(incarnation, period, entry):
+                    unfit[incarnation] = period
+            elif not is_shared(period.stream) and self._may_sleep(incarnation):
                 known = self._written.get(incarnation)
                 awake[incarnation] = known if known and known[0] == entry else (entry, now)
         self._written, most = awake, self._periods.awake_max
-        if self._replication.is_low_on_spares():  # each store that sleeps may need one soon
-            most += EXCESS_MAX
+        self._close(unfit)
         idle_first = (
             sorted(awake, key=lambda one: (awake[one][1], one)) if len(awake) > most else []
         )
@@ -232,6 +249,39 @@ class Sleeping:
             is_idle = now - since >= (EMPTY_S if is_empty else IDLE_S if most else 0.0)
             if is_mine and is_idle and (runtime := self._runtime(incarnation)):
                 log_of(runtime).end_period()
+
+    def _must_leave(self, incarnation: int, period: Period, entry: int) -> bool:
+        """Whether it is time for this node to close a period that does not fit its stream.
+
+        Nodes with different defaults close each other's periods, so a period gets time for writes.
+        """
+        step = "end", incarnation, period.after
+        if not self._is_my_turn(step):
+            return False
+        if is_shared(period.stream) and period.stream not in self._records.listed.streams:
+            return True
+        is_empty = period != FIRST and entry <= period.after
+        is_due = self._waited_s(step) >= (EMPTY_S if is_empty else IDLE_S)
+        return is_due and self._node.catalog.is_ready(incarnation)
+
+    def _close(self, periods: Mapping[int, Period]) -> None:
+        """Close some of these periods. A store without a runtime gets one for the next round."""
+        now, turns = time.monotonic(), {True: CLOSED_MAX, False: CLOSED_MAX}
+        recent = self._closed_at = {
+            key: at for key, at in self._closed_at.items() if now - at < CLOSE_AGAIN_S
+        }
+        for incarnation in sorted(periods, key=self._rank):
+            runtime = self._runtime(incarnation)
+            is_running = runtime is not None
+            if (key := (incarnation, periods[incarnation], is_running)) in recent:
+                continue
+            if turns[is_running]:
+                turns[is_running] -= 1
+                recent[key] = now
+                if runtime is not None:
+                    log_of(runtime).end_period(after=periods[incarnation].after)
+                elif self._node.reconciler is not None:
+                    self._node.reconciler.check_again(self._node.catalog.id_of(incarnation))
 
     def _may_sleep(self, incarnation: int) -> bool:
         """A store with one replica stays awake, because its stream is its only other copy."""
@@ -259,7 +309,7 @@ class Sleeping:
     # -- deleting streams
 
     def _delete_streams(self, logs: Mapping[int, LogRecord]) -> None:
-        """Delete the streams of the ended periods that enough replicas have synced."""
+        """Drop the ended periods that enough replicas have synced."""
         ended = {one: found for one, log in logs.items() if (found := log.ended())}
         waited = {
             (one, period): self._waited_s(("delete", one, period.after))
@@ -267,7 +317,9 @@ class Sleeping:
             for period in periods
         }
         newest_first = sorted(waited, key=waited.__getitem__)
-        patient = {key for key in newest_first[:WAITING_MAX] if waited[key] < AWAY_S}
+        streams = {(one, period): period.stream or one for one, period in newest_first}
+        waiting = set(list(dict.fromkeys(streams.values()))[:WAITING_MAX])
+        patient = {key for key in waited if streams[key] in waiting and waited[key] < AWAY_S}
         now = time.monotonic()
         self._again = {one: at for one, at in self._again.items() if at > now}
         due = [
@@ -277,7 +329,7 @@ class Sleeping:
             and one not in self._again
             and self._is_my_turn(("delete", one, period.after))
         ]
-        mine = list(dict.fromkeys(due))[:_DELETED_MAX]
+        mine = self._choose({one: logs[one].periods[0] for one in due}, patient)
         copies = self._copies(mine) if mine else {}
         unneeded: dict[int, list[Period]] = {}
         for one in mine:
@@ -294,16 +346,41 @@ class Sleeping:
                 unneeded[one] = found
             else:
                 self._again[one] = now + min(waited[one, next(iter(ends))], _AGAIN_MAX_S)
-        for one in self._replication.delete_periods(unneeded):
+        for one in self._delete_own(unneeded):
             record = self._records.of(one)  # a new period may have begun meanwhile
             left = tuple([period for period in record.periods if period not in unneeded[one]])
             self._write(one, replace(record, periods=left))
+
+    def _choose(
+        self, oldest: Mapping[int, Period], patient: Collection[tuple[int, Period]]
+    ) -> list[int]:
+        """Choose the stores that the nodes sync in this round, given the oldest period of each.
+
+        Of those that wait for a silent node, one is enough to notice the node's return.
+        """
+        own, shared, waiting = list[int](), list[int](), list[int]()
+        for store, period in oldest.items():
+            hosts = self._replication.placement.hosts(store)
+            if (store, period) in patient and not self._silent.isdisjoint(hosts):
+                waiting.append(store)
+            else:
+                (shared if is_shared(period.stream) else own).append(store)
+        return [*own[:_DELETED_MAX], *shared, *waiting[:1]][:_SYNCED_MAX]
+
+    def _delete_own(self, periods: Mapping[int, Sequence[Period]]) -> list[int]:
+        """Delete the own streams among these periods; returns the incarnations that are done."""
+        own = {
+            store: [period for period in periods[store] if not is_shared(period.stream)]
+            for store in periods
+        }
+        return self._replication.delete_periods(own)
 
     def _copies(self, incarnations: Collection[int]) -> dict[int, dict[str, CopyState]]:
         """Make the nodes sync their replicas of some stores; returns them by store and node."""
         ids = tuple({self._node.catalog.id_of(one) for one in incarnations})
         wanted = ListCopies(durable=True, marks=True, removed=True, store_ids=ids)
         answers = answers_of(self._peers, self._others, wanted, _ASK_S)
+        self._silent = {member.name for member in self._others}.difference(answers)
         answers[self._replication.placement.own] = list_copies(self._node, wanted)
         found: dict[int, dict[str, CopyState]] = {one: {} for one in incarnations}
         for name, copies in answers.items():
@@ -314,14 +391,5 @@ class Sleeping:
     def _erase(self, incarnation: int, log: LogRecord) -> None:
         """Delete the streams of an erased store. A late node may have begun another period."""
         is_mine = incarnation not in self._writing and self._is_my_turn(("erase", incarnation, 0))
-        if is_mine and self._replication.delete_periods({incarnation: log.periods}):
+        if is_mine and self._delete_own({incarnation: log.periods}):
             self._write(incarnation, replace(_ERASED, version=log.version))
-
-    def sweep(self) -> None:
-        """Delete the streams that the catalog has not recorded, and can no longer record.
-
-        These are mostly the spares of nodes that have crashed.
-        """
-        streams = self._replication.stream_names()
-        for stream in unused_streams(self._node, streams, are_written=False):
-            self._replication.delete_stream(stream)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
@@ -11,12 +12,14 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from pyesdb.config.settings import EVERY
-from pyesdb.log.periods import LogRecord, PeriodLog
+from pyesdb.log import sharing
+from pyesdb.log.periods import LogRecord, Period, PeriodLog
 from pyesdb.machine.periods import PERIODS_SINCE
 from pyesdb.model.errors import PyesdbError, StoreRemoved, Unavailable
 from pyesdb.model.mutexes import new_lock
 from pyesdb.node.log_records import ONLY_FIRST, LogRecords, OnWritten
 from pyesdb.node.periods.source import StoreSource
+from pyesdb.node.periods.waking import SharedWaking
 from pyesdb.store.reading import progress
 from pyesdb.store.writing.proposer import Proposer
 
@@ -29,27 +32,27 @@ _POLL_S = 0.005
 
 
 class Periods:
-    """The periods of a node's stores.
-
-    `runtimes()` lists the running stores, and `configure` gives one the catalog's settings.
-    """
+    """The periods of a node's stores. `configure` gives a store the catalog's settings."""
 
     def __init__(
         self,
         system: StoreRuntime,
         catalog: Catalog,
         replication: Replication,
-        runtimes: Callable[[], list[StoreRuntime]],
         configure: Callable[[StoreRuntime], None],
     ) -> None:
         self._system = system
         self._catalog = catalog
-        self._runtimes = runtimes
+        self._runtimes: dict[int, list[weakref.ref[StoreRuntime]]] = {}
+        """By incarnation. A store that was recovered under another id may briefly have two."""
         self._replication = replication
         self._configure = configure
         self.awake_max: int = EVERY["max_awake_stores"].default
+        self.raft_group: str = "auto"
+        """The setting of the stores that have none of their own."""
         self.records = LogRecords(system, catalog.streamless, catalog.id_of)
         self.records.listeners.append(self._advance)
+        self.shared_waking = SharedWaking(self.records, replication)
         self._mutex = new_lock()
         self._has_caught_up = False
         self._position = 0
@@ -66,7 +69,32 @@ class Periods:
         """Return the source for the log of a new runtime."""
         catalog = self._system.queue
         assert isinstance(catalog, Proposer)
-        return StoreSource(self.records, self._replication, catalog.log, self._configure)
+        return StoreSource(self, self._replication, catalog.log, self._configure)
+
+    def shares(self, incarnation: int) -> bool:
+        """Whether a store's next period belongs in a shared stream. Raises PyesdbError."""
+        stores = self._catalog.count()[0]  # first, because it also reads new settings
+        setting = self._raft_group(incarnation)
+        is_large = stores > max(sharing.OWN_STORES_MAX, self.awake_max)
+        return setting == "shared" or (setting == "auto" and is_large)
+
+    def fits(self, incarnation: int, period: Period) -> bool:
+        """Whether an open period may go on in its stream. Raises PyesdbError.
+
+        If the cluster has become small, a store stays in its shared stream until that retires.
+        """
+        if not sharing.is_shared(period.stream):
+            return not self.shares(incarnation)
+        return (
+            period.stream in self.records.listed.streams
+            and self._raft_group(incarnation) != "own"
+            and sharing.replicas_of(period.stream) == self._replication.log_replicas(incarnation)
+        )
+
+    def _raft_group(self, incarnation: int) -> str:
+        if self._system.applier.machine < sharing.SHARED_SINCE:
+            return "own"
+        return self._replication.raft_group(incarnation) or self.raft_group
 
     def catch_up_once(self, timeout_s: float) -> None:
         """Apply the catalog's entries from before this process started. Raises Unavailable."""
@@ -76,9 +104,16 @@ class Periods:
 
     def with_streams(self) -> dict[int, LogRecord]:
         """The logs that may have streams, by incarnation. It does not visit the other logs."""
+        return self._with_unrecorded(self.records.with_streams)
+
+    def needing_upkeep(self) -> dict[int, LogRecord]:
+        """Like `with_streams`, without the stores whose only period is open in a listed stream."""
+        return self._with_unrecorded(self.records.needing_upkeep)
+
+    def _with_unrecorded(self, recorded: Callable[[], set[int]]) -> dict[int, LogRecord]:
         with self._mutex:
             changed, self._position = self._catalog.changed_after(self._position)
-            catalog, stored = self._catalog, self.records.with_streams()
+            catalog, stored = self._catalog, recorded()
             self._unrecorded = {
                 one
                 for one in self._unrecorded.union([record.incarnation for record in changed])
@@ -91,9 +126,18 @@ class Periods:
         """How many stores have an open period."""
         return sum(log.last is None for log in self.with_streams().values())
 
+    def watch(self, runtime: StoreRuntime) -> None:
+        """Notify a new runtime's log whenever its record changes. Calls must not overlap."""
+        runtimes = [*self._running(runtime.incarnation), runtime]
+        self._runtimes[runtime.incarnation] = [weakref.ref(each) for each in runtimes]
+
+    def _running(self, incarnation: int) -> list[StoreRuntime]:
+        runtimes = [reference() for reference in self._runtimes.get(incarnation, ())]
+        return [runtime for runtime in runtimes if runtime is not None]
+
     def _advance(self, changed: set[int]) -> None:
-        for runtime in self._runtimes():
-            if runtime.incarnation in changed:
+        for incarnation in changed:
+            for runtime in self._running(incarnation):
                 log_of(runtime).advance()
 
     def end(self, runtime: StoreRuntime, deadline: float) -> int:

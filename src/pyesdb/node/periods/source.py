@@ -5,17 +5,17 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING
 
 from pyesdb.log.periods import End, LogRecord, OnDone, Period
 from pyesdb.model.errors import PyesdbError
+from pyesdb.node.periods.waking import OwnWaking
 
 if TYPE_CHECKING:
     from pyesdb.log.contract import Log, Standing
     from pyesdb.model.commands import Command
-    from pyesdb.node.log_records import LogRecords
-    from pyesdb.node.replication import Replication, Spare
+    from pyesdb.node.periods.periods import Periods
+    from pyesdb.node.replication import Replication
     from pyesdb.store.runtime import StoreRuntime
 
 
@@ -23,21 +23,25 @@ class StoreSource:
     """See `log.periods.PeriodSource`. `configure` gives a store the catalog's settings."""
 
     runtime: StoreRuntime
-    """Set before the log is started."""
 
     def __init__(
         self,
-        records: LogRecords,
+        periods: Periods,
         replication: Replication,
         catalog_log: Log,
         configure: Callable[[StoreRuntime], None],
     ) -> None:
-        self._records = records
+        self._periods = periods
+        self._records = periods.records
         self._replication = replication
         self._catalog_log = catalog_log
         self._configure = configure
-        self._in_doubt: tuple[int, Spare] | None = None
-        """A stream that the catalog may have recorded, and the entry after which it would begin."""
+        self._own_waking = OwnWaking(periods.records, replication)
+
+    def attach(self, runtime: StoreRuntime) -> None:
+        """Connect the store's runtime, before its log is started."""
+        self.runtime = runtime
+        self._periods.watch(runtime)
 
     def record(self) -> LogRecord:
         """See `log.periods.PeriodSource`."""
@@ -76,42 +80,15 @@ class StoreSource:
         return self._replication.log(self.runtime.store_id, self.runtime.incarnation, period)
 
     def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
-        """See `log.periods.PeriodSource`.
-
-        After an error, the same stream is offered again. A node whose catalog keeps failing would
-        otherwise leave several streams behind each second, for each store that waits.
-        """
-        taken = partial(self._record, record, after, on_done)
-        begins, spare = self._in_doubt or (None, None)
-        if spare is not None and begins == after and self._records.now() < spare.until:
-            self._replication.retake_spare(self.runtime.incarnation, spare, taken)
-        else:
-            self._replication.take_spare(self.runtime.incarnation, taken)
-
-    def _record(
-        self, record: LogRecord, after: int, on_done: OnDone, spare: Spare | PyesdbError
-    ) -> None:
-        if isinstance(spare, PyesdbError):
-            on_done(spare)
+        """See `log.periods.PeriodSource`."""
+        incarnation = self.runtime.incarnation
+        try:
+            shares = self._periods.shares(incarnation)
+        except PyesdbError as error:
+            on_done(error)
             return
-
-        def written(found: bool | PyesdbError) -> None:  # noqa: FBT001
-            if isinstance(found, PyesdbError):
-                self._in_doubt = after, spare
-            elif not found:
-                newer = self.record()
-                is_same = not newer.contradicts(after, self.chain(after))
-                if newer.version > record.version and newer.ends_with(after, after) and is_same:
-                    # Only an end or a deletion was recorded, so the store still needs a period.
-                    self._record(newer, after, on_done, spare)
-                    return
-                if self._in_doubt != (after, spare):  # no two stores may get the same stream
-                    self._replication.return_spare(self.runtime.incarnation, spare)
-            on_done(None if isinstance(found, bool) else found)
-
-        period = Period(spare.stream, after, record.chain or self.chain(after))
-        opened = LogRecord(record.version, (*record.periods, period), None)
-        self._records.write(self.runtime.incarnation, opened, written, spare.until)
+        waking = self._periods.shared_waking if shares else self._own_waking
+        waking.wake(incarnation, record, after, self.chain(after), on_done)
 
     def catch_up(self, on_done: OnDone) -> None:
         """See `log.periods.PeriodSource`."""

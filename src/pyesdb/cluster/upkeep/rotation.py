@@ -1,0 +1,75 @@
+"""Retires shared streams that are large or old, and deletes them once their periods have left.
+
+This replaces truncation, because the entries of a shared stream are counted from its first message.
+`sleeping` closes the periods of a retired stream. Any node may take each step, and repeat it.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.logs.new_streams import LIFE_US, recordable_until
+from pyesdb.cluster.upkeep.unused_streams import unused_streams
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.model.errors import PyesdbError
+    from pyesdb.node.context import Context
+
+BYTES_MAX = 64 << 20
+MESSAGES_MAX = 50_000
+"""These limit what a starting node must read, and the size of its index."""
+AGE_S = 600.0
+"""How long a stream is listed at most. Data that no caller has asked to erase leaves with it."""
+STALLED_S = 15.0
+"""Old streams retire one at a time, unless no store has left the previous one for this long."""
+
+
+class Rotation:
+    """The upkeep of the list of shared streams. It visits streams, and none of their stores."""
+
+    def __init__(self, node: Context, replication: Replication) -> None:
+        assert node.periods is not None
+        self._node = node
+        self._records = node.periods.records
+        self._replication = replication
+        self._recorded: set[str] = set()
+        """The shared streams that the catalog has named, and that this node has not deleted."""
+        self._leaving = 0, 0.0
+        """How many stores are in retired streams, and since when (monotonic seconds)."""
+        self._is_retiring = False
+
+    def run(self) -> None:
+        """Take the next step. Raises Unavailable."""
+        listed, named = self._records.listed.streams, self._records.shared_streams()
+        due = [key for key in listed if self._is_large(key)]
+        if not self._is_emptying(named.difference(listed)) and not due:
+            due = [key for key in listed if self._is_old(key)][:1]
+        if due and not self._is_retiring:
+            self._is_retiring = True
+            self._records.retire(due, self._on_retired)
+        self._recorded |= named
+        for key in unused_streams(self._node, sorted(self._recorded - named), were_recorded=True):
+            self._replication.delete_stream(key)
+            self._recorded.remove(key)
+            logger.info("the shared stream %s is deleted", key)
+
+    def _on_retired(self, _: bool | PyesdbError, /) -> None:  # noqa: FBT001
+        self._is_retiring = False
+
+    def _is_large(self, key: str) -> bool:
+        messages, size = self._replication.shared.size(key)
+        return messages >= MESSAGES_MAX or size >= BYTES_MAX
+
+    def _is_old(self, key: str) -> bool:
+        """A stream from the future is old, too, because its creator's clock was wrong."""
+        created = (recordable_until(key) or 0) - LIFE_US
+        return abs(self._records.now() - created) >= AGE_S * 1e6
+
+    def _is_emptying(self, retired: frozenset[str]) -> bool:
+        count, now = sum(map(self._records.count_stores, retired)), time.monotonic()
+        if count != self._leaving[0]:
+            self._leaving = count, now
+        return count > 0 and now - self._leaving[1] < STALLED_S

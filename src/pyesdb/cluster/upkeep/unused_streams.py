@@ -1,0 +1,50 @@
+"""Finds and deletes the streams that the catalog does not name, and never will.
+
+Invariant: a stream counts as unused only if, after a barrier of the catalog, neither the list nor
+a period names it, and it was recorded before or its key has expired.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.logs.new_streams import recordable_until
+from pyesdb.log.periods import FIRST
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.node.context import Context
+
+_CATALOG_S = 5.0
+
+
+def unused_streams(node: Context, streams: Collection[str], *, were_recorded: bool) -> list[str]:
+    """Select the unused streams among keys that were listed before this call. Raises Unavailable.
+
+    A stream that has messages was recorded, so it does not wait for the time in its key.
+    """
+    assert node.periods is not None
+    records = node.periods.records
+
+    def is_unused(stream: str, now: int) -> bool:
+        if stream.isdecimal():
+            is_needed = FIRST in records.of(int(stream)).periods
+            return stream != "0" and (not is_needed or node.catalog.erased(int(stream)))
+        if stream in records.shared_streams() or records.owner(stream) is not None:
+            return False
+        until = recordable_until(stream)
+        return until is not None and (were_recorded or until < now)
+
+    if not any(is_unused(stream, records.now()) for stream in streams):
+        return []
+    node.system.catch_up(_CATALOG_S)
+    clock = node.system.applier.clock  # no later entry has an earlier time
+    records.refresh()
+    return [stream for stream in streams if is_unused(stream, clock)]
+
+
+def sweep(node: Context, replication: Replication) -> None:
+    """Delete all unused streams, which mostly a crash has left. Raises Unavailable."""
+    for stream in unused_streams(node, replication.stream_names(), were_recorded=False):
+        replication.delete_stream(stream)

@@ -1,0 +1,37 @@
+"""The keys of the streams that stores share, and the catalog's list of these streams.
+
+Invariants:
+- A period begins only in a stream that is listed at that entry of the catalog.
+- A stream is offered to one version of the list, so a retired stream never returns.
+"""
+
+import msgspec
+
+SHARED_SINCE = 4
+"""The first machine version of a catalog whose nodes can all read shared streams."""
+PERIODS_MAX = 1_000
+"""How many stores a shared stream takes. Retiring it closes the periods of all of them."""
+OWN_STORES_MAX = 200
+"""With `raft_group = "auto"`, a cluster with no more stores than this shares no stream."""
+
+
+class SharedList(msgspec.Struct, frozen=True, array_like=True):
+    """The shared streams that take new periods, the oldest first. The others are *retired*."""
+
+    version: int = 0
+    streams: tuple[str, ...] = ()
+
+
+def shared_key(unique: str, replicas: int) -> str:
+    """Return the key of a shared stream for logs with this number of replicas."""
+    return f"m{unique}r{replicas}"
+
+
+def is_shared(key: str) -> bool:
+    """Whether a stream carries the periods of many stores."""
+    return key.startswith("m")
+
+
+def replicas_of(key: str) -> int:
+    """Return how many replicas a shared stream should have."""
+    return int(key.rpartition("r")[2])

@@ -1,0 +1,71 @@
+"""The creation of streams for periods, against a JetStream that the test controls."""
+
+import asyncio
+
+import pytest
+
+from pyesdb.cluster.logs import new_streams
+from pyesdb.cluster.logs.new_streams import CREATING_MAX, LIFE_US, NewStreams, recordable_until
+from pyesdb.log.sharing import is_shared, replicas_of
+from pyesdb.model.errors import Unavailable
+from pyesdb.node.replication import NewStream
+
+
+class JetStream:
+    def __init__(self) -> None:
+        self.requests: asyncio.Queue[tuple[str, asyncio.Future[None]]] = asyncio.Queue()
+        self.deleted: asyncio.Queue[str] = asyncio.Queue()
+        self.streams = NewStreams(self._create, self.deleted.put)
+
+    async def _create(self, key: str, replicas: int) -> None:
+        answer = asyncio.get_running_loop().create_future()
+        self.requests.put_nowait((key, answer))
+        await answer
+
+    def wake(self) -> asyncio.Task[NewStream]:
+        return asyncio.create_task(self.streams.create(lambda: 0, 3, is_shared=False))
+
+
+@pytest.mark.parametrize("shares", [False, True])
+def test_a_key_has_the_kind_and_the_expiry_of_its_stream(shares: bool) -> None:
+    stream = new_streams.name_stream(5_000_000, 5, is_shared=shares)
+    assert recordable_until(stream.key) == stream.until == 5_000_000 + LIFE_US
+    assert is_shared(stream.key) is shares
+    assert not shares or replicas_of(stream.key) == 5
+    assert [recordable_until(key) for key in ("7", "c3xab", "m")] == [None] * 3
+
+
+def test_a_key_is_requested_once_even_if_the_answer_is_lost() -> None:
+    async def run() -> None:
+        servers = JetStream()
+        failing = servers.wake()
+        key, answer = await servers.requests.get()
+        answer.set_exception(Unavailable("no answer"))
+        with pytest.raises(Unavailable):
+            await failing
+        assert await servers.deleted.get() == key
+        repeated = servers.wake()
+        (await servers.requests.get())[1].set_result(None)
+        assert (await repeated).key != key
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("are_stuck", [False, True])
+def test_only_stuck_requests_let_more_than_a_few_be_in_flight(
+    monkeypatch: pytest.MonkeyPatch, are_stuck: bool
+) -> None:
+    monkeypatch.setattr(new_streams, "STUCK_S", 0.0 if are_stuck else 3600.0)
+
+    async def run() -> None:
+        servers = JetStream()
+        waking = [servers.wake() for _ in range(CREATING_MAX + 1)]
+        requests = [await servers.requests.get() for _ in range(CREATING_MAX)]
+        if not are_stuck:
+            assert servers.requests.empty()
+            requests[0][1].set_result(None)
+        key, answer = await servers.requests.get()
+        answer.set_result(None)
+        assert (await waking[-1]).key == key
+
+    asyncio.run(run())
