@@ -7,7 +7,6 @@ import logging
 import secrets
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -41,6 +40,7 @@ from pyesdb.cluster.nats.connection import (
     stored,
 )
 from pyesdb.cluster.placement import Placement
+from pyesdb.concurrency.relay import Relay
 from pyesdb.log.catalog_periods import SUCCESSOR, made_after
 from pyesdb.log.contract import State
 from pyesdb.log.periods import FIRST, LogRecord, Period, Progress
@@ -55,8 +55,6 @@ from pyesdb.telemetry.log import logger
 BEGINS = "begins"
 """A key in the metadata of the catalog's log. The catalog's events begin after this position."""
 _MESSAGE_BYTES_MAX = 6 << 20
-_THREADS = 32
-"""How many stores can apply entries at the same time."""
 _LEADER_S = 1.0
 """How long to wait for an answer before retrying.
 
@@ -164,7 +162,9 @@ class Replication:
         self.full_servers = FullServers(connection)
         self._roll_call = RollCall(connection, placement, prefix, self._describe)
         self._read_progress: Callable[[str, int], Progress] | None = None
-        self._pool = ThreadPoolExecutor(_THREADS, thread_name_prefix="pyesdb-apply")
+        self._pool = Relay("pyesdb-apply")
+        self._catalog_pool = Relay("pyesdb-apply-catalog")
+        """Waking stores wait for the catalog, so its entries do not queue with theirs."""
         self._logs: dict[str, StreamLog] = {}
         """The logs in use, by the name of the stream."""
         self._last_entries: dict[int, int] = {}
@@ -193,7 +193,8 @@ class Replication:
 
     def close(self) -> None:
         """End the threads. The logs must already be closed."""
-        self._pool.shutdown(wait=True)
+        self._pool.shutdown()
+        self._catalog_pool.shutdown()
 
     # -- for the node
 
@@ -494,7 +495,8 @@ class Replication:
 
         question = Question(name, store_id, incarnation)
         check = StreamCheck(self._connection, self._roll_call, question, period.after, recorded_end)
-        log = StreamLog(self._connection, self._pool, check, subject, self._closed)
+        pool = self._pool if incarnation else self._catalog_pool
+        log = StreamLog(self._connection, pool, check, subject, self._closed)
         self._connection.soon(self._logs.__setitem__, name, log)
         return log
 
@@ -615,7 +617,7 @@ class Replication:
             return progress
         if (read := self._read_progress) is not None:
             with suppress(RuntimeError):  # the pool is shut down
-                reading = self._pool.submit(read, question.store_id, question.incarnation)
+                reading = self._pool.call(read, question.store_id, question.incarnation)
                 return await asyncio.wrap_future(reading)
         raise Unavailable("this node is starting or stopping")
 

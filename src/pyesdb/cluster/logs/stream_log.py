@@ -40,10 +40,9 @@ from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
-    from concurrent.futures import Executor
-
     from pyesdb.cluster.logs.roll_call import Question
     from pyesdb.cluster.logs.stream_check import StreamCheck
+    from pyesdb.concurrency.relay import Relay
 
 _ACKNOWLEDGED_S = 1.0
 """How long to wait for an acknowledgement before a batch is sent again."""
@@ -77,7 +76,7 @@ class StreamLog:
     def __init__(
         self,
         connection: c.NatsConnection,
-        pool: Executor,
+        pool: Relay,
         check: StreamCheck,
         subject: str,
         on_closed: Callable[[StreamLog], None],

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-import threading
+import os
+import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
+from pyesdb.concurrency.relay import Relay
+from pyesdb.concurrency.timer import timer
 from pyesdb.log.periods import End, LogRecord, OnDone, Period
 from pyesdb.model.errors import PyesdbError
 from pyesdb.node.periods.waking import OwnWaking
@@ -105,8 +109,15 @@ class StoreSource:
 
 
 def call_later(delay_s: float, function: Callable[[], None]) -> None:
-    """Call a function after a delay, on a new thread."""
-    timer = threading.Timer(delay_s, function)
-    timer.name, timer.daemon = "pyesdb-period", True
+    """Call a function after a delay, on another thread. The function may block."""
+    if delay_s > 0:
+        timer().at(time.monotonic() + delay_s, partial(call_later, 0.0, function))
+        return
     with suppress(RuntimeError):  # the interpreter is shutting down
-        timer.start()
+        _relay_of(os.getpid()).submit(function)
+
+
+@cache
+def _relay_of(_pid: int) -> Relay:
+    """A forked child lacks its parent's threads, so each process has its own relay."""
+    return Relay("pyesdb-period")

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from pyesdb.concurrency.relay import gather
 from pyesdb.model.commands import Command, command_id_of, weight
 from pyesdb.model.errors import OutcomeUnknown
 from pyesdb.model.outcomes import Outcome
@@ -129,6 +130,14 @@ def wake_all(calls: list[PendingCall]) -> None:
             loop.call_soon_threadsafe(_resolve, found)
         except RuntimeError:
             pass  # the loop is closed, and so are its tasks
+
+
+def wake_together(calls: list[PendingCall]) -> None:
+    """Like `wake_all`, but the applying thread wakes an event loop once for many stores."""
+    if calls and all(isinstance(call, (RemoteCall, AsyncCall)) for call in calls):
+        gather(wake_all, calls)
+    else:
+        wake_all(calls)
 
 
 def _resolve(calls: list[AsyncCall]) -> None:

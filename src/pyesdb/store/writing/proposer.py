@@ -64,6 +64,7 @@ from pyesdb.store.writing.pending import (
     SyncCall,
     outcome_unknown,
     wake_all,
+    wake_together,
 )
 from pyesdb.telemetry.log import logger
 
@@ -467,7 +468,7 @@ class Proposer(WaitingCalls):
             self._log.remind(_RETURN_S)
         for flight in ended:
             self._log.settled(flight.batch)
-        wake_all(answered)
+        wake_together(answered)
 
     def _answer_barriers(self, barriers: Sequence[Command], last: int) -> None:
         """Answer barriers without an entry, because the log ends with entry `last`."""
