@@ -17,6 +17,7 @@ from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep import log_scrubbing
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing, last_gap
 from pyesdb.cluster.upkeep.truncation import Truncation
+from pyesdb.concurrency.periodic import PeriodicTasks
 from tests.support.cluster.copies import are_equal, firsts
 from tests.support.cluster.nodes import Nodes, log_servers
 from tests.support.waiting import until
@@ -162,6 +163,6 @@ def test_the_thread_reads_once_a_day_and_tries_again_what_failed(
     monkeypatch.setattr(scrubbing._stopped, "wait", wait)
     monkeypatch.setattr(scrubbing, "scrub", scrub)
     monkeypatch.setattr(scrubbing, "repair", lambda: done.append(("repair", checks[-1])))
-    with scrubbing.running():
+    with scrubbing.running(PeriodicTasks()):
         assert over.wait(60)
     assert done == [("scrub", 30), ("scrub", 60), ("repair", 60), ("repair", 660)]

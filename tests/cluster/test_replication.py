@@ -18,6 +18,7 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import truncation
+from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.model.errors import Unavailable
 from tests.support.cluster.answers import Answers
 from tests.support.cluster.nodes import Nodes
@@ -66,7 +67,7 @@ def test_an_unexpected_answer_ends_neither_the_comparison_of_logs_nor_their_shor
 
     answers.call(compare(), 20)
     end = time.monotonic() + 20
-    with truncation.Truncation(answers, logs, answers, answers).running():
+    with truncation.Truncation(answers, logs, answers, answers).running(PeriodicTasks()):
         while answers.left:
             assert time.monotonic() < end
             time.sleep(0.001)

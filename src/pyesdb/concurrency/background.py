@@ -7,11 +7,7 @@ import threading
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, contextmanager
 
-from pyesdb.model.errors import DatabaseClosed, PyesdbError
-from pyesdb.telemetry.log import logger
-
-STOP_S = 1.0
-"""Work that waits for another process longer than this goes on while everything ends."""
+from pyesdb.concurrency.periodic import STOP_S, PeriodicTasks
 
 
 @contextmanager
@@ -38,18 +34,5 @@ def repeating(
     stop: threading.Event | None = None,
     level: int = logging.DEBUG,
 ) -> AbstractContextManager[None]:
-    """Call `work` after each pause of `every_s`, as `in_background`. Log PyesdbError at `level`."""
-    stop = stop or threading.Event()
-
-    def run() -> None:
-        while not stop.wait(every_s):
-            try:
-                work()
-            except DatabaseClosed:
-                return
-            except PyesdbError as error:
-                logger.log(level, "the periodic task %s failed, and will retry: %s", name, error)
-            except Exception:  # noqa: BLE001  (this thread must keep running)
-                logger.exception("the periodic task %s failed, and will retry", name)
-
-    return in_background(run, name, stop)
+    """Run a periodic task on its own thread. See `PeriodicTasks.running`."""
+    return PeriodicTasks(name).running(name, work, every_s, stop, level)

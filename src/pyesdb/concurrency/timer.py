@@ -1,7 +1,7 @@
 """One thread per process that calls functions at given times, while there are any.
 
-It sends acknowledgements while a handler runs. Duties of nodes (`node.duties`) have their own
-threads, because they may block for seconds.
+It sends acknowledgements while a handler runs, and times a node's retries. Periodic tasks
+(`periodic`) have their own threads, because they may block for seconds.
 
 Invariants:
 - The thread does not wait for a store.

@@ -11,6 +11,7 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
+from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.concurrency.weak import alive
 from pyesdb.config import settings as table
 from pyesdb.model.config import Origin, StoreConfig
@@ -33,6 +34,7 @@ class Context(ABC):
 
     system: StoreRuntime
     catalog: Catalog
+    duties: PeriodicTasks
 
     def __init__(
         self, base: Path, database: str, keys: Keyring, *, read_only: bool, exclusive: bool

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
+from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.concurrency.threads import start_thread
 from pyesdb.config import settings as table
 from pyesdb.config.keys import KeySource
@@ -36,7 +37,6 @@ from pyesdb.node.directory import (
     make_folders,
     prepare,
 )
-from pyesdb.node.duties import Duties
 from pyesdb.node.keyring import Keyring
 from pyesdb.node.periods.periods import Periods
 from pyesdb.node.periods.source import call_later
@@ -100,7 +100,8 @@ class Node(Context):
         self.handles = self.closing_handles = 0
         """Open handles, and how many of them are being closed now."""
         self.ended: PyesdbError | None = None
-        self.duties = Duties()
+        self.duties = PeriodicTasks(may_overlap=replication is not None)
+        """On a cluster node, any of these tasks may wait for the network."""
         self.poller = Poller(needed=not exclusive, visit=self.opened.visit)
         self.watch = StoreWatch(self)
         self.reconciler: Reconciler | None = None

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import threading
-import time
 from pathlib import Path
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.node.duties import Duties
+from pyesdb.concurrency.periodic import PeriodicTasks
 from tests.support.scale.tools import node_of
+from tests.support.waiting import until
 
 others: set[threading.Thread] = set()
 """Threads of databases that tests before have left for the garbage collector."""
@@ -29,7 +29,7 @@ def running() -> list[threading.Thread]:
 
 
 def test_no_thread_before_there_is_a_duty_and_none_behind_the_end() -> None:
-    duties = Duties()
+    duties = PeriodicTasks()
     assert running() == []
     duties.stop()
     duties.add("late", lambda: None, 1.0)
@@ -37,38 +37,33 @@ def test_no_thread_before_there_is_a_duty_and_none_behind_the_end() -> None:
 
 
 def test_a_duty_is_done_by_the_thread() -> None:
-    duties, done = Duties(), threading.Event()
+    duties, done = PeriodicTasks(), threading.Event()
     duties.add("often", done.set, 0.001)
     duties.add("seldom", lambda: None, 1000.0)
     assert done.wait(30)
-    assert len(running()) == 1
+    until(lambda: len(running()) == 1)
     duties.stop()
     for thread in running():
         thread.join()
 
 
 def test_a_failing_duty_stops_no_other() -> None:
-    duties = Duties()
+    duties = PeriodicTasks()
     done: list[str] = []
 
     def fails() -> None:
         done.append("fails")
         raise ValueError("broken")
 
-    duties.add("fails", fails, 1000.0)
-    duties.add("works", lambda: done.append("works"), 1000.0)
-    now = float(int(time.monotonic()) + 1002)
-    assert duties.run_due(now) == 1000.0
-    assert done == ["fails", "works"]
-    assert duties.run_due(now + 999) == 1.0
-    assert duties.run_due(now + 1000) == 1000.0
-    assert done == ["fails", "works"] * 2
+    duties.add("fails", fails, 0.001)
+    duties.add("works", lambda: done.append("works"), 0.001)
+    until(lambda: done.count("fails") > 1 and done.count("works") > 1)
     duties.run("fails")
     duties.stop()
 
 
 def test_a_duty_may_end_its_own_node() -> None:
-    duties, ended = Duties(), threading.Event()
+    duties, ended = PeriodicTasks(), threading.Event()
 
     def stops() -> None:
         duties.stop()
@@ -80,7 +75,7 @@ def test_a_duty_may_end_its_own_node() -> None:
 
 def test_starting_and_stopping_at_the_same_time() -> None:
     for _ in range(50):
-        duties = Duties()
+        duties = PeriodicTasks()
         threads = [
             threading.Thread(target=duties.add, args=(str(n), lambda: None, 10.0)) for n in range(3)
         ] + [threading.Thread(target=duties.stop)]
@@ -97,7 +92,7 @@ def test_starting_and_stopping_at_the_same_time() -> None:
 def test_a_forgotten_database_warns_though_it_has_duties(data_dir: Path) -> None:
     db = pyesdb.open(data_dir, durability="os")
     db.store().append("s", NewEvent("E"))
-    assert "idle" in node_of(db).duties._duties
+    assert "idle" in node_of(db).duties._tasks
     holder = [db]
     del db
     with pytest.warns(ResourceWarning, match="unclosed database"):
@@ -107,17 +102,39 @@ def test_a_forgotten_database_warns_though_it_has_duties(data_dir: Path) -> None
     assert running() == []
 
 
-def test_a_duty_added_while_the_thread_reckons_is_not_missed() -> None:
-    duties, done = Duties(), threading.Event()
-    real = duties.run_due
-
-    def run_due(now: float) -> float:
-        wait_s = real(now)
-        if "soon" not in duties._duties:
-            duties.add("soon", done.set, 0.001)
-        return wait_s
-
-    duties.run_due = run_due  # type: ignore[method-assign]
+def test_a_task_added_while_the_thread_waits_is_not_missed() -> None:
+    duties, done = PeriodicTasks(), threading.Event()
     duties.add("seldom", lambda: None, 1000.0)
+    until(lambda: duties._awaited)
+    duties.add("soon", done.set, 0.001)
     assert done.wait(30)
     duties.stop()
+
+
+def test_blocked_tasks_delay_no_other_and_their_threads_end_afterwards() -> None:
+    duties, all_blocked = PeriodicTasks(may_overlap=True), threading.Barrier(9)
+
+    def block(name: str) -> None:
+        duties._tasks[name].pause_s = 1000.0
+        all_blocked.wait()
+
+    for name in "abcdefgh":
+        duties.add(name, lambda name=name: block(name), 0.05)
+    all_blocked.wait(15)
+    until(lambda: len(running()) <= 3)
+    duties.stop()
+
+
+def test_the_end_of_a_block_interrupts_its_task_and_removes_it() -> None:
+    duties, began, stop = PeriodicTasks(may_overlap=True), threading.Event(), threading.Event()
+    with duties.running("long", lambda: began.set() or stop.wait(), 0.001, stop):
+        began.wait()
+    until(lambda: not running())
+
+
+def test_the_exit_of_the_interpreter_waits_for_no_task(monkeypatch: pytest.MonkeyPatch) -> None:
+    duties, waits = PeriodicTasks(), list[object]()
+    monkeypatch.setattr(duties._finished, "wait_for", lambda *args: waits.append(args))
+    monkeypatch.setattr("sys.is_finalizing", lambda: True)
+    duties.stop()
+    assert not waits

@@ -21,7 +21,6 @@ from pyesdb.cluster.nats import leftovers
 from pyesdb.cluster.peers import answers_of, ask_each
 from pyesdb.cluster.upkeep.catalog_periods import CatalogPeriods
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
-from pyesdb.concurrency.background import repeating
 from pyesdb.log.periods import Period
 from pyesdb.log.sharing import is_shared
 from pyesdb.model.administration import DescribeServer, EraseTraces
@@ -74,7 +73,7 @@ class Erasure:
 
     def running(self) -> AbstractContextManager[None]:
         """Finish erasures that no caller waits for, for the duration of a block."""
-        return repeating(self._continue, "pyesdb-erasure", EVERY_S)
+        return self._node.duties.running("erasure", self._continue, EVERY_S)
 
     def _continue(self) -> None:
         clean_copies(self._node)

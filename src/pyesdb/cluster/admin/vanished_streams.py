@@ -18,7 +18,6 @@ from pyesdb.cluster.admin.short_logs import ShortLogs
 from pyesdb.cluster.logs.comparison import chosen
 from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
 from pyesdb.cluster.peers import answers_of
-from pyesdb.concurrency.background import repeating
 from pyesdb.log.contract import State
 from pyesdb.log.periods import FIRST, LogRecord, Period
 from pyesdb.model.administration import AbandonStream
@@ -53,7 +52,7 @@ def ended_record(record: LogRecord, copies: Mapping[str, CopyState]) -> LogRecor
 
 
 class VanishedStreams:
-    """A thread that finds such periods and ends them. `others` are the other nodes."""
+    """A task that finds such periods and ends them. `others` are the other nodes."""
 
     def __init__(
         self, node: Context, replication: Replication, peers: Peers, others: Sequence[Member]
@@ -72,7 +71,7 @@ class VanishedStreams:
 
     def running(self) -> AbstractContextManager[None]:
         """Do the work periodically, for the duration of a block."""
-        return repeating(self.run, "pyesdb-vanished", EVERY_S)
+        return self._node.duties.running("vanished", self.run, EVERY_S)
 
     def run(self) -> None:
         """End the periods whose streams are missing for the second time. Raises Unavailable.

@@ -11,7 +11,6 @@ import time
 from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING
 
-from pyesdb.concurrency.background import repeating
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.sqlite import pages
 from pyesdb.store.checking.verify import verify
@@ -38,7 +37,7 @@ A page can look damaged while it is being written.
 
 
 class Scrubbing:
-    """A thread that checks the replicas one at a time. The node replaces damaged replicas."""
+    """A task that checks the replicas one at a time. The node replaces damaged replicas."""
 
     def __init__(self, node: Node, placement: Placement) -> None:
         self._placement = placement
@@ -50,7 +49,7 @@ class Scrubbing:
 
     def running(self) -> AbstractContextManager[None]:
         """Check the replicas for the duration of a block."""
-        return repeating(self.scrub, "pyesdb-scrubbing", LOOK_S, self._stopped)
+        return self._node.duties.running("scrubbing", self.scrub, LOOK_S, self._stopped)
 
     def scrub(self) -> None:
         """Check all replicas that are due."""

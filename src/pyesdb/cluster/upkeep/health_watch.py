@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from pyesdb.cluster.upkeep import disk_probe
 from pyesdb.cluster.upkeep.heartbeats import Heartbeats
-from pyesdb.concurrency.background import repeating
+from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.model.health import NodeHealth
 
 if TYPE_CHECKING:
@@ -52,13 +52,13 @@ class HealthWatch:
 
     @contextmanager
     def running(
-        self, missing: MissingReplicas, barrier: Callable[[float], object]
+        self, tasks: PeriodicTasks, missing: MissingReplicas, barrier: Callable[[float], object]
     ) -> Generator[None]:
         """Run the checks during a block. `barrier(timeout_s)` raises without a majority."""
         self._missing = missing
         with (
-            repeating(self._disk.probe, "pyesdb-disk", disk_probe.EVERY_S),
-            repeating(partial(self._check, missing, barrier), "pyesdb-health", EVERY_S),
+            tasks.running("disk", self._disk.probe, disk_probe.EVERY_S),
+            tasks.running("health", partial(self._check, missing, barrier), EVERY_S),
         ):
             yield
 

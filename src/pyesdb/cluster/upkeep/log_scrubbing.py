@@ -12,7 +12,7 @@ import time
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
-from pyesdb.concurrency.background import repeating
+from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ A read counts as PAUSE_S at most, so one that times out causes no long pause."""
 
 
 class LogScrubbing:
-    """A thread that checks the logs one at a time."""
+    """A task that checks the logs one at a time."""
 
     def __init__(self, replication: Replication, truncation: Truncation) -> None:
         self._replication = replication
@@ -49,9 +49,9 @@ class LogScrubbing:
         self._gaps: dict[int, int] = {}
         """The last entry that a replica lacks, by the incarnation of its store."""
 
-    def running(self) -> AbstractContextManager[None]:
+    def running(self, tasks: PeriodicTasks) -> AbstractContextManager[None]:
         """Check the logs for the duration of a block."""
-        return repeating(self._check_if_due, "pyesdb-log-scrubbing", CHECK_S, self._stopped)
+        return tasks.running("log scrubbing", self._check_if_due, CHECK_S, self._stopped)
 
     def _check_if_due(self) -> None:
         if time.monotonic() >= self._due:

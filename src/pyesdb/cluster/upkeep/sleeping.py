@@ -25,7 +25,6 @@ from pyesdb.cluster.logs.comparison import same_history
 from pyesdb.cluster.peers import answers_of
 from pyesdb.cluster.upkeep.rotation import Rotation
 from pyesdb.cluster.upkeep.unused_streams import sweep
-from pyesdb.concurrency.background import repeating
 from pyesdb.log.periods import FIRST, LogRecord, Period
 from pyesdb.log.sharing import is_shared
 from pyesdb.model.administration import ListCopies
@@ -115,7 +114,7 @@ def corrected(
 
 
 class Sleeping:
-    """A thread that ends periods and deletes their streams. `others` are the other nodes."""
+    """A task that ends periods and deletes their streams. `others` are the other nodes."""
 
     def __init__(
         self, node: Node, replication: Replication, peers: Peers, others: Sequence[Member]
@@ -154,7 +153,7 @@ class Sleeping:
 
     def running(self) -> AbstractContextManager[None]:
         """Do the work periodically, for the duration of a block."""
-        return repeating(self._run_if_due, "pyesdb-sleeping", EVERY_S)
+        return self._node.duties.running("sleeping", self._run_if_due, EVERY_S)
 
     def _run_if_due(self) -> None:
         now = time.monotonic()

@@ -18,7 +18,6 @@ from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING
 
 from pyesdb.cluster.upkeep import copy_scrubbing
-from pyesdb.concurrency.background import repeating
 from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.node.locking import locked
 from pyesdb.node.recovery import drafts, purging, reconcile, unpacking
@@ -66,7 +65,7 @@ def lacking(
 
 
 class Trash:
-    """A thread that checks each replica in the trash after a start, and then once a day."""
+    """A task that checks each replica in the trash after a start, and then once a day."""
 
     def __init__(self, node: Node, placement: Placement, peers: Peers) -> None:
         assert node.periods is not None
@@ -86,7 +85,7 @@ class Trash:
 
     def running(self) -> AbstractContextManager[None]:
         """Check the replicas for the duration of a block."""
-        return repeating(self.check, "pyesdb-trash", EVERY_S, self._stopped)
+        return self._node.duties.running("trash replicas", self.check, EVERY_S, self._stopped)
 
     def check(self) -> None:
         """Check the replicas that are due. Nodes of an earlier machine version cannot send any."""

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING
 
-from pyesdb.concurrency.background import repeating
+from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import PyesdbError
@@ -59,7 +59,7 @@ AGE_US = 24 * 3600 * 1_000_000
 
 
 class Truncation:
-    """A thread that truncates the logs for which this node is currently responsible."""
+    """A task that truncates the logs for which this node is currently responsible."""
 
     def __init__(
         self, cluster: Cluster, replication: Replication, peers: Peers, database: Database
@@ -71,9 +71,9 @@ class Truncation:
         self._later: dict[int, int] = {}
         """When (us) to retry each log that could not be truncated, by incarnation."""
 
-    def running(self) -> AbstractContextManager[None]:
+    def running(self, tasks: PeriodicTasks) -> AbstractContextManager[None]:
         """Truncate logs periodically, for the duration of a block."""
-        return repeating(self.truncate, "pyesdb-truncation", EVERY_S)
+        return tasks.running("truncation", self.truncate, EVERY_S)
 
     def truncate(self) -> None:
         """Truncate each log that is due, if it is this node's turn for that log."""

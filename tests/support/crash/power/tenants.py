@@ -19,7 +19,7 @@ from random import Random
 from typing import Any, NoReturn
 
 import pyesdb
-from pyesdb.node.duties import Duties
+from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.node.upkeep.open_stores import BUSY
 from tests.support.crash.power import vfs
 from tests.support.crash.power.calls import Call, Journal, command_id, store_append
@@ -98,7 +98,7 @@ class Writer:
         self._cut_power, vfs.end = vfs.end, self._fail
         vfs.State.cut.number = -1
         journal._number = index * 10**9
-        Duties._start = lambda _: None  # the workload calls `resize` itself
+        PeriodicTasks._start = lambda _: None  # the workload calls `resize` itself
 
     def run(self, directory: str, pipe: Any) -> None:
         if self._job["fault"] == "cut":
