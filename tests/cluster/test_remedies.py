@@ -98,7 +98,7 @@ WRITERS = {
     "cluster/admin/status.py": "describe _short_of_nodes _stores _node",
     "cluster/logs/comparison.py": "compared _problem_of _compared _remedy_for _remedy_for_history",
     "cluster/placement.py": "warnings _weakness",
-    "cluster/logs/stream_log.py": "_lost _other",
+    "cluster/logs/stream_log.py": "short_error diverged_error",
     "cluster/upkeep/duplicates.py": "find_duplicates",
     "cluster/certificates.py": "certificate_problem certificate_warnings",
     "wire/certificates.py": "expiry_warning",

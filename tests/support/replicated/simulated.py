@@ -10,11 +10,15 @@ same run. Or a thread does (`run`).
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from pyesdb.log.contract import Batch, Deliver, NotYetError, Standing, State
+from pyesdb.log.part_log import PartLog, PartLogs
+from pyesdb.log.part_sender import Flight, Job
+from pyesdb.log.parts import Location, PartIndex
 from pyesdb.model.commands import Entry
 
 
@@ -281,3 +285,70 @@ class SimulatedLog:
         self._shared.remove(self)
         while self.delivering not in (None, threading.get_ident()):
             time.sleep(0.001)
+
+
+class SimulatedCarrier:
+    """One process's index of a `SharedLog` whose entries are the messages of a shared stream.
+
+    It is a `log.part_log.Carrier`, and works in the steps of that log. The log never loses a
+    message, so a store is released as soon as the index has its last entry.
+    """
+
+    def __init__(self, shared: SharedLog) -> None:
+        self._shared = shared
+        self._flights: dict[Flight, Batch] = {}
+        self._jobs: list[Job] = []
+        self.now = shared._clock
+        self.fetches = 0
+        self.logs = PartLogs(self)
+        self._member = shared.member()
+        self._member.start(0, 0, self._step)
+
+    def log(self, incarnation: int, after: int = 0) -> PartLog:
+        """Return the log of a period, which is not started."""
+        return PartLog(self.logs, f"store-{incarnation}", (incarnation, after))
+
+    def close(self) -> None:
+        """End the process."""
+        self._member.close()
+
+    def _step(self, messages: Sequence[Any]) -> None:
+        logs, jobs, self._jobs = self.logs, self._jobs, []
+        logs.set_standing(self._shared.standing)
+        for message in messages:
+            if message.seq > logs.index.messages:
+                logs.add(message.time, message.commands[0])
+        for log, progress in logs.held().items():
+            if progress.entry <= logs.index.last_entry(log.period):
+                log.decide(progress, State.OPEN)
+        for job in jobs:
+            job()
+
+    def send(self, flight: Flight) -> None:
+        body: Any = self.logs.sender.encode(flight)
+        self._flights[flight] = Batch([body], flight.expires)
+        self._member.propose(self._flights[flight])
+
+    def withdraw(self, flight: Flight) -> None:
+        self._member.settled(self._flights.pop(flight))
+
+    def later(self, delay_s: float, job: Job) -> None:
+        self._jobs.append(job)
+        if job != self.logs.sender._expire:  # it repeats itself, so `settle` would not return
+            self._member.remind(delay_s)
+
+    def apply(self, jobs: Sequence[Job]) -> None:
+        for job in jobs:
+            self.later(0.0, job)
+
+    def confirm(self) -> None:
+        self._member.remind(0.0)
+
+    def fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
+        self.fetches += 1
+        batches: dict[Location, Any] = {}
+        for location in locations[: self._shared._random.randrange(4)]:
+            message: Any = self._shared.entries[location.message - 1]
+            index.restore(message.seq, message.time, message.commands[0])
+            batches[location] = index.batch_at(location)
+        self.later(0.0, partial(log.on_fetched, index, batches))

@@ -18,6 +18,8 @@ from nats.aio.msg import Msg
 from pyesdb.cluster.logs.full_servers import FullServers
 from pyesdb.cluster.logs.new_streams import NewStreams
 from pyesdb.cluster.logs.roll_call import Question, RollCall
+from pyesdb.cluster.logs.shared_stream import Surroundings
+from pyesdb.cluster.logs.shared_streams import SharedStreams
 from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.cluster.logs.stream_info import (
     ask_leader,
@@ -28,7 +30,7 @@ from pyesdb.cluster.logs.stream_info import (
     leadership_of,
     nodes_of,
 )
-from pyesdb.cluster.logs.stream_log import StreamLog
+from pyesdb.cluster.logs.stream_log import StreamLink, StreamLog
 from pyesdb.cluster.nats.configuration import node_of, only_on
 from pyesdb.cluster.nats.connection import (
     API_S,
@@ -42,7 +44,7 @@ from pyesdb.cluster.nats.connection import (
 from pyesdb.cluster.placement import Placement
 from pyesdb.concurrency.relay import Relay
 from pyesdb.log.catalog_periods import SUCCESSOR, made_after
-from pyesdb.log.contract import State
+from pyesdb.log.contract import Log, State
 from pyesdb.log.periods import FIRST, LogRecord, Period, Progress
 from pyesdb.log.sharing import is_shared
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, Unavailable
@@ -165,8 +167,12 @@ class Replication:
         self._pool = Relay("pyesdb-apply")
         self._catalog_pool = Relay("pyesdb-apply-catalog")
         """Waking stores wait for the catalog, so its entries do not queue with theirs."""
-        self._logs: dict[str, StreamLog] = {}
-        """The logs in use, by the name of the stream."""
+        self._logs: dict[str, StreamLink[Any]] = {}
+        """The streams that this node follows, by name."""
+        node = Surroundings(
+            connection, self._roll_call, prefix, self._pool.submit_all, self._report_entry
+        )
+        self.shared = SharedStreams(node, self._logs)
         self._last_entries: dict[int, int] = {}
         """By incarnation, also for the stores that have no replica on this node."""
         self._unrecorded: dict[str, int] = {}
@@ -189,10 +195,12 @@ class Replication:
         for subject, take in (f"{self._prefix}.new.*", self._arrived), (_ELECTED, self._elected):
             self._connection.call(self._connection.subscribe(subject, take), API_S)
         self._connection.call(self._roll_call.listen(), API_S)
+        self._connection.call(self.shared.listen(), API_S)
         self._connection.start(self._check_always())
 
     def close(self) -> None:
         """End the threads. The logs must already be closed."""
+        self.shared.close()
         self._pool.shutdown()
         self._catalog_pool.shutdown()
 
@@ -253,6 +261,7 @@ class Replication:
         """See `node.replication.Replication`."""
         self._records = records
         records.listeners.append(partial(self._connection.soon, self._recorded))
+        self.shared.follow(records)
 
     def record_of(self, incarnation: int) -> LogRecord:
         """The periods of a store's log. Until the catalog is open, only first periods are known."""
@@ -304,6 +313,8 @@ class Replication:
         record = self.record_of(incarnation)
         if record.last is not None:
             return record.last
+        if is_shared(record.periods[-1].stream):
+            return self.shared.last_entry(incarnation, record.periods[-1])
         return max(record.periods[-1].after, self._last_entries.get(incarnation, 0))
 
     def report_entries(self, on_entry: Callable[[int], None]) -> None:
@@ -312,11 +323,12 @@ class Replication:
 
     def report_progress(self, read: Callable[[str, int], Progress]) -> None:
         """See `node.replication.Replication`."""
-        self._read_progress = read
+        self._read_progress = self.shared.read_progress = read
 
     def short_logs(self) -> list[StreamCheck]:
         """Return the checks of the streams that lack entries which this node has applied."""
-        return [log.check for log in list(self._logs.values()) if log.standing.state is State.SHORT]
+        logs = [log for log in list(self._logs.values()) if isinstance(log, StreamLog)]
+        return [log.check for log in logs if log.standing.state is State.SHORT]
 
     def catalog_closes(self, after: int) -> list[int]:
         """See `node.replication.Replication`.
@@ -338,8 +350,13 @@ class Replication:
         """See `node.replication.Replication`. The settings of a store are in the catalog's log."""
         periods = {each: self.record_of(each).current for each in (0, incarnation)}
         names = [self.stream_of(each, period) for each, period in periods.items() if period]
-        found = [self._outages.get(name) for name in names]
-        return min((one.since for one in found if one and one.is_long), default=None)
+        outages = [self._outages.get(name) for name in names]
+        times = [outage.since for outage in outages if outage and outage.is_long]
+        period = periods[incarnation]
+        since = self.shared.unconfirmed_since(incarnation, period) if period else None
+        if since is not None and now_us() - since >= STALE_S * 1e6:
+            times.append(since)
+        return min(times, default=None)
 
     def _ask(self, verb: str, name: str, body: Any = None) -> dict[str, Any]:
         asking = self._connection.ask(f"STREAM.{verb}.{name}", body)
@@ -485,8 +502,10 @@ class Replication:
             return False
         return has_majority(info) and not info["state"]["last_seq"]
 
-    def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> StreamLog:
+    def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> Log:
         """See `node.replication.Replication`."""
+        if is_shared(period.stream):
+            return self.shared.log(store_id, incarnation, period)
         name = self.stream_of(incarnation, period)
         subject = f"{self._prefix}.log.{period.stream or incarnation}"
 
@@ -613,13 +632,16 @@ class Replication:
     async def _describe(self, question: Question) -> Progress:
         """Answer another node's roll call. Raises PyesdbError."""
         log = self._logs.get(question.stream)
-        if log is not None and (progress := log.answer(question)):
+        if isinstance(log, StreamLog) and (progress := log.answer(question)):
             return progress
         if (read := self._read_progress) is not None:
             with suppress(RuntimeError):  # the pool is shut down
                 reading = self._pool.call(read, question.store_id, question.incarnation)
                 return await asyncio.wrap_future(reading)
         raise Unavailable("this node is starting or stopping")
+
+    def _report_entry(self, incarnation: int) -> None:
+        self._on_entry(incarnation)
 
     def _heard_of(self, name: str, message: int) -> None:
         """Report a message of a stream, if it is a new entry of an open period."""
@@ -649,11 +671,13 @@ class Replication:
         This must not raise, because an uncaught exception would stop the NATS client library.
         """
         try:
-            name, found = f"{self._prefix}-{message.subject.rpartition('.')[2]}", stored(message)
+            key = message.subject.rpartition(".")[2]
+            name, found = f"{self._prefix}-{key}", stored(message)
             log = self._logs.get(name)
             if log is not None:
                 log.arrived(found._replace(number=log.after + found.number) if log.after else found)
-            self._heard_of(name, found.number)
+            if not is_shared(key):
+                self._heard_of(name, found.number)
         except Exception:  # noqa: BLE001
             logger.exception("taking an entry of %s", message.subject)
 
@@ -693,7 +717,8 @@ class Replication:
         try:
             for stream in await self._list():
                 name = stream["config"]["name"]
-                if has_majority(stream) or not self._owner(name):
+                is_followed = name in unchecked and is_shared(name.rpartition("-")[2])
+                if has_majority(stream) or not (is_followed or self._owner(name)):
                     without_majority.discard(name)
                 else:
                     without_majority.add(name)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from pyesdb.cluster.nats.connection import NatsConnection
     from pyesdb.cluster.placement import Placement
 
+T = TypeVar("T")
+_TOPIC = "progress"
 _ANSWER_S = 2.0
 _STRAGGLER_S = 0.25
 """How long to wait for the remaining nodes after a majority has answered."""
@@ -69,45 +71,57 @@ class RollCall:
 
     async def listen(self) -> None:
         """Start answering."""
-        await self._connection.subscribe(self._subject(self.own), self._on_question)
-
-    def _subject(self, node: str) -> str:
-        return f"{self._prefix}.progress.{node.encode().hex()}"
+        await self.serve(_TOPIC, Question, self._describe)
 
     async def ask(self, question: Question) -> dict[str, Progress]:
         """Return the answers of the other nodes. A node that is not a voter may have a replica."""
         nodes, voters = self._placement.nodes, self.voters(question.incarnation)
-        body, answers = msgspec.json.encode(question), dict[str, Progress]()
-
-        async def ask_node(node: str, deadline: asyncio.Timeout) -> None:
-            with suppress(Unavailable, msgspec.DecodeError):
-                answer = await self._connection.request(self._subject(node), body, _ANSWER_S)
-                answers[node] = msgspec.json.decode(answer, type=Progress)
-            is_enough = is_majority([self.own, *answers], voters) and not question.missing
-            if is_enough and deadline.when() is None:
-                deadline.reschedule(asyncio.get_running_loop().time() + _STRAGGLER_S)
-
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None) as deadline:
-                await asyncio.gather(*[ask_node(n, deadline) for n in nodes if n != self.own])
+        answers = await self.gather(_TOPIC, question, Progress, () if question.missing else voters)
         if not is_majority([self.own, *answers], voters):
             for presence in await ask_presence(self._connection, len(nodes), _STRAGGLER_S):
                 if not presence.reports_progress:
                     answers.setdefault(presence.node, UNKNOWN)
         return answers
 
-    async def _on_question(self, message: Msg) -> None:
-        """Answer in a task, so that reading one file delays no other answer."""
-        task = asyncio.create_task(self._answer(message))
-        self._answering.add(task)
-        task.add_done_callback(self._answering.discard)
+    async def gather(
+        self, topic: str, question: msgspec.Struct, kind: type[T], voters: Sequence[str]
+    ) -> dict[str, T]:
+        """Ask all other nodes. After a majority of `voters`, the rest get only a moment."""
+        nodes, body, answers = self._placement.nodes, msgspec.json.encode(question), dict[str, T]()
 
-    async def _answer(self, message: Msg) -> None:
-        try:
-            question = msgspec.json.decode(message.data, type=Question)
-            answer = msgspec.json.encode(await self._describe(question))
-        except (PyesdbError, msgspec.DecodeError) as error:
-            logger.debug("the progress of a replica is not known: %s", error)
-            answer = b""
-        with suppress(Unavailable):
-            await self._connection.publish(message.reply, answer, _ANSWER_S)
+        async def ask_node(node: str, deadline: asyncio.Timeout) -> None:
+            with suppress(Unavailable, msgspec.DecodeError):
+                answer = await self._connection.request(self._subject(topic, node), body, _ANSWER_S)
+                answers[node] = msgspec.json.decode(answer, type=kind)
+            if is_majority([self.own, *answers], voters) and deadline.when() is None:
+                deadline.reschedule(asyncio.get_running_loop().time() + _STRAGGLER_S)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as deadline:
+                await asyncio.gather(*[ask_node(n, deadline) for n in nodes if n != self.own])
+        return answers
+
+    async def serve(
+        self, topic: str, kind: type[T], describe: Callable[[T], Awaitable[object]]
+    ) -> None:
+        """Answer each question in a task, so that reading one file delays no other answer."""
+
+        async def answer(message: Msg) -> None:
+            try:
+                question = msgspec.json.decode(message.data, type=kind)
+                body = msgspec.json.encode(await describe(question))
+            except (PyesdbError, msgspec.DecodeError) as error:
+                logger.debug("the progress of a replica is not known: %s", error)
+                body = b""
+            with suppress(Unavailable):
+                await self._connection.publish(message.reply, body, _ANSWER_S)
+
+        async def on_question(message: Msg) -> None:
+            task = asyncio.create_task(answer(message))
+            self._answering.add(task)
+            task.add_done_callback(self._answering.discard)
+
+        await self._connection.subscribe(self._subject(topic, self.own), on_question)
+
+    def _subject(self, topic: str, node: str) -> str:
+        return f"{self._prefix}.{topic}.{node.encode().hex()}"

@@ -12,6 +12,7 @@ from pyesdb.cluster.logs.roll_call import UNKNOWN
 from pyesdb.cluster.logs.stream_info import ask_leader, has_first_leader, leadership_of
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import NO_MESSAGE, StreamError
+from pyesdb.log.contract import State
 from pyesdb.model.errors import LeaderUnavailable
 
 if TYPE_CHECKING:
@@ -20,24 +21,23 @@ if TYPE_CHECKING:
     from pyesdb.log.periods import Progress
 
 
-class StreamCheck:
-    """Checks the stream of the period that begins after entry `after`.
+class PeriodCheck:
+    """Judges the period that begins after entry `after`, and remembers the replicas' answers.
 
     `recorded_end()` returns the period's last entry, if the catalog has recorded one.
     """
 
     def __init__(
         self,
-        connection: NatsConnection,
         roll_call: RollCall,
-        question: Question,
+        incarnation: int,
         after: int,
         recorded_end: Callable[[], int | None],
     ) -> None:
-        self._connection = connection
         self._roll_call = roll_call
         self._recorded_end = recorded_end
-        self.question = question
+        self._incarnation = incarnation
+        self._end: int | None = None
         self.after = after
         self.replicas: Mapping[str, Progress] = {}
         """The answers to the last roll call, with the progress of this node."""
@@ -46,35 +46,47 @@ class StreamCheck:
         self.is_suspect = False
         """Whether a leader with a majority was short, so that the other nodes are warned."""
         self._times: dict[int, int | None] = {}
-        """The times of the entries that the current run has read."""
+        """The times of the entries that the last verdict depended on."""
 
     @property
     def lacks_own_entries(self) -> bool:
         """Whether this node's replica is among `missing`."""
         return self._roll_call.own in self.missing
 
-    async def run(self, info: Mapping[str, Any], own: Progress) -> Verdict:
-        """Judge the stream, given the info from its leader. Raises Unavailable."""
-        name, extent = self._roll_call.own, self._extent(info)
-        self._times = {}
-        is_trusted = has_first_leader(info) and not self.missing  # it has all that it committed
-        if is_trusted and not await find_missing(extent, {name: own}):
-            return Verdict.CONFIRMED
-        warning = {name: self.missing[name]} if self.is_suspect and name in self.missing else {}
-        answers = await self._roll_call.ask(replace(self.question, missing=warning))
-        end = self._recorded_end()
+    def warning(self) -> dict[str, Progress]:
+        """The value for `Question.missing`."""
+        name = self._roll_call.own
+        return {name: self.missing[name]} if self.is_suspect and name in self.missing else {}
+
+    def short_state(self, applied: int) -> State:
+        """The state of this node's replica, if the verdict remains SHORT."""
+        if any(replica.closed > applied for replica in self.missing.values()):
+            return State.BEHIND  # the period has ended, and another node has all of it
+        return State.SHORT if self.lacks_own_entries else State.UNCONFIRMED
+
+    def note(self, answers: dict[str, Progress], own: Progress) -> int:
+        """Take the answers to a roll call, and return the last entry that the stream must have."""
+        self._end = self._recorded_end()
         self.replicas = {
-            node: within(progress, self.after, end)
-            for node, progress in (answers | {name: own}).items()
+            node: within(progress, self.after, self._end)
+            for node, progress in (answers | {self._roll_call.own: own}).items()
         }
-        known = {**self.missing, **self.replicas}  # a node that stops still has its entries
-        if max(end or 0, *[progress.entry for progress in known.values()]) > extent.last:
-            newer = await ask_leader(self._connection, self.question.stream)
-            if leadership_of(newer) != leadership_of(info):
-                raise LeaderUnavailable("the leader of the log has changed")
-            extent = self._extent(newer)
-        missing = await find_missing(extent, known)
-        voters = self._roll_call.voters(self.question.incarnation)
+        return max(self._end or 0, *[progress.entry for progress in self._known().values()])
+
+    def _known(self) -> dict[str, Progress]:
+        return {**self.missing, **self.replicas}  # a node that stops still has its entries
+
+    async def judge(self, extent: Extent, info: Mapping[str, Any]) -> Verdict:
+        """Compare the noted answers with the leader's entries. Raises Unavailable."""
+        name, end, self._times = self._roll_call.own, self._end, {}
+
+        async def time_of(entry: int) -> int | None:
+            if entry not in self._times:
+                self._times[entry] = await extent.time_of(entry)
+            return self._times[entry]
+
+        missing = await find_missing(Extent(extent.first, extent.last, time_of), self._known())
+        voters = self._roll_call.voters(self._incarnation)
         verdict = judge(name, voters, self.replicas, missing)
         if verdict is Verdict.CONFIRMED and (end or 0) > extent.last:
             verdict = Verdict.SHORT
@@ -97,18 +109,45 @@ class StreamCheck:
             is_unexplained and leader not in self.replicas and UNKNOWN not in self.replicas.values()
         )
 
+
+class StreamCheck(PeriodCheck):
+    """Checks a period that has its own stream."""
+
+    def __init__(
+        self,
+        connection: NatsConnection,
+        roll_call: RollCall,
+        question: Question,
+        after: int,
+        recorded_end: Callable[[], int | None],
+    ) -> None:
+        super().__init__(roll_call, question.incarnation, after, recorded_end)
+        self._connection = connection
+        self.question = question
+
+    async def run(self, info: Mapping[str, Any], own: Progress) -> Verdict:
+        """Judge the stream, given the info from its leader. Raises Unavailable."""
+        extent = self._extent(info)
+        is_trusted = has_first_leader(info) and not self.missing  # it has all that it committed
+        if is_trusted and not await find_missing(extent, {self._roll_call.own: own}):
+            return Verdict.CONFIRMED
+        answers = await self._roll_call.ask(replace(self.question, missing=self.warning()))
+        if self.note(answers, own) > extent.last:
+            newer = await ask_leader(self._connection, self.question.stream)
+            if leadership_of(newer) != leadership_of(info):
+                raise LeaderUnavailable("the leader of the log has changed")
+            extent = self._extent(newer)
+        return await self.judge(extent, info)
+
     def _extent(self, info: Mapping[str, Any]) -> Extent:
         state = info["state"]
         first, last = self.after + max(1, state["first_seq"]), self.after + state["last_seq"]
         return Extent(first, last, self._time_of)
 
     async def _time_of(self, entry: int) -> int | None:
-        if entry not in self._times:
-            try:
-                message = await self._connection.read_one(self.question.stream, entry - self.after)
-                self._times[entry] = message.time
-            except StreamError as error:
-                if error.number != NO_MESSAGE:
-                    raise
-                self._times[entry] = None
-        return self._times[entry]
+        try:
+            return (await self._connection.read_one(self.question.stream, entry - self.after)).time
+        except StreamError as error:
+            if error.number != NO_MESSAGE:
+                raise
+            return None

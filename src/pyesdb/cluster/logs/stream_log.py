@@ -2,7 +2,7 @@
 
 Each batch is one message, and the message's sequence number gives the entry number. The servers
 republish each committed message to the nodes. Republishing can drop a message, so gaps are filled
-by reading from the stream.
+by reading from the stream. `StreamLink` does that with bytes, for shared streams too.
 
 Everything except `deliver` runs on the connection's thread. Invariants:
 - Entries are delivered in order and without a gap.
@@ -18,9 +18,10 @@ import asyncio
 import sys
 import threading
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import msgspec
 
@@ -67,29 +68,25 @@ _WAITING_MAX = 2048
 _MISFITS = State.BEHIND, State.SHORT, State.DIVERGED
 
 
-class StreamLog:
-    """A store's log on this node. `on_closed` is called after the log is closed.
+class _Expiring(Protocol):
+    @property
+    def expires(self) -> int: ...
+
+
+_Sent = TypeVar("_Sent", bound=_Expiring)
+
+
+class StreamLink(ABC, Generic[_Sent]):
+    """Sends bytes to a stream, and receives its messages in order, on the connection's thread.
 
     Message n of the stream is entry `after` + n. All methods take and return entry numbers.
     """
 
-    def __init__(
-        self,
-        connection: c.NatsConnection,
-        pool: Relay,
-        check: StreamCheck,
-        subject: str,
-        on_closed: Callable[[StreamLog], None],
-    ) -> None:
-        self.check = check
-        self.stream = check.question.stream
-        self.after = check.after
+    def __init__(self, connection: c.NatsConnection, stream: str, subject: str, after: int) -> None:
+        self.stream = stream
+        self.after = after
         self._connection = connection
-        self._pool = pool
         self._subject = subject
-        self._on_closed = on_closed
-        self._deliver: Deliver | None = None
-        """None before `start`, and after `close`."""
         self._closed = False
         self._applied = self._clock = 0
         """The arguments of the last call to `start`."""
@@ -112,20 +109,13 @@ class StreamLog:
         """An older message is from a replaced stream of this name, which a server has kept."""
         self._confirmed = asyncio.Event()
         """Set while the stream is known to contain the entries that the replicas have applied."""
+        self._may_send = self._confirmed
         self._leadership: tuple[str, str] | None = None
         """The leader under which the stream was last confirmed."""
         self._short_since: float | None = None
         """Since when every check has found the stream short (monotonic seconds)."""
-        self._must_notify = False
-        """Whether `deliver` must be called although there is no new entry."""
-        self._reminder: asyncio.TimerHandle | None = None
-        self._delivering = False
-        self._deliverer = 0
-        """The id of the thread that is calling `deliver`, or 0."""
-        self._idle = threading.Event()
-        self._idle.set()
         self._reading: asyncio.Task[None] | None = None
-        self._sending: dict[Batch, asyncio.Task[None]] = {}
+        self._sending: dict[_Sent, asyncio.Task[None]] = {}
         self._may_be_alone = True
         """False once the stream is known to have all its replicas: see `_check_replicas`."""
         self._full_refusals = 0
@@ -133,42 +123,29 @@ class StreamLog:
         self.standing = Standing(State.OPEN)
         """See `log.contract.Log`. Any thread may read it."""
 
-    # -- from any thread
+    @abstractmethod
+    def _is_started(self) -> bool:
+        """Whether entries are wanted."""
 
-    def start(self, applied: int, clock: int, deliver: Deliver) -> None:
-        """See `log.contract.Log`."""
-        self._connection.soon(self._start, applied, clock, deliver)
+    @abstractmethod
+    async def _check_once(self) -> bool:
+        """Call `_resume` if the stream can be followed. Return False to be called again."""
 
-    def propose(self, batch: Batch) -> None:
-        """See `log.contract.Log`."""
-        self._connection.soon(self._propose, batch)
+    @abstractmethod
+    def _encode(self, batch: _Sent) -> bytes:
+        """Return the body of a message, for one attempt to send it."""
 
-    def settled(self, batch: Batch) -> None:
-        """See `log.contract.Log`."""
-        self._connection.soon(self._settled, batch)
+    @abstractmethod
+    def _call(self) -> None:
+        """Take the entries in `_ready`, now or later."""
 
-    def remind(self, delay_s: float) -> None:
-        """See `log.contract.Log`."""
-        self._connection.soon(self._remind, delay_s)
+    @abstractmethod
+    def _notify(self) -> None:
+        """Report that the standing has changed, or that a batch has expired."""
 
-    def close(self) -> None:
-        """See `log.contract.Log`."""
-        self._deliver = None  # cancels a delivery that has not begun yet
-        self._connection.soon(self._close)
-        while not self._idle.wait(0.1):
-            if self._deliverer == threading.get_ident() or sys.is_finalizing():
-                return
-
-    # -- on the connection's thread
-
-    def _start(self, applied: int, clock: int, deliver: Deliver) -> None:
-        if self._closed:
-            return
-        self._deliver = deliver
-        self._applied, self._clock = applied, clock
-        self._next, self._newest_time = applied + 1, clock
-        self._ready, self._times, self._leadership = [], {}, None
-        self._confirm_again()
+    @abstractmethod
+    def _on_gap(self) -> None:
+        """Report that no server has supplied the next entry."""
 
     # -- confirmation
 
@@ -182,7 +159,7 @@ class StreamLog:
         self._confirmed.clear()
         if self._reading is not None:
             self._reading.cancel()
-        self._reading = _task(self._confirm())
+        self._reading = start_task(self._confirm())
 
     async def _confirm(self) -> None:
         """Check the stream until it is confirmed, then read the entries that follow."""
@@ -192,47 +169,12 @@ class StreamLog:
             pause = min(_AGAIN_MAX_S, 2 * pause)
         await self._read()
 
-    async def _check_once(self) -> bool:
-        """Return whether the stream is confirmed, or this replica can never follow it."""
-        short_since, self._short_since = self._short_since, None
-        self._early, self._last = {}, 0  # the stream may have lost these entries
-        self.check.is_suspect = short_since is not None
-        try:
-            info = await self._info()
-            if self.after + info["state"]["first_seq"] > self._next:
-                self._set_state(State.BEHIND)
-                return True
-            if leadership_of(info) is None:
-                raise LeaderUnavailable("the log has no leader at the moment")
-            verdict = await self.check.run(info, Progress(self._next - 1, self._newest_time))
-        except Unavailable as error:
-            is_gone = isinstance(error, c.StreamError) and error.number == c.NO_STREAM
-            if is_gone and self._leadership is None:
-                self._set_state(State.GONE)
-            else:
-                self._set_refused()
-            return False
-        if verdict is Verdict.CONFIRMED:
-            self._resume(info)
-        elif verdict is Verdict.DIVERGED:
-            self._fail(_other(self.stream, self._next - 1), State.DIVERGED)
-        elif verdict is Verdict.SHORT and has_majority(info):
-            self._short_since = time.monotonic() if short_since is None else short_since
-            self._on_short(time.monotonic() - self._short_since)
+    def _on_unavailable(self, error: Unavailable) -> None:
+        is_gone = isinstance(error, c.StreamError) and error.number == c.NO_STREAM
+        if is_gone and self._leadership is None:
+            self._set_state(State.GONE)
         else:
-            self._set_state(State.UNCONFIRMED)
-        is_final = verdict in (Verdict.CONFIRMED, Verdict.DIVERGED)
-        return is_final or self.standing.state is State.BEHIND
-
-    def _on_short(self, lasted_s: float) -> None:
-        if lasted_s < _OLD_ANSWERS_S:
-            self._set_state(State.UNCONFIRMED)
-        elif any(replica.closed >= self._next for replica in self.check.missing.values()):
-            self._set_state(State.BEHIND)  # the period has ended, and another node has all of it
-        elif not self.check.lacks_own_entries:
-            self._set_state(State.UNCONFIRMED)
-        elif self.standing.state is not State.SHORT:
-            self._set_state(State.SHORT, _lost(self.stream, self._next - 1))
+            self._set_refused()
 
     def _resume(self, info: Mapping[str, Any]) -> None:
         self._confirmed.set()
@@ -244,13 +186,6 @@ class StreamLog:
         else:
             self._set_state(State.OPEN)
         self._advance()
-
-    def answer(self, question: Question) -> Progress | None:
-        """Answer another node's roll call; None if this log is not started."""
-        if question.missing and self._confirmed.is_set():
-            self.check.missing = question.missing
-            self.resend()
-        return Progress(self._next - 1, self._newest_time) if self._deliver else None
 
     def listed(self, info: Mapping[str, Any]) -> None:
         """Use a periodic report of the stream, in case an election or an entry was missed."""
@@ -278,7 +213,7 @@ class StreamLog:
     def arrived(self, message: c.Stored) -> None:
         """Accept a message that a server has republished."""
         self._last = max(self._last, message.number)
-        if self._deliver is None:
+        if not self._is_started():
             return
         if message.number < self._next:  # the entry was already read from the stream
             if self._is_other(message) and self._confirmed.is_set():
@@ -318,14 +253,14 @@ class StreamLog:
         self._call()
 
     def _read_missing(self) -> None:
-        waits = self._confirmed.is_set() and self._deliver is not None and self._next <= self._last
+        waits = self._confirmed.is_set() and self._is_started() and self._next <= self._last
         if waits and (self._reading is None or self._reading.done()):
-            self._reading = _task(self._read())
+            self._reading = start_task(self._read())
 
     async def _read(self) -> None:
         """Read entries from the stream until none is missing."""
         pause = _AGAIN_S
-        while self._confirmed.is_set() and self._deliver is not None and self._next <= self._last:
+        while self._confirmed.is_set() and self._is_started() and self._next <= self._last:
             if len(self._ready) >= _WAITING_MAX:
                 return  # `_called` resumes reading
             before = self._next
@@ -373,15 +308,275 @@ class StreamLog:
         except c.StreamError as error:
             if error.number != c.NO_MESSAGE:
                 return True
-            if self.standing.state is not State.BEHIND:
-                logger.error("the log %s has lost entry %d", self.stream, self._next)
-            self._set_state(State.BEHIND)  # another node may have applied it
+            self._on_gap()
             return False
         except Unavailable:
             return True
         self._early[message.number] = message
         self._advance()
         return True
+
+    # -- batches
+
+    def _propose(self, batch: _Sent) -> None:
+        if self._is_started() and batch not in self._sending:
+            self._sending[batch] = start_task(self._send(batch))
+
+    def _settled(self, batch: _Sent) -> None:
+        task = self._sending.pop(batch, None)
+        if task is not None:
+            task.cancel()
+        self.works()
+
+    def works(self) -> None:
+        """Record that the stream has a leader, so that the store resumes sending batches.
+
+        During a long outage all batches expire, so no batch is left whose resend would detect the
+        new leader.
+        """
+        refuses = self.standing.state in (State.NO_LEADER, State.FULL)
+        if (
+            refuses
+            and self._confirmed.is_set()
+            and all(task.done() for task in self._sending.values())
+        ):
+            self._full_refusals = 0
+            self._set_state(State.OPEN)
+
+    def out_of_space(self) -> None:
+        """Record that too many of the stream's servers are full.
+
+        Full servers elect no leader, so no leader can report this state.
+        """
+        self._full_refusals = _FULL_REFUSALS
+        self._set_refused()
+
+    def resend(self) -> None:
+        """Confirm the stream again, then resend all batches, even the acknowledged ones.
+
+        A former leader or a lost connection drops requests, and a new leader may lack entries.
+        """
+        reading = self._reading
+        is_checking = reading is not None and not (reading.done() or reading.cancelling())
+        if self._is_started() and (self._confirmed.is_set() or is_checking):
+            self._confirm_again()
+        for batch, task in list(self._sending.items()):
+            task.cancel()
+            self._sending[batch] = start_task(self._send(batch))
+
+    async def _send(self, batch: _Sent) -> None:
+        """Send a batch until it is acknowledged or has expired."""
+        pause = _AGAIN_S
+        while now_us() <= batch.expires:
+            if not self._may_send.is_set():
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_AGAIN_MAX_S):
+                        await self._may_send.wait()
+                continue
+            try:
+                if self._may_be_alone:
+                    await self._check_replicas()
+                body = self._encode(batch)
+                answer = await self._connection.request(self._subject, body, _ACKNOWLEDGED_S)
+                found = msgspec.json.decode(answer)
+            except LeaderUnavailable:
+                self._set_refused()
+                self.expect_election()
+            except Unavailable as error:  # the batch may be stored, but resending is harmless
+                logger.debug("%s: %s", self.stream, error)
+            else:
+                if "error" not in found:
+                    self._set_state(State.OPEN)
+                    await asyncio.sleep(_LATE_S)
+                    self.seen(self.after + found["seq"])
+                    return
+                self._refused(found["error"])
+            await asyncio.sleep(pause)
+            pause = min(_AGAIN_MAX_S, 2 * pause)
+        self._sending.pop(batch, None)
+        self._notify()
+
+    async def _check_replicas(self) -> None:
+        """Raise LeaderUnavailable if the stream's leader could commit an entry alone.
+
+        A log that was created while a node was down has two replicas. If one replica's server is
+        removed, JetStream lets the other replica commit alone until it has added a new replica.
+        """
+        try:
+            group = (await self._info()).get("cluster", {})
+        except Unavailable as error:
+            raise LeaderUnavailable(str(error)) from None
+        others: list[dict[str, Any]] = group.get("replicas") or []
+        has_second = group.get("leader") and any(each.get("active") for each in others)
+        if self._may_be_alone and not has_second:
+            raise LeaderUnavailable("the log has no second replica at the moment")
+
+    def _refused(self, error: dict[str, object]) -> None:
+        if error.get("err_code") == c.LOG_FULL:
+            self._full_refusals += 1
+        else:
+            logger.warning("the log %s refuses entries: %s", self.stream, error.get("description"))
+        self._set_refused()
+
+    def _set_refused(self) -> None:
+        """Update the state after a refused batch.
+
+        A full log loses its leader after each refusal, but its state must remain FULL.
+        """
+        self._set_state(State.FULL if self._full_refusals >= _FULL_REFUSALS else State.NO_LEADER)
+
+    def _set_state(self, state: State, error: PyesdbError | None = None) -> None:
+        """Change the state of the log, and notify the store.
+
+        An error or a mismatch with the log (`_MISFITS`) persists until the stream is confirmed.
+        """
+        if not self._confirmed.is_set():
+            error, known = error or self.standing.error, self.standing.state
+            if known is State.BEHIND or (known in _MISFITS and state not in _MISFITS):
+                state = known
+        if (state, error) != (self.standing.state, self.standing.error):
+            self.standing = Standing(state, time.monotonic(), error)
+            self._notify()
+
+    def _close(self) -> None:
+        self._closed = True
+        for task in [*self._sending.values(), self._reading]:
+            if task is not None:
+                task.cancel()
+        self._sending.clear()
+        self._ready, self._early = [], {}
+
+
+class StreamLog(StreamLink[Batch]):
+    """A store's log on this node. `on_closed` is called after the log is closed."""
+
+    def __init__(
+        self,
+        connection: c.NatsConnection,
+        pool: Relay,
+        check: StreamCheck,
+        subject: str,
+        on_closed: Callable[[StreamLog], None],
+    ) -> None:
+        super().__init__(connection, check.question.stream, subject, check.after)
+        self.check = check
+        self._pool = pool
+        self._on_closed = on_closed
+        self._deliver: Deliver | None = None
+        """None before `start`, and after `close`."""
+        self._must_notify = False
+        """Whether `deliver` must be called although there is no new entry."""
+        self._reminder: asyncio.TimerHandle | None = None
+        self._delivering = False
+        self._deliverer = 0
+        """The id of the thread that is calling `deliver`, or 0."""
+        self._idle = threading.Event()
+        self._idle.set()
+
+    # -- from any thread
+
+    def start(self, applied: int, clock: int, deliver: Deliver) -> None:
+        """See `log.contract.Log`."""
+        self._connection.soon(self._start, applied, clock, deliver)
+
+    def propose(self, batch: Batch) -> None:
+        """See `log.contract.Log`."""
+        self._connection.soon(self._propose, batch)
+
+    def settled(self, batch: Batch) -> None:
+        """See `log.contract.Log`."""
+        self._connection.soon(self._settled, batch)
+
+    def remind(self, delay_s: float) -> None:
+        """See `log.contract.Log`."""
+        self._connection.soon(self._remind, delay_s)
+
+    def close(self) -> None:
+        """See `log.contract.Log`."""
+        self._deliver = None  # cancels a delivery that has not begun yet
+        self._connection.soon(self._close)
+        while not self._idle.wait(0.1):
+            if self._deliverer == threading.get_ident() or sys.is_finalizing():
+                return
+
+    # -- on the connection's thread
+
+    def _start(self, applied: int, clock: int, deliver: Deliver) -> None:
+        if self._closed:
+            return
+        self._deliver = deliver
+        self._applied, self._clock = applied, clock
+        self._next, self._newest_time = applied + 1, clock
+        self._ready, self._times, self._leadership = [], {}, None
+        self._confirm_again()
+
+    def _is_started(self) -> bool:
+        return self._deliver is not None
+
+    def _encode(self, batch: Batch) -> bytes:
+        return encode_entry(Entry(0, 0, batch.commands))
+
+    def _close(self) -> None:
+        self._deliver = None  # `_start` may have run since `close`
+        super()._close()
+        self._on_closed(self)
+
+    # -- confirmation
+
+    async def _check_once(self) -> bool:
+        """Return whether the stream is confirmed, or this replica can never follow it."""
+        short_since, self._short_since = self._short_since, None
+        self._early, self._last = {}, 0  # the stream may have lost these entries
+        self.check.is_suspect = short_since is not None
+        try:
+            info = await self._info()
+            if self.after + info["state"]["first_seq"] > self._next:
+                self._set_state(State.BEHIND)
+                return True
+            if leadership_of(info) is None:
+                raise LeaderUnavailable("the log has no leader at the moment")
+            verdict = await self.check.run(info, Progress(self._next - 1, self._newest_time))
+        except Unavailable as error:
+            self._on_unavailable(error)
+            return False
+        if verdict is Verdict.CONFIRMED:
+            self._resume(info)
+        elif verdict is Verdict.DIVERGED:
+            self._fail(diverged_error(self.stream, self._next - 1), State.DIVERGED)
+        elif verdict is Verdict.SHORT and has_majority(info):
+            self._short_since = time.monotonic() if short_since is None else short_since
+            self._on_short(self._short_since)
+        else:
+            self._set_state(State.UNCONFIRMED)
+        is_final = verdict in (Verdict.CONFIRMED, Verdict.DIVERGED)
+        return is_final or self.standing.state is State.BEHIND
+
+    def _on_short(self, since: float) -> None:
+        state = self.check.short_state(self._next - 1) if is_lasting(since) else State.UNCONFIRMED
+        if state is not State.SHORT:
+            self._set_state(state)
+        elif self.standing.state is not State.SHORT:
+            self._set_state(State.SHORT, short_error(self.stream, self._next - 1))
+
+    def answer(self, question: Question) -> Progress | None:
+        """Answer another node's roll call; None if this log is not started."""
+        if question.missing and self._confirmed.is_set():
+            self.check.missing = question.missing
+            self.resend()
+        return Progress(self._next - 1, self._newest_time) if self._deliver else None
+
+    def _on_gap(self) -> None:
+        if self.standing.state is not State.BEHIND:
+            logger.error("the log %s has lost entry %d", self.stream, self._next)
+        self._set_state(State.BEHIND)  # another node may have applied it
+
+    def _fail(self, error: PyesdbError, state: State = State.OPEN) -> None:
+        """Stop delivering entries until `start` is called again."""
+        self._confirmed.clear()
+        self._ready = []
+        if self._reading is not None:
+            self._reading.cancel()
+        self._set_state(state, error)
 
     # -- deliveries
 
@@ -448,147 +643,13 @@ class StreamLog:
         self._call()
         self._read_missing()
 
-    # -- batches
 
-    def _propose(self, batch: Batch) -> None:
-        if self._deliver is not None and batch not in self._sending:
-            self._sending[batch] = _task(self._send(batch))
-
-    def _settled(self, batch: Batch) -> None:
-        task = self._sending.pop(batch, None)
-        if task is not None:
-            task.cancel()
-        self.works()
-
-    def works(self) -> None:
-        """Record that the stream has a leader, so that the store resumes sending batches.
-
-        During a long outage all batches expire, so no batch is left whose resend would detect the
-        new leader.
-        """
-        refuses = self.standing.state in (State.NO_LEADER, State.FULL)
-        if (
-            refuses
-            and self._confirmed.is_set()
-            and all(task.done() for task in self._sending.values())
-        ):
-            self._full_refusals = 0
-            self._set_state(State.OPEN)
-
-    def out_of_space(self) -> None:
-        """Record that too many of the stream's servers are full.
-
-        Full servers elect no leader, so no leader can report this state.
-        """
-        self._full_refusals = _FULL_REFUSALS
-        self._set_refused()
-
-    def resend(self) -> None:
-        """Confirm the stream again, then resend all batches, even the acknowledged ones.
-
-        A former leader or a lost connection drops requests, and a new leader may lack entries.
-        """
-        reading = self._reading
-        is_checking = reading is not None and not (reading.done() or reading.cancelling())
-        if self._deliver is not None and (self._confirmed.is_set() or is_checking):
-            self._confirm_again()
-        for batch, task in list(self._sending.items()):
-            task.cancel()
-            self._sending[batch] = _task(self._send(batch))
-
-    async def _send(self, batch: Batch) -> None:
-        """Send a batch until it is acknowledged or has expired."""
-        body = encode_entry(Entry(0, 0, batch.commands))
-        pause = _AGAIN_S
-        while now_us() <= batch.expires:
-            if not self._confirmed.is_set():
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_AGAIN_MAX_S):
-                        await self._confirmed.wait()
-                continue
-            try:
-                if self._may_be_alone:
-                    await self._check_replicas()
-                answer = await self._connection.request(self._subject, body, _ACKNOWLEDGED_S)
-                found = msgspec.json.decode(answer)
-            except LeaderUnavailable:
-                self._set_refused()
-                self.expect_election()
-            except Unavailable as error:  # the batch may be stored, but resending is harmless
-                logger.debug("%s: %s", self.stream, error)
-            else:
-                if "error" not in found:
-                    self._set_state(State.OPEN)
-                    await asyncio.sleep(_LATE_S)
-                    self.seen(self.after + found["seq"])
-                    return
-                self._refused(found["error"])
-            await asyncio.sleep(pause)
-            pause = min(_AGAIN_MAX_S, 2 * pause)
-        self._sending.pop(batch, None)
-        self._notify()
-
-    async def _check_replicas(self) -> None:
-        """Raise LeaderUnavailable if the stream's leader could commit an entry alone.
-
-        A log that was created while a node was down has two replicas. If one replica's server is
-        removed, JetStream lets the other replica commit alone until it has added a new replica.
-        """
-        try:
-            group = (await self._info()).get("cluster", {})
-        except Unavailable as error:
-            raise LeaderUnavailable(str(error)) from None
-        others: list[dict[str, Any]] = group.get("replicas") or []
-        has_second = group.get("leader") and any(each.get("active") for each in others)
-        if self._may_be_alone and not has_second:
-            raise LeaderUnavailable("the log has no second replica at the moment")
-
-    def _refused(self, error: dict[str, object]) -> None:
-        if error.get("err_code") == c.LOG_FULL:
-            self._full_refusals += 1
-        else:
-            logger.warning("the log %s refuses entries: %s", self.stream, error.get("description"))
-        self._set_refused()
-
-    def _set_refused(self) -> None:
-        """Update the state after a refused batch.
-
-        A full log loses its leader after each refusal, but its state must remain FULL.
-        """
-        self._set_state(State.FULL if self._full_refusals >= _FULL_REFUSALS else State.NO_LEADER)
-
-    def _set_state(self, state: State, error: PyesdbError | None = None) -> None:
-        """Change the state of the log, and notify the store.
-
-        An error or a mismatch with the log (`_MISFITS`) persists until the stream is confirmed.
-        """
-        if not self._confirmed.is_set():
-            error, known = error or self.standing.error, self.standing.state
-            if known is State.BEHIND or (known in _MISFITS and state not in _MISFITS):
-                state = known
-        if (state, error) != (self.standing.state, self.standing.error):
-            self.standing = Standing(state, time.monotonic(), error)
-            self._notify()
-
-    def _fail(self, error: PyesdbError, state: State = State.OPEN) -> None:
-        """Stop delivering entries until `start` is called again."""
-        self._confirmed.clear()
-        self._ready = []
-        if self._reading is not None:
-            self._reading.cancel()
-        self._set_state(state, error)
-
-    def _close(self) -> None:
-        self._closed, self._deliver = True, None  # `_start` may have run since `close`
-        for task in [*self._sending.values(), self._reading]:
-            if task is not None:
-                task.cancel()
-        self._sending.clear()
-        self._ready, self._early = [], {}
-        self._on_closed(self)
+def is_lasting(since: float) -> bool:
+    """Whether entries have been missing for too long to blame the answers of a deposed leader."""
+    return time.monotonic() - since >= _OLD_ANSWERS_S
 
 
-def _task(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+def start_task(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
     """Start a task, and log any unexpected error in it."""
     task = asyncio.create_task(work)
     task.add_done_callback(_report)
@@ -606,7 +667,7 @@ def _entry(message: c.Stored) -> Entry:
     )
 
 
-def _lost(stream: str, applied: int) -> StoreFailed:
+def short_error(stream: str, applied: int) -> StoreFailed:
     """Return the error for a log that has lost entries.
 
     The error is not `Corrupt`, because that would make the node replace its replica, which may be
@@ -617,7 +678,8 @@ def _lost(stream: str, applied: int) -> StoreFailed:
     )
 
 
-def _other(stream: str, applied: int) -> StoreFailed:
+def diverged_error(stream: str, applied: int) -> StoreFailed:
+    """Return the error for a replica that contradicts its log."""
     return StoreFailed(
         f"the log {stream} has a different entry {applied} than the one that this node applied: "
         "the log was lost and created again. This node keeps its copy, which may contain events "

@@ -1,0 +1,165 @@
+"""Confirms the periods of a shared stream by the rules of `confirmation`, all in one roll call.
+
+Each period is judged separately, against this node's index, which mirrors the stream's leader. A
+node answers from memory or from its files, so its answer needs no index.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from pyesdb.cluster.logs import stream_log
+from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing
+from pyesdb.cluster.logs.stream_check import PeriodCheck
+from pyesdb.cluster.logs.stream_info import has_first_leader, has_majority
+from pyesdb.log.contract import State
+from pyesdb.log.parts import PeriodKey
+from pyesdb.log.periods import Progress
+from pyesdb.telemetry.clock import now_us
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.logs.roll_call import RollCall
+    from pyesdb.log.part_log import PartLog, PartLogs
+
+TOPIC = "periods"
+Info = Mapping[str, Any]
+Answer = list[tuple[PeriodKey, Progress]]
+"""It omits the replicas whose progress is not known yet."""
+
+
+class SharedQuestion(msgspec.Struct, frozen=True):
+    """Asks for the progress of a node's replicas in the shared stream `key`."""
+
+    key: str
+    periods: list[tuple[PeriodKey, str, dict[str, Progress]]]
+    """Each with the id of its store, and with `Question.missing`."""
+
+
+class _Doubt:
+    """What is known about a period that is not confirmed."""
+
+    def __init__(self, check: PeriodCheck) -> None:
+        self.check = check
+        self.since = now_us()
+        self.short_since: float | None = None
+        """Since when every check has found the period short (monotonic seconds)."""
+        self.is_lost = False
+        """Whether that has lasted so long that the period must be ended."""
+
+
+class SharedCheck:
+    """Decides about the held logs of a stream. It runs on the connection's thread.
+
+    `recorded_end(period)` returns the period's last entry, if the catalog has recorded one.
+    """
+
+    def __init__(
+        self,
+        key: str,
+        logs: PartLogs,
+        roll_call: RollCall,
+        recorded_end: Callable[[PeriodKey], int | None],
+    ) -> None:
+        self._key = key
+        self._logs = logs
+        self._roll_call = roll_call
+        self._recorded_end = recorded_end
+        self._doubts: dict[PeriodKey, _Doubt] = {}
+
+    def has_lost_entries(self) -> bool:
+        """Whether the stream lacks entries of a replica that must be kept. Any thread may ask."""
+        return any(doubt.is_lost for doubt in list(self._doubts.values()))
+
+    def unconfirmed_since(self, period: PeriodKey) -> int | None:
+        """Since when a period has been waiting for its confirmation (us). Any thread may ask."""
+        doubt = self._doubts.get(period)
+        return doubt.since if doubt else None
+
+    def interrupt(self) -> None:
+        """Record that the leader may have changed, so that its successor is judged afresh."""
+        for doubt in self._doubts.values():
+            doubt.short_since, doubt.is_lost = None, False
+
+    def take_warnings(self, question: SharedQuestion) -> bool:
+        """Return whether another node misses entries of a period that is confirmed here."""
+        is_warned = False
+        for period, _, missing in question.periods:
+            if missing and (log := self._logs.started.get(period)) and not log.is_held:
+                self._doubt(period).check.missing, is_warned = missing, True
+        return is_warned
+
+    def _doubt(self, period: PeriodKey) -> _Doubt:
+        if period not in self._doubts:
+            end = partial(self._recorded_end, period)
+            self._doubts[period] = _Doubt(PeriodCheck(self._roll_call, *period, end))
+        return self._doubts[period]
+
+    async def run(self, info: Info, catch_up: Callable[[], Awaitable[Info]]) -> None:
+        """Judge each held log once. Raises Unavailable.
+
+        `catch_up` indexes all messages of the leader that `info` is from, and returns newer info.
+        """
+        held, own = self._logs.held(), self._roll_call.own
+        periods = {log.period for log in held}
+        self._doubts = {key: doubt for key, doubt in self._doubts.items() if key in periods}
+        if has_first_leader(info):  # it has all that it committed
+            for log in [log for log in held if log.period not in self._doubts]:
+                if not await find_missing(self._extent(log.period), {own: held[log]}):
+                    log.decide(held.pop(log), State.OPEN)
+        if not held:
+            return
+        answers, is_outdated = await self._ask(list(held)), False
+        for log, progress in held.items():
+            period, check = log.period, self._doubts[log.period].check
+            replicas = {node: known[period] for node, known in answers.items() if period in known}
+            needed = check.note(replicas, progress)
+            is_outdated |= bool(check.missing) or needed > self._logs.index.last_entry(period)
+        if is_outdated:
+            info = await catch_up()
+        for log, progress in held.items():
+            verdict = await self._doubts[log.period].check.judge(self._extent(log.period), info)
+            self._decide(log, progress, verdict, info)
+
+    async def _ask(self, logs: list[PartLog]) -> dict[str, dict[PeriodKey, Progress]]:
+        """Ask all nodes. Only a repeated question waits for slow ones, as some stores need them."""
+        is_repeated = all(log.period in self._doubts for log in logs)
+        question = SharedQuestion(self._key, [])
+        for log in logs:
+            doubt = self._doubt(log.period)
+            doubt.check.is_suspect = doubt.short_since is not None
+            question.periods.append((log.period, log.store_id, doubt.check.warning()))
+        voters = () if is_repeated else self._roll_call.voters(0)
+        answers = await self._roll_call.gather(TOPIC, question, Answer, voters)
+        return {node: dict(answer) for node, answer in answers.items()}
+
+    def _extent(self, period: PeriodKey) -> Extent:
+        index = self._logs.index
+
+        async def time_of(entry: int) -> int:
+            return index.time_of(index.locate(period, entry).message)
+
+        return Extent(period[1] + 1, index.last_entry(period), time_of)
+
+    def _decide(self, log: PartLog, own: Progress, verdict: Verdict, info: Info) -> None:
+        doubt, state, error = self._doubts[log.period], State.UNCONFIRMED, None
+        short_since, is_lost = None, False
+        if verdict is Verdict.CONFIRMED:
+            state = State.OPEN
+        elif verdict is Verdict.DIVERGED:
+            state, error = State.DIVERGED, stream_log.diverged_error(self._key, own.entry)
+        elif verdict is Verdict.SHORT and has_majority(info):
+            short_since = time.monotonic() if doubt.short_since is None else doubt.short_since
+            if stream_log.is_lasting(short_since):
+                state = doubt.check.short_state(own.entry)
+                is_lost = state is not State.BEHIND and bool(doubt.check.missing)
+            if state is State.SHORT:
+                error = stream_log.short_error(self._key, own.entry)
+        doubt.short_since, doubt.is_lost = short_since, is_lost
+        if state not in (State.UNCONFIRMED, State.SHORT):
+            del self._doubts[log.period]
+        log.decide(own, state, error)

@@ -1,0 +1,299 @@
+"""Reads and writes one shared stream on JetStream, for all stores of a node.
+
+Invariants:
+- The index has the leader's messages, from message 1 and without a gap. If a new leader lacks the
+  last indexed message, the index is built again.
+- After a start, a reconnect or an election, every log is held until `shared_check` releases it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from pyesdb.cluster.logs.shared_check import Info, SharedCheck
+from pyesdb.cluster.logs.stream_info import has_majority, leadership_of
+from pyesdb.cluster.logs.stream_log import StreamLink, is_lasting, start_task
+from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, Stored, StreamError
+from pyesdb.log.contract import Standing, State
+from pyesdb.log.part_log import PartLog, PartLogs
+from pyesdb.log.part_sender import Flight, Job
+from pyesdb.model.errors import LeaderUnavailable, Unavailable
+from pyesdb.telemetry.clock import now_us
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.logs.roll_call import RollCall
+    from pyesdb.log.parts import Location, PartIndex, PeriodKey
+
+_AGAIN_S, _AGAIN_MAX_S = 0.05, 0.5
+_READ_S = 1.0
+_FETCHES_MAX = 8
+"""How many late stores read from the stream at once."""
+_FETCHED_BYTES = 64 << 10
+"""A late store applies what it has read when it has this much."""
+_SPAN_MAX = 32
+"""Messages that are this close together are read with one request."""
+
+
+class Surroundings(NamedTuple):
+    """What the shared streams of a node have in common."""
+
+    connection: NatsConnection
+    roll_call: RollCall
+    prefix: str
+    apply: Callable[[Sequence[Job]], None]
+    """Runs jobs on the applying thread. Raises RuntimeError if the node is closing."""
+    on_entry: Callable[[int], None]
+    """Called with the incarnation of each part."""
+
+
+class SharedStream(StreamLink[Flight]):
+    """A `log.part_log.Carrier`. See `SharedCheck` for `recorded_end`."""
+
+    def __init__(
+        self, node: Surroundings, key: str, recorded_end: Callable[[PeriodKey], int | None]
+    ) -> None:
+        super().__init__(node.connection, f"{node.prefix}-{key}", f"{node.prefix}.log.{key}", 0)
+        self._node = node
+        self.logs = PartLogs(self)
+        self.check = SharedCheck(key, self.logs, node.roll_call, recorded_end)
+        self._next = 1
+        self._may_send = asyncio.Event()
+        self._has_new_log = asyncio.Event()
+        self._has_grown = asyncio.Event()
+        self._judging: asyncio.Task[None] | None = None
+        self._fetches: set[asyncio.Task[None]] = set()
+        self._fetch_slots = asyncio.Semaphore(_FETCHES_MAX)
+        self._is_malformed = False
+        self._gap = 0
+        """A message that no server could supply when it was the next one."""
+        self._unreadable: dict[int, float] = {}
+        """Since when no server has supplied an indexed message (monotonic seconds), by number."""
+
+    # -- from any thread
+
+    def is_unusable(self) -> bool:
+        """Whether the stream has lost a message, or cannot supply one."""
+        is_unreadable = any(map(is_lasting, list(self._unreadable.values())))
+        return self._is_stuck() or is_unreadable or self.check.has_lost_entries()
+
+    def _is_stuck(self) -> bool:
+        return self._is_malformed or self._gap == self._next
+
+    def now(self) -> int:
+        """See `log.part_sender.Transport`."""
+        return now_us()
+
+    def later(self, delay_s: float, job: Job) -> None:
+        """See `log.part_sender.Transport`."""
+        self._connection.soon(partial(_call_later, delay_s, job) if delay_s else job)
+
+    def apply(self, jobs: Sequence[Job]) -> None:
+        """See `log.part_sender.Transport`."""
+        with suppress(RuntimeError):
+            self._node.apply(jobs)
+
+    def confirm(self) -> None:
+        """See `log.part_log.Carrier`."""
+        self._connection.soon(self._has_new_log.set)
+
+    def fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
+        """See `log.part_log.Carrier`."""
+        self._connection.soon(self._start_fetch, log, index, locations)
+
+    # -- on the connection's thread
+
+    def open(self) -> None:
+        """Start reading."""
+        self._confirm_again()
+
+    def close(self) -> None:
+        """Stop reading and sending, and free the index."""
+        self._close()
+        self._hold()
+        for task in self._fetches:
+            task.cancel()
+        self.logs.reset()
+        self.logs.set_standing(Standing(State.NO_LEADER, time.monotonic()))
+
+    def _is_started(self) -> bool:
+        return not self._closed
+
+    def send(self, flight: Flight) -> None:
+        """See `log.part_sender.Transport`."""
+        self._propose(flight)
+
+    def withdraw(self, flight: Flight) -> None:
+        """See `log.part_sender.Transport`."""
+        self._settled(flight)
+
+    def _encode(self, batch: Flight) -> bytes:
+        return self.logs.sender.encode(batch)
+
+    def _call(self) -> None:
+        """Index the ready messages."""
+        messages, self._ready = self._ready, []
+        for message in () if self._is_malformed else messages:
+            try:
+                periods = self.logs.add(message.time, message.body)
+            except msgspec.DecodeError as error:  # later parts cannot be counted
+                logger.error("message %d of the log %s: %s", message.number, self.stream, error)
+                self._is_malformed = True
+                break
+            for incarnation, _ in periods:
+                self._node.on_entry(incarnation)
+        self._has_grown.set()
+        self._notify()
+
+    def _notify(self) -> None:
+        if self._is_stuck():
+            self.logs.set_standing(Standing(State.UNCONFIRMED, time.monotonic()))
+        elif not self._closed:
+            self.logs.set_standing(self.standing)
+
+    def _on_gap(self) -> None:
+        if self._gap != self._next:
+            logger.error("the log %s has lost message %d", self.stream, self._next)
+        self._gap = self._next
+        self._notify()
+
+    # -- confirmation
+
+    def _hold(self) -> None:
+        self._may_send.clear()
+        self.logs.hold()
+        if self._judging is not None:
+            self._judging.cancel()
+
+    def _confirm_again(self) -> None:
+        self._hold()
+        super()._confirm_again()
+
+    async def _check_once(self) -> bool:
+        """Return whether the index is known to be the beginning of the leader's stream."""
+        short_since, self._short_since = self._short_since, None
+        self._early, self._last = {}, 0  # the stream may have lost these messages
+        try:
+            info = await self._info()
+            if leadership_of(info) is None:
+                raise LeaderUnavailable("the log has no leader at the moment")
+            is_short = info["state"]["last_seq"] < self.logs.index.messages
+            is_same = not is_short and await self._has_last_indexed()
+        except Unavailable as error:
+            self._on_unavailable(error)
+            return False
+        if is_short and has_majority(info):
+            self._short_since = time.monotonic() if short_since is None else short_since
+        if is_short and (self._short_since is None or not is_lasting(self._short_since)):
+            self._set_state(State.UNCONFIRMED)
+            return False
+        if not is_same:
+            logger.warning("the log %s has lost messages, so it is read again", self.stream)
+            self.logs.reset()
+            self._next, self._times, self._is_malformed = 1, {}, False
+        if not is_same or leadership_of(info) != self._leadership:
+            self._gap, self._unreadable = 0, {}
+            self.check.interrupt()
+        self._resume(info)
+        self._judging = start_task(self._judge_always(info))
+        return True
+
+    async def _has_last_indexed(self) -> bool:
+        index = self.logs.index
+        if not index.messages:
+            return True
+        message = await self._read_from_leader(index.messages)
+        return message is not None and message.time == index.time_of(index.messages)
+
+    async def _read_from_leader(self, number: int) -> Stored | None:
+        """Return None if the leader lacks the message. Raises Unavailable."""
+        try:
+            return await self._read_one(number)
+        except StreamError as error:
+            if error.number != NO_MESSAGE:
+                raise
+            return None
+
+    async def _judge_always(self, info: Info) -> None:
+        """Judge the held logs, and those that start later, for as long as the leader stays."""
+        await self._wait_for_index(info)
+        pause = _AGAIN_S
+        while True:
+            self._has_new_log.clear()
+            before = len(self.logs.unconfirmed)
+            try:
+                await self.check.run(info, self._catch_up)
+            except Unavailable:
+                self.resend()
+                return
+            self._may_send.set()
+            left = len(self.logs.unconfirmed)
+            pause = min(_AGAIN_MAX_S, 2 * pause) if 0 < before <= left else _AGAIN_S
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause if before or left else None):
+                    await self._has_new_log.wait()
+
+    async def _catch_up(self) -> Info:
+        info = await self._info()
+        if leadership_of(info) != self._leadership:
+            raise LeaderUnavailable("the leader of the log has changed")
+        await self._wait_for_index(info)
+        return info
+
+    async def _wait_for_index(self, info: Info) -> None:
+        self.seen(last := info["state"]["last_seq"])
+        while self.logs.index.messages < last:
+            self._has_grown.clear()
+            await self._has_grown.wait()
+
+    # -- late stores
+
+    def _start_fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
+        if not self._closed:
+            task = start_task(self._fetch(log, index, locations))
+            self._fetches.add(task)
+            task.add_done_callback(self._fetches.discard)
+
+    async def _fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
+        batches, size = dict["Location", bytes](), 0
+        async with self._fetch_slots:
+            for location in locations:
+                if index.batch_at(location) is None and not log.is_held:
+                    near = [n for n, _ in locations if n < location.message + _SPAN_MAX]
+                    with suppress(Unavailable):
+                        await self._restore(index, location, near[-1])
+                if (batch := index.batch_at(location)) is None:
+                    break
+                self._unreadable.pop(location.message, None)
+                batches[location], size = batch, size + len(batch)
+                if size >= _FETCHED_BYTES:
+                    break
+        if not batches:
+            await asyncio.sleep(_AGAIN_MAX_S)
+        log.on_fetched(index, batches)
+
+    async def _restore(self, index: PartIndex, location: Location, last: int) -> None:
+        """Cache the messages from a location up to number `last`. Raises Unavailable.
+
+        Any server may supply them, because the index knows their times.
+        """
+        first = location.message
+        reading = self._connection.read(self.stream, first, count=last - first + 1, wait_s=_READ_S)
+        with suppress(msgspec.DecodeError):
+            for message in reversed(await reading):  # the cache always keeps the one added last
+                index.restore(*message)
+            if index.batch_at(location) is None and (copy := await self._read_from_leader(first)):
+                index.restore(*copy)
+        if index.batch_at(location) is None and index is self.logs.index:
+            self._unreadable.setdefault(first, time.monotonic())
+
+
+def _call_later(delay_s: float, job: Job) -> None:
+    asyncio.get_running_loop().call_later(delay_s, job)

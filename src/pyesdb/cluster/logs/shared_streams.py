@@ -1,0 +1,151 @@
+"""Follows exactly the shared streams that the catalog names, and answers roll calls about them."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from pyesdb.cluster.logs.shared_check import TOPIC, Answer, SharedQuestion
+from pyesdb.cluster.logs.shared_stream import SharedStream, Surroundings
+from pyesdb.log.contract import Standing, State
+from pyesdb.log.part_log import PartLog
+from pyesdb.model.errors import PyesdbError, Unavailable
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.logs.stream_log import StreamLink
+    from pyesdb.log.parts import PeriodKey
+    from pyesdb.log.periods import Period, Progress
+    from pyesdb.node.log_records import LogRecords
+
+_FILES_S = 0.15
+"""How long a node reads files for one roll call. It is asked again if the others are needed."""
+
+
+class SharedStreams:
+    """Any thread may call the public methods, and none of them waits for a server.
+
+    The streams are entered in `links`, by name, on the connection's thread.
+    """
+
+    def __init__(self, node: Surroundings, links: dict[str, StreamLink[Any]]) -> None:
+        self._node = node
+        self._links = links
+        self._mutex = threading.Lock()
+        self._records: LogRecords | None = None
+        self._streams: dict[str, SharedStream] = {}
+        self.read_progress: Callable[[str, int], Progress] | None = None
+        """Reads the file of a store, given its id and incarnation. Raises PyesdbError."""
+
+    async def listen(self) -> None:
+        """Start answering roll calls."""
+        await self._node.roll_call.serve(TOPIC, SharedQuestion, self._describe)
+
+    def follow(self, records: LogRecords) -> None:
+        """Follow the streams that these records name, from now on."""
+        self._records = records
+        records.listeners.append(lambda _: self._reconcile())
+        self._reconcile()
+
+    def close(self) -> None:
+        """Stop following all streams."""
+        self._records = None
+        self._reconcile()
+
+    def log(self, store_id: str, incarnation: int, period: Period) -> PartLog:
+        """Return the log of a period, which is not started. Raises Unavailable."""
+        if period.stream not in self._streams:  # another listener may be called first
+            self._reconcile()
+        if (stream := self._streams.get(period.stream)) is None:
+            raise Unavailable("the stream of the period is no longer recorded")
+        return PartLog(stream.logs, store_id, (incarnation, period.after))
+
+    def size(self, key: str) -> tuple[int, int]:
+        """The messages and the bytes of a stream that this node has read."""
+        stream = self._streams.get(key)
+        return (stream.logs.index.messages, stream.logs.index.bytes) if stream else (0, 0)
+
+    def standing(self, key: str) -> Standing:
+        """The state of a stream; GONE if the catalog does not name it."""
+        stream = self._streams.get(key)
+        return stream.logs.standing if stream else Standing(State.GONE)
+
+    def is_unusable(self, key: str) -> bool:
+        """Whether a stream has lost or cannot supply a message, so that its periods must end.
+
+        Perhaps only one node knows that, and only until the affected periods have ended.
+        """
+        stream = self._streams.get(key)
+        return stream is not None and stream.is_unusable()
+
+    def last_entry(self, incarnation: int, period: Period) -> int:
+        """The last entry of an open period that this node has read, with or without a replica."""
+        stream = self._streams.get(period.stream)
+        return stream.logs.index.last_entry((incarnation, period.after)) if stream else period.after
+
+    def unconfirmed_since(self, incarnation: int, period: Period) -> int | None:
+        """Since when a period has been waiting for the other replicas of its store (us)."""
+        stream = self._streams.get(period.stream)
+        return stream.check.unconfirmed_since((incarnation, period.after)) if stream else None
+
+    def _reconcile(self) -> None:
+        with self._mutex:
+            records = self._records
+            keys = set(records.shared_streams()) if records else set[str]()
+            for key in self._streams.keys() - keys:
+                self._node.connection.soon(self._close, self._streams.pop(key))
+            for key in keys - self._streams.keys():
+                self._streams[key] = SharedStream(self._node, key, partial(self._end_of, key))
+                self._node.connection.soon(self._open, self._streams[key])
+
+    # -- on the connection's thread
+
+    def _open(self, stream: SharedStream) -> None:
+        self._links[stream.stream] = stream
+        stream.open()
+
+    def _close(self, stream: SharedStream) -> None:
+        del self._links[stream.stream]
+        stream.close()
+
+    def _end_of(self, key: str, period: PeriodKey) -> int | None:
+        records, (incarnation, after) = self._records, period
+        ends = records.of(incarnation).ended() if records else {}
+        return next((end for p, end in ends.items() if (p.stream, p.after) == (key, after)), None)
+
+    async def _describe(self, question: SharedQuestion) -> Answer:
+        stream = self._streams.get(question.key)
+        if stream is not None and stream.check.take_warnings(question):
+            stream.resend()
+        answer: Answer = []
+        on_disk: list[tuple[PeriodKey, str]] = []
+        for period, store_id, _ in question.periods:
+            if stream is not None and (log := stream.logs.started.get(period)):
+                answer.append((period, log.progress()))
+            else:
+                on_disk.append((period, store_id))
+        if on_disk:
+            is_read = asyncio.Event()
+            with suppress(RuntimeError):  # the node is closing
+                self._node.apply([partial(self._read_files, on_disk, answer, is_read)])
+                await is_read.wait()
+        return answer
+
+    def _read_files(
+        self, periods: list[tuple[PeriodKey, str]], answer: Answer, is_read: asyncio.Event
+    ) -> None:
+        """Add replicas to an answer. The order is random, so that repeated questions reach all."""
+        read, deadline = self.read_progress, time.monotonic() + _FILES_S
+        try:
+            for period, store_id in random.sample(periods, len(periods)):
+                if read is None or time.monotonic() > deadline:
+                    return
+                with suppress(PyesdbError):
+                    answer.append((period, read(store_id, period[0])))
+        finally:
+            self._node.connection.soon(is_read.set)

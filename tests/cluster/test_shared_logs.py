@@ -1,0 +1,66 @@
+"""The reader and the sender of a shared stream, on real log servers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from pyesdb import NewEvent
+from pyesdb.cluster.logs.stream_info import has_first_leader
+from pyesdb.embedded.database import node_of
+from pyesdb.log import parts
+from tests.support.cluster.copies import are_equal, copies
+from tests.support.cluster.nodes import Nodes
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+STORES = "shop", "bank", "mill"
+
+
+def share(nodes: Nodes) -> Any:
+    periods: list[Any] = [node_of(database).periods for database in nodes.databases]
+    for each in periods:
+        each.raft_group = "shared"
+    return periods[0].records
+
+
+def write(nodes: Nodes, size: int = 10) -> None:
+    for database in nodes.databases:
+        for store_id in STORES:
+            database.store(store_id).append("s", NewEvent(store_id, "x" * size), timeout=60)
+    until(lambda: all(are_equal(nodes, store_id) for store_id in STORES))
+
+
+def test_stores_share_a_stream_through_an_election_and_a_restart(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(parts, "CACHED_BYTES", 0)
+    nodes.raise_machine()
+    records, logs = share(nodes), nodes.replications[0]
+    for store_id in STORES:
+        nodes.databases[0].create_store(store_id)
+    nodes.catch_up()
+    write(nodes, 100_000)
+    (key,) = records.shared_streams()
+    name = f"{nodes.prefix}-{key}"
+    while has_first_leader(logs._ask("INFO", name)):
+        logs._ask("LEADER.STEPDOWN", name)
+        write(nodes)
+    count = len(list(nodes.databases[0].store("shop").read("s")))
+
+    nodes.close()
+    nodes.open()
+    records, logs = share(nodes), nodes.replications[0]
+    write(nodes)
+    assert records.shared_streams() == {key}
+    assert not logs.shared.is_unusable(key)
+    for store_id in STORES:
+        store = nodes.databases[0].store(store_id)
+        assert [event.type for event in store.read("s")] == [store_id] * (count + 3)
+    shop = nodes.databases[0].store("shop").info().incarnation
+    until(lambda: logs.last_entry(shop) == copies(nodes, "shop")[0][0])
+
+    entries: list[Any] = []  # a late replica, none of whose messages is cached
+    logs.log("shop", shop, records.of(shop).current).start(0, 0, entries.extend)
+    until(lambda: len(entries) == logs.last_entry(shop))

@@ -1,0 +1,323 @@
+"""Seeded schedules in which a shared stream changes its leader, or loses messages."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from pyesdb.cluster.logs import replication, shared_check, shared_stream, shared_streams, stream_log
+from pyesdb.cluster.nats.connection import LOG_FULL
+from pyesdb.log import parts
+from pyesdb.log.contract import State
+from pyesdb.log.periods import Progress
+from pyesdb.model.errors import Unavailable
+from tests.support.replicated.shared_stream import KEY, PERIOD, Cluster, Node
+from tests.support.replicated.short_logs import SimulatedLoop, now_us
+
+seeded = pytest.mark.parametrize(
+    "seed", [0, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 12)]]
+)
+
+
+def simulated(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    @wraps(test)
+    def run(**arguments: Any) -> None:
+        with pytest.MonkeyPatch.context() as patch, asyncio.Runner(loop_factory=SimulatedLoop) as r:
+            for module in replication, shared_check, shared_stream, shared_streams, stream_log:
+                patch.setattr(module, "time", SimpleNamespace(monotonic=r.get_loop().time))
+                patch.setattr(module, "now_us", now_us, raising=False)
+            patch.setattr(parts, "CACHED_BYTES", 0)
+            r.run(test(**arguments))
+
+    return run
+
+
+async def lose_entries(cluster: Cluster, having: list[Node], *stores: int) -> None:
+    """The stream loses entries that only the nodes `having` have applied. These are then down.
+
+    Each node is either killed or cut off.
+    """
+    await cluster.write()
+    await cluster.pass_time(3)
+    last, others = cluster.stream.last, [node for node in cluster.nodes if node not in having]
+    for node in others:
+        node.connection.is_up = False
+    await cluster.write(*stores)
+    for node in having:
+        node.connection.is_up = False
+    del cluster.stream.messages[last:]
+    cluster.stream.elected = None
+    for node in others:
+        bring_back(node)
+    cluster.elect()
+
+
+def bring_back(node: Node) -> None:
+    if node.cluster.random.random() < 0.5:
+        node.kill()
+        node.start()
+    else:
+        node.connection.is_up = True
+        node.logs._logs[f"pyesdb-{KEY}"].resend()
+
+
+@seeded
+@simulated
+async def test_no_store_continues_on_a_stream_that_lacks_its_entries(seed: int) -> None:
+    cluster = Cluster(seed)
+    late, *others = cluster.random.sample(cluster.nodes, 3)
+    await lose_entries(cluster, others, 1, 2)
+    last = cluster.stream.last
+    for replica in late.replicas.values():
+        replica.append()
+    await cluster.pass_time(12)
+    assert cluster.stream.last == last
+    assert late.logs.stale_since(1)
+    assert not cluster.is_unusable()
+
+    bring_back(others[0])
+    await cluster.until(lambda: others[0].replicas[1].state is State.SHORT)
+    await cluster.until(cluster.is_unusable)
+    await cluster.write(3)
+    assert [bool(replica.calls) for replica in late.replicas.values()] == [True, True, False]
+    assert all(map(cluster.has_one_history, cluster.stores))
+
+
+@simulated
+async def test_a_node_that_kept_running_neither_resends_nor_applies_after_an_election() -> None:
+    cluster = Cluster(0)
+    late, *others = cluster.nodes
+    await cluster.write()
+    late.connection.is_up = False
+    late.replicas[1].append()
+    await cluster.write(1)
+    for node in others:
+        node.kill()
+    before, lost = len(late.replicas[1].file), cluster.stream.messages.pop()
+    late.connection.is_up = True
+    cluster.elect()
+    cluster.commit(lost.body)
+    await cluster.pass_time(10)
+    assert len(late.replicas[1].file) == before
+    assert late.logs.last_entry(1) == before + 1
+
+
+@seeded
+@simulated
+async def test_the_files_of_stores_that_have_not_started_count(seed: int) -> None:
+    cluster = Cluster(seed)
+    late, *others = cluster.nodes
+    await lose_entries(cluster, others, 1)
+    others[0].kill()
+    others[0].start(with_stores=False)
+    late.replicas[1].append()
+    late.replicas[2].append()
+    await cluster.until(lambda: not late.replicas[2].calls and cluster.is_unusable())
+    assert late.replicas[1].calls
+
+
+@seeded
+@simulated
+async def test_of_five_nodes_only_the_replicas_of_a_store_confirm_it(seed: int) -> None:
+    cluster = Cluster(seed, "abcde", stores=8)
+    late, *having = cluster.random.sample(cluster.replicas(1), 3)
+    await lose_entries(cluster, [replica.node for replica in having], 1)
+    late.append()
+    await cluster.write(*[store for store in cluster.stores if len(cluster.replicas(store)) > 1])
+    await cluster.pass_time(5)
+    assert late.state is State.UNCONFIRMED
+    bring_back(having[0].node)
+    await cluster.until(cluster.is_unusable)
+    assert all(map(cluster.has_one_history, cluster.stores))
+
+
+@seeded
+@simulated
+async def test_a_replica_that_has_diverged_stops_alone(seed: int) -> None:
+    cluster = Cluster(seed)
+    ahead = cluster.random.choice(cluster.nodes)
+    await lose_entries(cluster, [ahead], 1)
+    file = list(ahead.replicas[1].file)
+    await cluster.write(2)
+    await cluster.write()
+    bring_back(ahead)
+    await cluster.until(lambda: ahead.replicas[1].state is State.DIVERGED)
+    cluster.elect()
+    await cluster.write(2, 3)
+    writer = next(replica for replica in cluster.replicas(1) if replica.node is not ahead)
+    writer.append()
+    await cluster.until(lambda: not writer.calls)
+    await cluster.pass_time(6)
+    assert ahead.replicas[1].file == file
+    assert not cluster.is_unusable()
+
+
+@seeded
+@simulated
+async def test_one_file_is_enough_if_its_node_returns_before_the_next_write(seed: int) -> None:
+    cluster = Cluster(seed)
+    ahead, other, _ = cluster.nodes
+    await lose_entries(cluster, [ahead], 1)
+    await cluster.write(2)
+    bring_back(ahead)
+    await cluster.until(cluster.is_unusable)
+    other.replicas[1].append()
+    await cluster.pass_time(5)
+    assert cluster.has_one_history(1)
+
+
+@simulated
+async def test_a_replica_is_copied_if_the_stream_has_lost_the_end_of_its_period() -> None:
+    cluster = Cluster(0)
+    late, second, third = cluster.nodes
+    await lose_entries(cluster, [second, third], 1)
+    second.kill()
+    second.start(with_stores=False)
+    entry, clock, _ = second.replicas[1].progress()
+    second.replicas[1].progress = lambda: Progress(entry, clock, closed=entry)
+    await cluster.until(lambda: late.replicas[1].state is State.BEHIND)
+    assert not cluster.is_unusable()
+
+
+@seeded
+@simulated
+async def test_stores_continue_if_nothing_is_lost_whatever_the_clocks_say(seed: int) -> None:
+    cluster = Cluster(seed, "abcde" if seed % 2 else "abc")
+    await cluster.write()
+    for _ in range(4):
+        node = cluster.random.choice(cluster.nodes)
+        for store in cluster.stores:
+            cluster.random.choice(cluster.replicas(store)).append()
+        await asyncio.sleep(cluster.random.random() / 30)
+        node.kill()
+        cluster.skew_us = cluster.random.randrange(60_000_000)
+        cluster.elect()
+        await cluster.write()
+        for replica in node.replicas.values():
+            del replica.file[cluster.random.randint(0, len(replica.file)) :]
+        node.start()
+        await cluster.write()
+        assert not cluster.is_unusable()
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_thousand_stores_resume_after_one_question_to_each_node() -> None:
+    cluster = Cluster(0, stores=1000)
+    cluster.loses_requests = False
+    await cluster.write()
+    assert cluster.questions == 0
+    cluster.nodes[2].kill()
+    cluster.elect()
+    replicas = cluster.nodes[0].replicas.values()
+    for replica in replicas:
+        replica.append()
+    await asyncio.sleep(0.5)
+    assert not any(replica.calls for replica in replicas)
+    assert cluster.questions == 4
+
+
+@simulated
+async def test_a_late_store_ignores_a_message_that_only_a_follower_has() -> None:
+    cluster = Cluster(0)
+    late = cluster.nodes[0].replicas[1]
+    for _ in range(3):
+        await cluster.write(1)
+    cluster.on_follower[1] = cluster.stream.messages[-1]._replace(number=1)
+    late.file = []
+    late.start()
+    await cluster.until(lambda: late.file)
+    assert cluster.has_one_history(1)
+
+
+@pytest.mark.parametrize("reader", ["index", "store"])
+@simulated
+async def test_a_stream_that_cannot_supply_a_message_is_unusable(reader: str) -> None:
+    cluster = Cluster(0)
+    node = cluster.nodes[0]
+    for _ in range(3):
+        await cluster.write(1)
+    cluster.stream.first, first = 2, cluster.stream.messages.pop(0)
+    node.replicas[1].file = []
+    if reader == "index":
+        node.kill()
+        node.start()
+    else:
+        node.replicas[1].start()
+    await cluster.until(cluster.is_unusable)
+    assert not node.replicas[1].file
+    assert node.replicas[1].state is not State.BEHIND, "a new replica could not follow either"
+
+    cluster.stream.first, cluster.stream.messages[:0] = 1, [first]
+    await cluster.write()
+    assert not cluster.is_unusable()
+
+
+@pytest.mark.parametrize("body", [b"", b"text", b"\x92\x01\x91\x01", b"\x93\x01\x90\x01"])
+@simulated
+async def test_no_part_after_a_malformed_message_is_counted(body: bytes) -> None:
+    cluster = Cluster(0)
+    await cluster.write()
+    cluster.commit(body)
+    replica = cluster.nodes[0].replicas[1]
+    replica.append()
+    await cluster.pass_time(5)
+    assert replica.calls
+    assert replica.state is State.UNCONFIRMED
+    assert cluster.is_unusable()
+
+
+@simulated
+async def test_a_node_without_a_replica_knows_the_last_entry() -> None:
+    cluster, reported = Cluster(0, "abcde"), list[int]()
+    node = next(node for node in cluster.nodes if 1 not in node.replicas)
+    node.logs.report_entries(reported.append)
+    await cluster.write(1)
+    await cluster.until(lambda: reported == [1])
+    assert [node.logs.last_entry(store) for store in (1, 2)] == [1, 0]
+    assert node.logs.shared.size(KEY) == (1, len(cluster.stream.messages[0].body))
+
+
+@simulated
+async def test_all_stores_learn_that_the_stream_is_full_or_has_no_leader() -> None:
+    cluster = Cluster(0)
+    node = cluster.nodes[0]
+    await cluster.write()
+    cluster.refusal = b'{"error": {"err_code": %d}}' % LOG_FULL
+    node.replicas[1].append()
+    await cluster.until(lambda: node.replicas[2].state is State.FULL)
+    cluster.refusal = b""
+    await cluster.write()
+    assert node.replicas[2].state is State.OPEN
+
+    cluster.stream.elected = None
+    await cluster.until(lambda: node.replicas[2].state is State.NO_LEADER)
+    assert node.logs.stale_since(2)
+    cluster.elect()
+    await cluster.write()
+    assert node.logs.stale_since(2) is None
+
+
+@simulated
+async def test_a_deleted_stream_is_followed_until_the_catalog_no_longer_names_it() -> None:
+    cluster = Cluster(0)
+    await cluster.write()
+    cluster.stream = None
+    cluster.nodes[0].kill()
+    cluster.nodes[0].start()
+    states = [State.GONE, State.NO_LEADER, State.NO_LEADER]
+    await cluster.until(lambda: [replica.state for replica in cluster.replicas(1)] == states)
+    assert [node.logs.shared.standing(KEY).state for node in cluster.nodes] == states
+
+    cluster.named.clear()
+    for listener in cluster.records.listeners:
+        listener(set())
+    await cluster.until(lambda: len(asyncio.all_tasks()) == 1)
+    assert cluster.nodes[1].logs.shared.size(KEY) == (0, 0)
+    with pytest.raises(Unavailable, match="no longer recorded"):
+        cluster.nodes[1].logs.log("store-1", 1, PERIOD)
