@@ -18,6 +18,7 @@ from pyesdb.cluster.upkeep import log_scrubbing
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing, last_gap
 from pyesdb.cluster.upkeep.truncation import Truncation
 from pyesdb.concurrency.periodic import PeriodicTasks
+from pyesdb.embedded.database import node_of
 from tests.support.cluster.copies import are_equal, firsts
 from tests.support.cluster.nodes import Nodes, log_servers
 from tests.support.waiting import until
@@ -66,7 +67,7 @@ def all_have_leaders(nodes: Nodes) -> bool:
 def scrubbing_of(nodes: Nodes) -> LogScrubbing:
     logs, peers = nodes.replications[0], nodes
     parts: Any = log_servers()[0].cluster, logs, peers, nodes.databases[0]
-    return LogScrubbing(logs, Truncation(*parts))
+    return LogScrubbing(node_of(nodes.databases[0]), logs, Truncation(*parts))
 
 
 @pytest.mark.slow
@@ -127,15 +128,15 @@ def test_slow_reads_are_followed_by_longer_pauses_up_to_a_limit(
 ) -> None:
     durations, clock, pauses = iter([0.001, 0.01, 5.0, 0.0]), [0.0], list[float]()
 
-    def numbers_from(_: int, first: int) -> list[int]:
+    def numbers_from(_: str, first: int) -> list[int]:
         clock[0] += next(durations)
         return [first]
 
-    fake: Any = SimpleNamespace(numbers_from=numbers_from, incarnation=1, first=1, last=1, nodes=())
-    scrubbing = LogScrubbing(fake, fake)
+    fake: Any = SimpleNamespace(numbers_from=numbers_from, first=1, last=1, nodes=())
+    scrubbing = LogScrubbing(fake, fake, fake)
     monkeypatch.setattr(log_scrubbing, "time", SimpleNamespace(monotonic=lambda: clock[0]))
     monkeypatch.setattr(scrubbing._stopped, "wait", pauses.append)
-    assert scrubbing._last_gap(fake) == 0
+    assert scrubbing._last_gap("1", fake) == 0
     assert pauses == pytest.approx([0.05, 0.05, 0.2, 1.0])
 
 
@@ -143,7 +144,8 @@ def test_the_thread_reads_once_a_day_and_tries_again_what_failed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     unused: Any = None
-    scrubbing, done, checks = LogScrubbing(unused, unused), list[tuple[str, float]](), [0.0]
+    scrubbing = LogScrubbing(unused, unused, unused)
+    done, checks = list[tuple[str, float]](), [0.0]
 
     over = threading.Event()
 

@@ -28,4 +28,4 @@ def test_they_are_checked_for_lost_entries_too(monkeypatch: pytest.MonkeyPatch) 
         [log] = logs.sizes()
     monkeypatch.setattr(log_scrubbing, "PAUSE_S", 0.0)
     monkeypatch.setattr(logs, "numbers_from", lambda *_: [1, 3])
-    assert LogScrubbing(logs, unused)._last_gap(log._replace(first=1, last=3)) == 2
+    assert LogScrubbing(unused, logs, unused)._last_gap("3", log._replace(first=1, last=3)) == 2

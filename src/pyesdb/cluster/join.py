@@ -185,7 +185,7 @@ def join(
             erasure.running(),
             Sleeping(node, replication, peers, cluster.others).running(),
             VanishedStreams(node, replication, peers, cluster.others).running(),
-            LogScrubbing(replication, truncation).running(node.duties),
+            LogScrubbing(node, replication, truncation).running(node.duties),
             Scrubbing(node, placement).running(),
             Trash(node, placement, peers).running(),
             overview.running(),

@@ -116,6 +116,11 @@ class Placement:
         copies = self.counts() if incarnation == 0 else [self.replicas_of(incarnation)]
         return max(*copies, self.log_replicas_min)
 
+    def shared_replicas(self, wanted: int) -> int:
+        """Return the replica count of a stream that stores with `wanted` replicas share."""
+        count = wanted if wanted == self.replicas else self._possible(wanted)
+        return max(count, self.log_replicas_min)
+
     @property
     def has_zones(self) -> bool:
         """Whether any node has a zone."""

@@ -26,9 +26,11 @@ from pyesdb.cluster.logs.stream_info import (
     has_majority,
     incarnation_of,
     is_moving,
+    key_of,
     late_nodes,
     leadership_of,
     nodes_of,
+    wanted_replicas,
 )
 from pyesdb.cluster.logs.stream_log import StreamLink, StreamLog
 from pyesdb.cluster.nats.configuration import node_of, only_on
@@ -107,6 +109,8 @@ class LogSize(NamedTuple):
     """The nodes whose log replica does not answer, or lags too far to replace another replica."""
     is_asleep: bool = False
     """Whether the log has no open period, and so no leader."""
+    is_shared: bool = False
+    """Whether the open period is in a shared stream. `bytes` and `began` describe that stream."""
 
 
 class _Outage(NamedTuple):
@@ -303,6 +307,8 @@ class Replication:
         """Return the entry before the first one that a period's stream has. Raises Unavailable."""
         asking = ask_leader(self._connection, self.stream_of(incarnation, period))
         info = self._connection.call(asking, 2 * API_S)
+        if is_shared(period.stream):  # it is never truncated
+            return period.after
         first: int = info["state"]["first_seq"]
         if not first and leadership_of(info) is None:  # this replica may not have caught up
             raise LeaderUnavailable("the log has no leader at the moment")
@@ -565,59 +571,91 @@ class Replication:
                 return [name.rpartition("-")[2] for name in names]
 
     def sizes(self, streams: Iterable[dict[str, Any]] | None = None) -> list[LogSize]:
-        """Describe the open periods among `streams`, or among all streams. Raises Unavailable."""
-        found: list[LogSize] = []
+        """Describe the open periods in `streams`, or in all streams. Raises Unavailable."""
+        sizes: list[LogSize] = []
         for stream in self.streams() if streams is None else streams:
-            config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
-            began = microseconds(state["first_ts"]) if state["messages"] else now_us()
+            size, key, records = self.size_of(stream), key_of(stream), self._records
+            stores = records.stores_in(key) if records and size.is_shared else [size.incarnation]
+            for incarnation in stores:
+                period = self.record_of(incarnation).current
+                if period is None or key != (period.stream or str(incarnation)):
+                    continue
+                first, last = period.after + size.first, period.after + size.last
+                if size.is_shared:
+                    first, last = period.after + 1, self.last_entry(incarnation)
+                id_ = size.store_id or (records.id_of(incarnation) if records else "")
+                sizes.append(
+                    size._replace(store_id=id_, incarnation=incarnation, first=first, last=last)
+                )
+        return sizes
+
+    def size_of(self, stream: Mapping[str, Any]) -> LogSize:
+        """Describe a stream, with the numbers of messages. A shared one has the incarnation -1."""
+        config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
+        nodes, shares = nodes_of(stream), is_shared(key_of(stream))
+        return LogSize(
+            config.get("metadata", {}).get("store", ""),
+            -1 if shares else incarnation_of(stream),
+            state["first_seq"],
+            state["last_seq"],
+            state["bytes"],
+            microseconds(state["first_ts"]) if state["messages"] else now_us(),
             # in a single-node cluster, a log has no Raft group
-            leader = node_of(group.get("leader", "")) if group else self.placement.own
-            nodes, incarnation = nodes_of(stream), incarnation_of(stream)
-            period = self.record_of(incarnation).current
-            if period is None or config["name"] != self.stream_of(incarnation, period):
-                continue
-            named = config.get("metadata", {}).get("store")
-            size = LogSize(
-                named or (self._records.id_of(incarnation) if self._records else ""),
-                incarnation,
-                period.after + state["first_seq"],
-                period.after + state["last_seq"],
-                state["bytes"],
-                began,
-                leader,
-                nodes,
-                max(0, self.placement.log_replicas(incarnation) - config["num_replicas"]),
-                self.placement.is_crowded(nodes, config["num_replicas"]),
-                is_moving(stream),
-                self.full_servers.nodes() & (nodes or {self.placement.own}),
-                late_nodes(stream),
-            )
-            found.append(size)
-        return found
+            node_of(group.get("leader", "")) if group else self.placement.own,
+            nodes,
+            max(0, wanted_replicas(stream, self.placement) - config["num_replicas"]),
+            self.placement.is_crowded(nodes, config["num_replicas"]),
+            is_moving(stream),
+            self.full_servers.nodes() & (nodes or {self.placement.own}),
+            late_nodes(stream),
+            is_shared=shares,
+        )
 
     def streams(self, *, whole: bool = False) -> list[dict[str, Any]]:
-        """Return JetStream's stream info for all recorded periods; raises Unavailable.
+        """Return JetStream's info for each recorded or listed stream; raises Unavailable.
 
         A log that does not answer is omitted. If `whole` is true, such a log raises Unavailable
         instead.
         """
-        found = self._connection.call(self._list(whole=whole), 4 * API_S)
-        owned = [(one, self._owner(one["config"]["name"])) for one in found]
-        return [one | {"incarnation": owner[0]} for one, owner in owned if owner]
+        existing = self._connection.call(self._list(whole=whole), 4 * API_S)
+        shared = self._records.shared_streams() if self._records else ()
+        streams: list[dict[str, Any]] = []
+        for stream in existing:
+            if key_of(stream) in shared:
+                streams.append(stream)
+            elif owner := self._owner(stream["config"]["name"]):
+                streams.append(stream | {"incarnation": owner[0]})
+        return streams
+
+    def written_streams(self) -> list[str]:
+        """Return the keys of all streams with messages, recorded or not. Raises Unavailable."""
+        return [
+            key_of(stream)
+            for stream in self._connection.call(self._list(whole=True), 4 * API_S)
+            if stream["config"]["name"].startswith(f"{self._prefix}-")
+            and stream["state"]["last_seq"]
+        ]
 
     def truncate(self, incarnation: int, first: int) -> None:
-        """Remove the entries before number `first` from the open period of a store."""
+        """Remove the entries before number `first` from an open period in a store's own stream."""
         period = self.record_of(incarnation).current
-        if period is not None and first > period.after + 1:  # 0 would remove all messages
+        if period is None or is_shared(period.stream):  # the store may have begun to share just now
+            return
+        if first > period.after + 1:  # 0 would remove all messages
             self._ask("PURGE", self.stream_of(incarnation, period), {"seq": first - period.after})
 
-    def numbers_from(self, incarnation: int, first: int) -> list[int]:
-        """Read a batch from one log replica, starting at `first`, and return the entry numbers."""
-        period = self.record_of(incarnation).current
-        if period is None or first <= period.after:
-            return []
-        reading = self._connection.read(self.stream_of(incarnation, period), first - period.after)
-        return [period.after + one.number for one in self._connection.call(reading, 4 * API_S)]
+    def numbers_from(self, key: str, first: int) -> list[int]:
+        """Read some messages from one replica of a stream, and return their numbers."""
+        reading = self._connection.read(f"{self._prefix}-{key}", first)
+        return [message.number for message in self._connection.call(reading, 4 * API_S)]
+
+    def has_vanished(self, key: str) -> bool:
+        """Whether JetStream denies that a stream exists. A busy server may deny a new stream."""
+        try:
+            self._ask("INFO", f"{self._prefix}-{key}")
+        except Unavailable as error:
+            return isinstance(error, StreamError) and error.number == NO_STREAM
+        return False
 
     def stream_of(self, incarnation: int, period: Period = FIRST) -> str:
         """Return the name of a period's stream."""

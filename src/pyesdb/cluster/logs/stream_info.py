@@ -9,6 +9,8 @@ import msgspec
 
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import LEADER_S, NatsConnection, microseconds
+from pyesdb.cluster.placement import Placement
+from pyesdb.log.sharing import is_shared, replicas_of
 
 _ANSWERED_NS = 3 * 10**9
 """A healthy replica has answered its leader within this time. Replicas answer once a second."""
@@ -21,11 +23,23 @@ _FIRST_ELECTION_US = 1_000_000
 """Too short for a new stream to commit an entry, and for a server to restart and vote again."""
 
 
+def key_of(stream: Mapping[str, Any]) -> str:
+    """Return a stream's name without the prefix that all logs have."""
+    return stream["config"]["name"].rpartition("-")[2]
+
+
 def incarnation_of(stream: Mapping[str, Any]) -> int:
-    """Return the incarnation of the store that a stream belongs to (see `Replication.streams`)."""
+    """Return the incarnation of the store that owns a stream. A shared stream has no owner."""
     if "incarnation" in stream:
         return stream["incarnation"]
-    return int(stream["config"]["name"].rpartition("-")[2])
+    return int(key_of(stream))
+
+
+def wanted_replicas(stream: Mapping[str, Any], placement: Placement) -> int:
+    """Return how many replicas a stream should have."""
+    if is_shared(key := key_of(stream)):
+        return placement.shared_replicas(replicas_of(key))
+    return placement.log_replicas(incarnation_of(stream))
 
 
 def is_moving(stream: Mapping[str, Any]) -> bool:

@@ -2,7 +2,8 @@
 
 nats-server silently skips an entry whose checksum is wrong, and does not restore it. The gap is
 harmless while other replicas contain the entry, or once no node needs it. This module therefore
-reports the gap, and truncates the log past it once all nodes have applied the entry.
+reports the gap, and truncates the log past it once all nodes have applied the entry. A shared
+stream is retired instead.
 """
 
 from __future__ import annotations
@@ -10,14 +11,18 @@ from __future__ import annotations
 import threading
 import time
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from pyesdb.cluster.logs.record_changes import retire_streams
+from pyesdb.cluster.logs.stream_info import key_of
 from pyesdb.concurrency.periodic import PeriodicTasks
+from pyesdb.log.sharing import is_shared
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import LogSize, Replication
     from pyesdb.cluster.upkeep.truncation import Truncation
+    from pyesdb.node.context import Context
 
 EVERY_S = 24 * 3600.0
 CHECK_S = 30.0
@@ -41,7 +46,8 @@ A read counts as PAUSE_S at most, so one that times out causes no long pause."""
 class LogScrubbing:
     """A task that checks the logs one at a time."""
 
-    def __init__(self, replication: Replication, truncation: Truncation) -> None:
+    def __init__(self, node: Context, replication: Replication, truncation: Truncation) -> None:
+        self._node = node
         self._replication = replication
         self._truncation = truncation
         self._stopped = threading.Event()
@@ -62,21 +68,42 @@ class LogScrubbing:
             self._repair_due = time.monotonic() + REPAIR_AGAIN_S
 
     def scrub(self) -> None:
-        """Read all logs, and report their gaps."""
-        for log in self._replication.sizes(self._replication.streams(whole=True)):
-            gap = self._last_gap(log)
+        """Read all streams, and report their gaps."""
+        for stream in self._replication.streams(whole=True):
+            if is_shared(key_of(stream)):
+                self._scrub_shared(stream)
+            else:
+                self._scrub_own(stream)
+
+    def _scrub_shared(self, stream: dict[str, Any]) -> None:
+        key = key_of(stream)
+        if gap := self._last_gap(key, self._replication.size_of(stream)._replace(first=1)):
+            logger.error(
+                "a replica of the shared stream %s has lost message %d, so its stores move to "
+                "another stream. Check the disks of the nodes",
+                key,
+                gap,
+            )
+            assert self._node.periods is not None
+            retire_streams(self._node.periods.records, [key])
+
+    def _scrub_own(self, stream: dict[str, Any]) -> None:
+        messages = self._replication.size_of(stream)
+        for log in self._replication.sizes([stream]):  # none if the period has ended
+            gap = self._last_gap(key_of(stream), messages)
+            entry = log.last - messages.last + gap
             # a log that was truncated during the read only appears to have a gap
-            if gap and gap >= self._replication.first_entry(log.incarnation):
-                self._gaps[log.incarnation] = gap
+            if gap and entry >= self._replication.first_entry(log.incarnation):
+                self._gaps[log.incarnation] = entry
                 logger.error(
                     "a replica of the log of store %s has lost entry %d. The log is shortened when "
                     "all nodes have applied that entry. Check the disks of the nodes",
                     log.store_id,
-                    gap,
+                    entry,
                 )
 
-    def _last_gap(self, log: LogSize) -> int:
-        """Return the number of the last entry that is missing in the middle of a replica, or 0."""
+    def _last_gap(self, key: str, log: LogSize) -> int:
+        """Return the last message that is missing in the middle of a stream's replica, or 0."""
         gap, first, read_s = 0, max(1, log.first), 0.0
         replicas = max(1, len(log.nodes))  # a single-node cluster's log lists no nodes
         while first <= log.last:
@@ -85,7 +112,7 @@ class LogScrubbing:
                 if self._stopped.wait(max(PAUSE_S, _PAUSE_FACTOR * min(read_s, PAUSE_S))):
                     return 0
                 began = time.monotonic()
-                numbers = self._replication.numbers_from(log.incarnation, first)
+                numbers = self._replication.numbers_from(key, first)
                 read_s = time.monotonic() - began
                 gap = max(gap, last_gap(first, numbers))
                 reached = max([reached, *numbers])

@@ -17,10 +17,18 @@ from __future__ import annotations
 
 import time
 from typing import TYPE_CHECKING, Any
+from zlib import crc32
 
-from pyesdb.cluster.logs.stream_info import incarnation_of, is_moving, nodes_of
+from pyesdb.cluster.logs.stream_info import (
+    incarnation_of,
+    is_moving,
+    key_of,
+    nodes_of,
+    wanted_replicas,
+)
 from pyesdb.cluster.nats.configuration import node_of, only_on
 from pyesdb.cluster.nats.connection import API_S, StreamError
+from pyesdb.log.sharing import is_shared
 from pyesdb.model.errors import Unavailable
 from pyesdb.telemetry.log import logger
 
@@ -136,7 +144,7 @@ def possible_replicas(
     """Return how many replicas a log should have now. Only running nodes can add a replica."""
     nodes = nodes_of(stream).union(set(running).intersection(placement.taking))
     most = max(stream["config"]["num_replicas"], len(nodes))
-    return min(placement.log_replicas(incarnation_of(stream)), most)
+    return min(wanted_replicas(stream, placement), most)
 
 
 def next_change(
@@ -146,7 +154,7 @@ def next_change(
 
     JetStream refuses to move a stream and change its number of replicas in the same update.
     """
-    config, incarnation, nodes = stream["config"], incarnation_of(stream), nodes_of(stream)
+    config, key, nodes = stream["config"], key_of(stream), nodes_of(stream)
     tags = config.get("placement", {}).get("tags")
     replicas = possible_replicas(stream, placement, running)
     if config["num_replicas"] != replicas:
@@ -155,8 +163,9 @@ def next_change(
         return {"placement": None} if tags else None
     if is_moving(stream) or not is_misplaced(stream, placement):
         return None
+    placed_as = crc32(key.encode()) if is_shared(key) else incarnation_of(stream)
     hosts = placement.log_hosts(
-        incarnation, replicas, lambda node: (node not in running, node not in nodes)
+        placed_as, replicas, lambda node: (node not in running, node not in nodes)
     )
     if len(hosts) < replicas or not set(hosts).issubset(running):
         return None

@@ -4,6 +4,7 @@ A log only transports entries to the stores, so it is truncated when it grows la
 truncated once a day, so that deleted and expired events cannot be read from it for long. Their
 bytes may remain in nats-server's files until the stream is deleted (`admin.erasure`). The
 catalog's log is not truncated while it is small, so that a new node can replay it from the start.
+A shared stream is never truncated, because its parts are counted from its first message.
 
 Invariant: an entry is removed only after a majority of the store's nodes has applied and synced it.
 While the log is smaller than STUCK_BYTES, every running node of the store must have done so.
@@ -15,8 +16,10 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING
 
+from pyesdb.cluster.logs.stream_info import key_of
 from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.embedded.database import node_of
+from pyesdb.log.sharing import is_shared
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.names import SYSTEM
@@ -79,9 +82,11 @@ class Truncation:
         """Truncate each log that is due, if it is this node's turn for that log."""
         now = now_us()
         self._later = {incarnation: time for incarnation, time in self._later.items() if time > now}
+        streams = self._replication.streams()
+        own_streams = [stream for stream in streams if not is_shared(key_of(stream))]
         due = [
             log
-            for log in self._replication.sizes()
+            for log in self._replication.sizes(own_streams)
             if (log.incarnation not in self._later or log.bytes >= FULL_BYTES)
             and self._is_mine(log)
             and is_due(log, now)

@@ -1,0 +1,55 @@
+"""Changes the catalog's records of logs, and blocks until the catalog has answered."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING
+
+from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.model.limits import POSITION_MAX
+
+if TYPE_CHECKING:
+    from pyesdb.log.periods import LogRecord
+    from pyesdb.node.log_records import LogRecords
+
+_ANSWER_S = 30.0
+"""Longer than an election of the catalog's log."""
+
+
+def retire_streams(records: LogRecords, keys: Collection[str]) -> None:
+    """Take shared streams off the list. Raises PyesdbError if one may still be listed."""
+    answers: SimpleQueue[bool | PyesdbError] = SimpleQueue()
+    while any(key in keys for key in records.listed.streams):
+        records.retire(keys, answers.put)
+        try:
+            answer = answers.get(timeout=_ANSWER_S)
+        except Empty:
+            raise Unavailable("The catalog's log does not answer. Try again.") from None
+        if isinstance(answer, PyesdbError):
+            raise answer
+
+
+def write_records(
+    records: LogRecords, changes: Mapping[int, LogRecord], until: int = POSITION_MAX
+) -> list[int]:
+    """Send records together, by incarnation; returns the incarnations that are confirmed.
+
+    See `LogRecords.write`. One entry of the catalog takes many of them.
+    """
+    answers: SimpleQueue[tuple[int, bool | PyesdbError]] = SimpleQueue()
+
+    def send(incarnation: int, record: LogRecord) -> None:
+        records.write(incarnation, record, lambda answer: answers.put((incarnation, answer)), until)
+
+    for change in changes.items():
+        send(*change)
+    written, deadline = list[int](), time.monotonic() + _ANSWER_S
+    with suppress(Empty):
+        for _ in changes:
+            incarnation, answer = answers.get(timeout=max(0.0, deadline - time.monotonic()))
+            if answer is True:
+                written.append(incarnation)
+    return written
