@@ -27,7 +27,7 @@ from pyesdb.node.replicas import copies
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import App
 from pyesdb.server.calls import forwarding
-from pyesdb.server.calls.forwarding import Forwarded, Forwarder, Forwarding, may_be_forwarded
+from pyesdb.server.calls.forwarding import Forwarded, Forwarder, Forwarding
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.cluster.copies import last_entry
@@ -401,6 +401,6 @@ def test_nothing_more_is_asked_for_a_client_that_is_gone() -> None:
 
 
 def test_what_concerns_the_files_of_one_node_is_not_forwarded() -> None:
-    assert may_be_forwarded(a.RemoveStore("shop", missing_ok=True, purge=False))
-    assert not may_be_forwarded(a.SetCopyAside("shop", 5))
-    assert not may_be_forwarded(a.RecoverLogs())
+    assert a.RemoveStore("shop", missing_ok=True, purge=False).may_be_forwarded()
+    assert not a.SetCopyAside("shop", 5).may_be_forwarded()
+    assert not a.RecoverLogs().may_be_forwarded()

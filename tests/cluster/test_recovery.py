@@ -207,7 +207,9 @@ def test_a_node_that_is_left_of_an_earlier_cluster_does_not_end_the_logs(
         identity = node_of(db).database
         directory.join(tmp_path / "a", identity if same else str(uuid4()))
         recovery = Recovery(cluster, server, rest, rest, rest, db)
-        peers: Any = SimpleNamespace(ask=lambda _member, request, _wait: recovery.answer(request))
+        peers: Any = SimpleNamespace(
+            ask=lambda _member, request, _wait: recovery.generation_for(request.database)
+        )
         LogGeneration(tmp_path / "a", server, peers).follow()
         LogGeneration(tmp_path / "new", server, peers).follow()
     assert asked == [begins, 2]

@@ -18,8 +18,8 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import leaving_server, next_change
 from pyesdb.embedded.database import node_of
+from pyesdb.model.administration import CreateStore
 from pyesdb.node.lifecycle.nodes import set_drained
-from pyesdb.node.lifecycle.stores import create_store
 from pyesdb.node.replicas import copies, reconciler
 from pyesdb.sqlite import archive
 from tests.support.cli.fixtures import run_here
@@ -164,7 +164,7 @@ def test_three_nodes(
             call(name, replicas=5)
 
     db.save_template("t", replicas=1)
-    create_store(node_of(db), "shop", {}, {}, exist_ok=False, template="t")
+    db._backend.administer(CreateStore("shop", {}, template="t"))
     (home,) = hosts(nodes, "shop")
     db = nodes.databases[nodes.names.index(home)]
     db.store("shop").append("s", NewEvent("E"))

@@ -20,7 +20,6 @@ from pyesdb.cli.output.answers import ANSWERS
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
-from pyesdb.model.administration import UpgradeCluster
 from pyesdb.model.commands import (
     EventKeys,
     Nack,
@@ -92,12 +91,12 @@ def test_nothing_is_raised_until_all_nodes_know_it_and_the_operator_says_so(
     ):
         monkeypatch.setattr(nodes, "ask", ask)
         with pytest.raises(error, match=words):
-            overview(nodes).answer(UpgradeCluster())
+            overview(nodes).upgrade()
     assert versions(nodes, "$system") == versions(nodes, "before") == {TODAY}
 
     monkeypatch.setattr(nodes, "ask", real)
-    assert overview(nodes).answer(UpgradeCluster()) == ClusterUpgrade(TODAY, LATER)
-    assert overview(nodes, 1).answer(UpgradeCluster()) == ClusterUpgrade(LATER, LATER)
+    assert overview(nodes).upgrade() == ClusterUpgrade(TODAY, LATER)
+    assert overview(nodes, 1).upgrade() == ClusterUpgrade(LATER, LATER)
     nodes.databases[1].store("before").append("s", NewEvent("E"))
     nodes.databases[1].create_store("after").append("s", NewEvent("E"))
     for store_id in "$system", "before", "after":
@@ -134,7 +133,7 @@ def test_a_backup_of_a_later_version_is_restored_only_after_the_upgrade(
     with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
         nodes.databases[0].restore_backup(tmp_path / "backup")
     assert "shop" not in nodes.databases[0].list_stores()
-    overview(nodes).answer(UpgradeCluster())
+    overview(nodes).upgrade()
     nodes.databases[0].restore_backup(tmp_path / "backup")
     assert versions(nodes, "shop") == {LATER}
 
@@ -145,7 +144,7 @@ def test_a_node_of_the_former_release_does_not_start_after_the_upgrade(
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
         know_later(patch.setattr)
-        overview(nodes).answer(UpgradeCluster())
+        overview(nodes).upgrade()
         assert versions(nodes, "$system") == {LATER}
         nodes.close()
     if is_empty:
@@ -184,7 +183,7 @@ def test_no_event_is_deferred_before_the_upgrade(nodes: Nodes) -> None:
         node_of(nodes.databases[0]).runtime("shop").submit(unchecked, 60)
     assert versions(nodes, "shop") == {2}
 
-    overview(nodes).answer(UpgradeCluster())
+    overview(nodes).upgrade()
     with store.consume("sub") as consumer:
         consumer.defer(consumer.get(60), until=timedelta(hours=1))
     assert versions(nodes, "shop") == {TODAY}
@@ -200,7 +199,7 @@ def test_newer_arguments_are_refused_until_the_upgrade(nodes: Nodes) -> None:
         with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
             call(store)
     assert versions(nodes, "shop") == {2}
-    overview(nodes).answer(UpgradeCluster())
+    overview(nodes).upgrade()
     assert store.stream_info("kept").revision == 1
     for call in NEWER_CALLS:
         call(store)

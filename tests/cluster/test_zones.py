@@ -23,9 +23,8 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import MovingLogs, next_change
 from pyesdb.cluster.upkeep.zones import Zones
 from pyesdb.embedded.database import node_of
-from pyesdb.model.administration import DrainNode
+from pyesdb.model.administration import CreateStore, DrainNode
 from pyesdb.node.lifecycle.nodes import set_drained, set_zone
-from pyesdb.node.lifecycle.stores import create_store
 from pyesdb.node.replicas import reconciler
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.answers import Answers
@@ -227,9 +226,9 @@ def test_copies_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) 
             host = five.nodes.databases[FIVE.index(min(hosts(five.nodes, name)))]
             assert host.store(name).append("s", NewEvent("E", number)).version == number
 
-    first, names = five.all[0], [f"shop-{number}" for number in range(2)]
+    first, names = five.nodes.databases[0], [f"shop-{number}" for number in range(2)]
     for name in names:
-        create_store(first, name, {}, {}, exist_ok=False)
+        first._backend.administer(CreateStore(name, {}))
     append(0)
     at_first = five.move_until(lambda logs: all(logs.values()))
     # two replicas of the catalog's log get into one zone
@@ -245,13 +244,13 @@ def test_copies_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) 
     append(1)
 
     for number in range(3):  # no duty runs: these are made in the right place
-        create_store(first, f"new-{number}", {}, {}, exist_ok=False)
+        first._backend.administer(CreateStore(f"new-{number}", {}))
     after = five.logs_when(lambda logs: len(logs) == len(before) + 3 and all(logs.values()))
     for incarnation in after.keys() - before.keys():
         assert after[incarnation] == set(five.placement.hosts(incarnation))
 
     gone = min(node for node in before[0] if zones[node] == "x")
-    set_drained(first, gone, drained=True)
+    set_drained(five.all[0], gone, drained=True)
     five.move_until(lambda logs: spread(logs) and not any(gone in one for one in logs.values()))
     five.wait_for_copies(*names)
     append(2)
@@ -277,7 +276,7 @@ def test_copies_and_log_follow_the_setting_replicas(five: Five) -> None:
     for name, zone in zones.items():
         set_zone(five.all[0], name, zone)
     db.save_template("t", replicas=1)
-    create_store(five.all[0], "shop", {}, {}, exist_ok=False, template="t")
+    db._backend.administer(CreateStore("shop", {}, template="t"))
     incarnation = five.all[0].catalog.records()["shop"].incarnation
     (home,) = five.placement.hosts(incarnation)
     db = five.nodes.databases[FIVE.index(home)]
@@ -285,7 +284,7 @@ def test_copies_and_log_follow_the_setting_replicas(five: Five) -> None:
     db.save_template("t", replicas=5)
     arrive(5)
     with pytest.raises(RequestError, match=r"'shop' has 5 copies.*lower its setting replicas"):
-        overview(five.nodes).answer(DrainNode("a", drained=True))
+        overview(five.nodes).drain(DrainNode("a", drained=True))
     assert db.update_store("shop", replicas=3).origin("replicas") == "store"
     arrive(3)
     until(lambda: are_equal(five.nodes, "shop"))

@@ -373,14 +373,14 @@ def test_calls_go_on_while_stores_are_scavenged(play: Any) -> None:
 
 def test_calls_go_on_while_stores_are_updated(play: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     answered, waited = threading.Event(), list[bool]()
-    real = settings.update_store
+    real = settings.apply_to_store
 
     def update(*args: Any) -> Any:  # it may take minutes: it indexes what is stored
         waited.append(answered.wait(60))
         return real(*args)
 
     async def body(db: Any, store: Any) -> None:
-        monkeypatch.setattr(settings, "update_store", update)
+        monkeypatch.setattr(settings, "apply_to_store", update)
 
         async def other() -> None:
             await store.version("s")

@@ -24,14 +24,10 @@ from pyesdb.client.store import AsyncRemoteStore, SyncRemoteStore
 from pyesdb.concurrency.loops import Loop, on_thread
 from pyesdb.config.settings import BY_NAME
 from pyesdb.model.administration import (
-    Audit,
     BackUpStore,
     ChangedStores,
     DescribeStore,
-    ListStores,
     ListTemplates,
-    ListTokens,
-    ListTrash,
     RemoveStore,
 )
 from pyesdb.model.checks import check_progress
@@ -57,11 +53,6 @@ _OPEN_MIN_S = 1.0
 """The minimum timeout for opening a database. A call's timeout may be too short for a handshake."""
 _LONG_S = 24 * 3600.0
 _found = msgspec.msgpack.Decoder(m.Found)
-_READS = Audit, DescribeStore, ListStores, ListTemplates, ListTokens, ListTrash
-"""Requests that read the catalog.
-
-Requests about nodes are omitted, because they must work without a majority.
-"""
 
 
 class RemoteDatabase:
@@ -112,7 +103,7 @@ class RemoteDatabase:
         limit = timeout_s or (_LONG_S if request.LONG else self._timeout_s)
         id_ = urandom(16) if request.CHANGES else b""
         body = codec.encode_request(request)
-        latest = self.connection.reads_latest() and isinstance(request, _READS)
+        latest = self.connection.reads_latest() and request.ROUTE == "catalog"
         applied = m.LATEST if latest else self.connection.catalog
         about = request.store_id if isinstance(request, DescribeStore) else ""  # for `stale_since`
         follows = isinstance(request, ChangedStores)
@@ -120,7 +111,7 @@ class RemoteDatabase:
 
     def _administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """Send a request, and block until it is answered."""
-        if type(request) in codec.LOCAL:
+        if request.ROUTE == "client":
             from pyesdb.client.backups import carry_out
 
             if request.CHANGES:
@@ -314,7 +305,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
     async def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """Send an administrative request. `on_progress` is called on another thread."""
         self.check()
-        if type(request) in codec.LOCAL:
+        if request.ROUTE == "client":
             return await self.loop.run_long(partial(self._administer, request), on_progress)
         with self._ending_handles(request):
             value = await call_async(self.connection, self._request(request), on_progress)

@@ -18,6 +18,8 @@ from pyesdb.model.errors import RequestError
 from pyesdb.model.names import SYSTEM
 
 Right = Literal["read", "write", "manage", "admin"]
+Need = tuple[Right, str]
+"""A right and the store on which it is needed. SYSTEM stands for the whole database."""
 RIGHTS: tuple[Right, ...] = get_args(Right)
 _INCLUDED: dict[Right, tuple[Right, ...]] = {"manage": RIGHTS[:3], "admin": RIGHTS}
 """Who manages a store reads and writes it, too. A token that may only

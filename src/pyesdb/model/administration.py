@@ -1,19 +1,23 @@
 """Requests about the stores of a database, as data: what `Database` does to and with whole stores.
 
 The public classes make a request, and the backend answers it. A request says in its base class what
-`administer(request)` returns. Its fields are checked where it is answered.
+`administer(request)` returns. It also declares the right that it needs, its routing, and the checks
+of its fields, which run in the client and before its handler. Class names are tags on the wire.
 """
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime
+from functools import partial
 from os import PathLike
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Annotated, Any, ClassVar, Generic, Literal, TypeVar
 
 import msgspec
 
-from pyesdb.model.access import AccessToken
+from pyesdb.model.access import AccessToken, Need, Right
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
+from pyesdb.model.checks import check_int
 from pyesdb.model.config import StoreConfig, StoreSettings
+from pyesdb.model.names import SYSTEM, check_store_id, check_tags, check_template_name
 from pyesdb.model.queries import Page
 from pyesdb.model.results import (
     BackupInfo,
@@ -31,9 +35,22 @@ from pyesdb.model.results import (
     TrashedStore,
     VerifyResult,
 )
-from pyesdb.model.selectors import Selector
+from pyesdb.model.selectors import Selector, check_selector
 
 T = TypeVar("T")
+ReplicaState = Literal["running", "current", "current if possible"]
+
+
+def _check_id_or_system(store_id: object) -> str:
+    return SYSTEM if store_id == SYSTEM else check_store_id(store_id)
+
+
+# A check returns the value to use. `config.validation` has those that are named by a string.
+StoreId = Annotated[str, check_store_id]
+StoreIdOrSystem = Annotated[str, _check_id_or_system]
+TemplateName = Annotated[str, check_template_name]
+Settings = Annotated[Mapping[str, Any], "settings"]
+SettingChanges = Annotated[Mapping[str, Any], "setting changes"]
 
 
 class Request(msgspec.Struct, Generic[T], frozen=True, tag=True):
@@ -45,20 +62,55 @@ class Request(msgspec.Struct, Generic[T], frozen=True, tag=True):
     CHANGES: ClassVar[bool] = True
     """Whether it changes stores or templates."""
 
+    RIGHT: ClassVar[Right | None] = "admin"
+    """The right that it needs on `store_id`. With None, the server must limit the answer."""
+
+    ROUTE: ClassVar[Literal["any node", "this node", "catalog", "client"] | None] = None
+    """Where it runs. By default, a change runs on any node, and another request on this node.
+
+    "catalog": on this node, which catches up first if the client reads with consistency "latest".
+    "client": it names a path, so the client transfers the file instead of sending the request.
+    """
+
+    REPLICA: ClassVar[tuple[str, ReplicaState] | None] = None
+    """A field with a store's id, and the state that this node's replica of that store must have."""
+
+    def needs(self) -> list[Need]:
+        """The rights that a client needs. Override it if `RIGHT` cannot express them."""
+        store_id = SYSTEM if self.RIGHT == "admin" else getattr(self, "store_id", SYSTEM)
+        return [] if self.RIGHT is None else [(self.RIGHT, store_id)]
+
+    def may_be_forwarded(self) -> bool:
+        """Whether another node may run it if this one cannot."""
+        return self.CHANGES if self.ROUTE is None else self.ROUTE == "any node"
+
+    def needs_newest_catalog(self) -> bool:
+        """Whether a node catches up with the catalog before it runs the request."""
+        return self.CHANGES
+
 
 class CreateStore(Request[None], frozen=True):
     """Create a store. When this is answered, the store is running and survives a crash."""
 
-    store_id: str
-    settings: Mapping[str, Any]
+    RIGHT = "manage"
+
+    store_id: StoreId
+    settings: Settings
     exist_ok: bool = False
-    template: str | None = None
+    template: TemplateName | None = None
+
+    def needs_newest_catalog(self) -> bool:
+        """With `exist_ok`, it must find a store also without a majority."""
+        return not self.exist_ok
 
 
 class RemoveStore(Request[None], frozen=True):
     """Move a store to the trash, or erase it (`purge`)."""
 
-    store_id: str
+    RIGHT = "manage"
+    REPLICA = "store_id", "running"
+
+    store_id: StoreIdOrSystem
     missing_ok: bool
     purge: bool
 
@@ -66,30 +118,40 @@ class RemoveStore(Request[None], frozen=True):
 class RecoverStore(Request[str], frozen=True):
     """Take a store out of the trash; the answer is its id."""
 
-    store_id: str
-    as_: str | None
+    store_id: StoreId
+    as_: StoreId | None
+
+    def needs(self) -> list[Need]:
+        """It changes the old id and the new one."""
+        return [("manage", self.store_id), ("manage", self.as_ or self.store_id)]
 
 
 class EraseFromTrash(Request[None], frozen=True):
     """Erase the removed stores that had an id, or one of them. It never touches a live store."""
 
-    store_id: str
-    incarnation: int | None
+    RIGHT = "manage"
+
+    store_id: StoreId
+    incarnation: Annotated[int, partial(check_int, what="incarnation")] | None
 
 
 class ListTrash(Request[list[TrashedStore]], frozen=True):
     """The stores that can be recovered."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
+    ROUTE = "catalog"
 
 
 class ListStores(Request[dict[str, StoreInfo]], frozen=True):
     """The stores that exist, by id."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
+    ROUTE = "catalog"
 
     prefix: str | None
-    tags: Iterable[str] | None
+    tags: Annotated[Iterable[str], check_tags] | None
     system: bool
 
 
@@ -99,7 +161,8 @@ class ChangedStores(Request[StoreReport], frozen=True):
     An empty or unknown cursor gets all stores.
     """
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
 
     prefix: str
     tags: tuple[str, ...]
@@ -109,53 +172,62 @@ class ChangedStores(Request[StoreReport], frozen=True):
 class DescribeStore(Request[StoreInfo], frozen=True):
     """Status, settings and incarnation of a store."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = "read"
+    ROUTE = "catalog"
 
-    store_id: str
+    store_id: StoreIdOrSystem
 
 
 class UpdateStore(Request[StoreConfig], frozen=True):
     """Change settings of a store; the answer is all of them."""
 
-    LONG: ClassVar[bool] = True  # it may index what is stored
+    LONG = True  # it may index what is stored
+    RIGHT = "manage"
 
-    store_id: str
-    settings: Mapping[str, Any]
+    store_id: StoreIdOrSystem
+    settings: SettingChanges
 
 
 class SetFrozen(Request[None], frozen=True):
     """Freeze or thaw a store."""
 
-    store_id: str
+    RIGHT = "manage"
+
+    store_id: StoreIdOrSystem
     frozen: bool
 
 
 class SaveTemplate(Request[None], frozen=True):
     """Save settings under a name."""
 
-    LONG: ClassVar[bool] = True  # it applies them to the stores that have the template
+    LONG = True  # it applies them to the stores that have the template
 
-    name: str
-    settings: Mapping[str, Any]
+    name: TemplateName
+    settings: Settings
 
 
 class ListTemplates(Request[dict[str, StoreSettings]], frozen=True):
     """The templates by name."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
+    ROUTE = "catalog"
 
 
 class RemoveTemplate(Request[None], frozen=True):
     """Remove a template."""
 
-    name: str
+    name: TemplateName
 
 
 class BackUpStore(Request[BackupInfo], frozen=True):
     """Write a store into one new file."""
 
-    CHANGES: ClassVar[bool] = False
-    LONG: ClassVar[bool] = True
+    CHANGES = False
+    LONG = True
+    RIGHT = "manage"
+    ROUTE = "client"
 
     store_id: str
     path: str | PathLike[str]
@@ -164,8 +236,9 @@ class BackUpStore(Request[BackupInfo], frozen=True):
 class CompareBackup(Request[bool], frozen=True):
     """Whether a new backup of a store would have the same content as the one with this manifest."""
 
-    CHANGES: ClassVar[bool] = False
-    LONG: ClassVar[bool] = True  # like a backup, it checks the pages of the store's file
+    CHANGES = False
+    LONG = True  # like a backup, it checks the pages of the store's file
+    RIGHT = "manage"
 
     store_id: str
     manifest: bytes
@@ -175,7 +248,8 @@ class CompareBackup(Request[bool], frozen=True):
 class RestoreBackup(Request[str], frozen=True):
     """Make a store of a backup; the answer is its id."""
 
-    LONG: ClassVar[bool] = True
+    LONG = True
+    ROUTE = "client"
 
     path: str | PathLike[str]
     as_: str | None
@@ -184,12 +258,17 @@ class RestoreBackup(Request[str], frozen=True):
 class CopyStore(Request[None], frozen=True):
     """Make a store of another one, perhaps of a part of it."""
 
-    LONG: ClassVar[bool] = True
+    LONG = True
+    REPLICA = "source", "current"
 
-    source: str
-    target: str
-    select: Selector | None
+    source: StoreIdOrSystem
+    target: StoreId
+    select: Annotated[Selector, check_selector] | None
     as_of: int | datetime | None
+
+    def needs(self) -> list[Need]:
+        """It only reads the source."""
+        return [("read", self.source), ("manage", self.target)]
 
 
 class AddToken(Request[None], frozen=True):
@@ -218,13 +297,15 @@ class RemoveToken(Request[None], frozen=True):
 class ListTokens(Request[list[AccessToken]], frozen=True):
     """The access tokens by name."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    ROUTE = "catalog"
 
 
 class SummarizeCatalog(Request[CatalogSummary], frozen=True):
     """Templates, access tokens and erasures, for a round of backups."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
 
 
 class RestoreCatalog(Request[None], frozen=True):
@@ -244,23 +325,29 @@ class Audit(Request[Page], frozen=True):
     `before`: where the audit ends. The first answer says it: behind its `head`.
     """
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    ROUTE = "catalog"
 
     after: int
     store_id: str | None
     before: int | None = None
 
+    def needs(self) -> list[Need]:
+        """Without a store, the server limits the answer to the visible stores."""
+        return [] if self.store_id is None else [("read", self.store_id)]
+
 
 class ListFigures(Request[list[StoreFigures]], frozen=True):
     """The figures of all stores, by id, for monitoring."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
 
 
 class ListCopies(Request[list[CopyState]], frozen=True):
     """The copies of stores that this node of a cluster has. The catalog is one of them."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
 
     store_id: str | None = None
     """Only this one."""
@@ -277,19 +364,20 @@ class ListCopies(Request[list[CopyState]], frozen=True):
 class ListClients(Request[list[ClientFigures]], frozen=True):
     """The clients of a server. A directory has none."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
 
 
 class DescribeServer(Request[ServerState], frozen=True):
     """The version and the clock of whoever answers."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
 
 
 class DescribeCluster(Request[ClusterState], frozen=True):
     """The nodes of a cluster, and how far each has the stores. Only a running node knows it."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
 
     stores: str = "*"
     """A pattern for the ids of the stores to describe."""
@@ -312,7 +400,7 @@ class DescribeLogs(Request[int], frozen=True):
     0 if it has another `database` than the node that asks. "": that one has none yet.
     """
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
 
     database: str
 
@@ -320,24 +408,27 @@ class DescribeLogs(Request[int], frozen=True):
 class ListLogServers(Request[list[RemoteLogServer]], frozen=True):
     """The log servers to which the log server of a node is connected."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
 
 
 class PlanRecovery(Request[LogRecovery], frozen=True):
     """What `RecoverLogs` would do."""
 
-    CHANGES: ClassVar[bool] = False
-    LONG: ClassVar[bool] = True
+    CHANGES = False
+    LONG = True
 
 
 class RecoverLogs(Request[LogRecovery], frozen=True):
     """Make new logs for the stores of a cluster whose logs are lost."""
 
-    LONG: ClassVar[bool] = True
+    LONG = True
+    ROUTE = "this node"
 
 
 class SetCopyAside(Request[None], frozen=True):
     """Move a node's copy of a store to its trash, and let it copy that of another node."""
+
+    ROUTE = "this node"
 
     store_id: str
     incarnation: int
@@ -346,7 +437,7 @@ class SetCopyAside(Request[None], frozen=True):
 class AbandonStream(Request[CopyState | None], frozen=True):
     """Apply no further entry of a period's stream. The answer is the node's copy of the store."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
 
     store_id: str
     incarnation: int
@@ -356,17 +447,18 @@ class AbandonStream(Request[CopyState | None], frozen=True):
 class FinishErasure(Request[bool], frozen=True):
     """Wait briefly until no node has data of the purged stores of an id. True if none has."""
 
-    CHANGES: ClassVar[bool] = False
-    LONG: ClassVar[bool] = True
+    CHANGES = False
+    LONG = True
+    RIGHT = "manage"
 
-    store_id: str
+    store_id: StoreIdOrSystem
 
 
 class EraseTraces(Request[str], frozen=True):
     """Remove what one node still has of erased data. The answer says what is left; "": nothing."""
 
-    CHANGES: ClassVar[bool] = False
-    LONG: ClassVar[bool] = True
+    CHANGES = False
+    LONG = True
 
     store_id: str
     incarnation: int = 0
@@ -378,8 +470,8 @@ class EraseTraces(Request[str], frozen=True):
 class VerifyCopy(Request[VerifyResult], frozen=True):
     """Whether the file of a store on one node of a cluster says what was written."""
 
-    CHANGES: ClassVar[bool] = False
-    LONG: ClassVar[bool] = True
+    CHANGES = False
+    LONG = True
 
     node: str
     store_id: str
@@ -388,8 +480,8 @@ class VerifyCopy(Request[VerifyResult], frozen=True):
 class VerifyCatalog(Request[VerifyResult], frozen=True):
     """Whether the file of the catalog says what was written."""
 
-    CHANGES: ClassVar[bool] = False
-    LONG: ClassVar[bool] = True
+    CHANGES = False
+    LONG = True
 
 
 class Job(msgspec.Struct, Generic[T], frozen=True, tag=True):
@@ -398,19 +490,19 @@ class Job(msgspec.Struct, Generic[T], frozen=True, tag=True):
     CHANGES: ClassVar[bool] = False
     """Whether it changes the store."""
 
+    RIGHT: ClassVar[Right] = "admin"
+
 
 class Verify(Job[VerifyResult], frozen=True):
     """Whether the file of the store says what was written."""
+
+    RIGHT = "read"
 
 
 class Scavenge(Job[ScavengeResult], frozen=True):
     """Remove hidden events. `rewrite`: whether the file is rewritten at the end; None: if small."""
 
-    CHANGES: ClassVar[bool] = True
+    CHANGES = True
+    RIGHT = "manage"
 
     rewrite: bool | None
-
-
-def needs_newest_catalog(request: Request[Any]) -> bool:
-    """Whether a node catches up first. `exist_ok` must find a store also without a majority."""
-    return request.CHANGES and not (isinstance(request, CreateStore) and request.exist_ok)

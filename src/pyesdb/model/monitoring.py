@@ -5,7 +5,7 @@ stores that the client may read. Curves end at the server's last sample.
 """
 
 from datetime import datetime
-from typing import ClassVar, Literal
+from typing import Literal
 
 import msgspec
 
@@ -94,7 +94,8 @@ StoreOrder = Literal["id", "status", "rate", "events", "streams", "size", "lag",
 class ListStoreRows(Request[StoreList], frozen=True):
     """A page of the stores that match all given filters."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
 
     search: str = ""
     """Words that must each occur in the id, the description or a tag, in any case."""
@@ -151,7 +152,8 @@ class Totals(msgspec.Struct, frozen=True):
 class SumUpStores(Request[Totals], frozen=True):
     """The totals of all stores; with curves if there is a period."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
 
     period: Period | None = None
 
@@ -196,7 +198,8 @@ SubscriptionOrder = Literal["attention", "store", "name", "lag", "lag_s", "in_fl
 class ListSubscriptionRows(Request[SubscriptionList], frozen=True):
     """A page of the subscriptions of all stores. A sample has the first 100 of each store."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
 
     search: str = ""
     """Words that must each occur in the name or the store's id, in any case."""
@@ -257,7 +260,7 @@ class ServerFigures(msgspec.Struct, frozen=True):
 class MeasureServer(Request[ServerFigures], frozen=True):
     """The figures of the server that answers. Needs the right "admin"."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
 
     period: Period = "1h"
 
@@ -292,7 +295,7 @@ class StoreSample(msgspec.Struct, frozen=True):
 class ListSamples(Request[list[StoreSample]], frozen=True):
     """Sample the stores that a node has a copy of. The other nodes ask for this."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
 
     first_reads_s: float
     """How long the node may spend on stores that it has not read before."""

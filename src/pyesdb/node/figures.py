@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import os
 import time
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
+from pyesdb.model.administration import ListFigures
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError
-from pyesdb.model.monitoring import StoreSample, SubscriptionSample
+from pyesdb.model.monitoring import ListSamples, StoreSample, SubscriptionSample
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
+from pyesdb.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.node.lifecycle.listing import Visible, everything, status_of
 from pyesdb.node.upkeep.stamps import content_stamp
 from pyesdb.store.reading import answers
@@ -57,6 +59,16 @@ class Figures:
         """Held while all stores are sampled, so that two callers do not read the same stores."""
         self._known: dict[int, _Known] = {}
         """By incarnation."""
+
+    def handlers(self) -> tuple[Handler[Any], ...]:
+        """The requests that these figures answer."""
+        return Handler(ListFigures, self._list_figures), Handler(ListSamples, self._list_samples)
+
+    def _list_figures(self, context: RequestContext, _: ListFigures) -> list[StoreFigures]:
+        return [sample.figures for sample in self.all(context.node, context.visible)]
+
+    def _list_samples(self, context: RequestContext, request: ListSamples) -> list[StoreSample]:
+        return self.all(context.node, first_reads_s=request.first_reads_s)
 
     def all(
         self, node: Node, visible: Visible = everything, first_reads_s: float | None = None

@@ -18,17 +18,14 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import astuple, replace
 
-from pyesdb.config.settings import checked
+from pyesdb.config.validation import validate
 from pyesdb.model import administration as a
 from pyesdb.model import browsing, monitoring
 from pyesdb.model import queries as q
-from pyesdb.model.checks import check_optional_int
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import NewerFormat, PyesdbError, RequestError, error_for
 from pyesdb.model.events import Origin, RecordedEvent
-from pyesdb.model.names import SYSTEM, check_store_id, check_tags, check_template_name
 from pyesdb.model.outcomes import Outcome
-from pyesdb.model.selectors import check_selector
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.wire.columns import events_of
@@ -98,11 +95,6 @@ def _events(rows: list[EventRow] | q.Columns, origin: Origin) -> list[RecordedEv
 # -- what is sent
 
 
-LOCAL = a.BackUpStore, a.RestoreBackup
-"""Requests that name a path. Another process must not open that path, so the file itself is
-transferred (`files`)."""
-
-
 DEFINED_IN = q, browsing, a, monitoring
 """The modules with queries and requests. They must be imported before a decoder is built."""
 
@@ -110,7 +102,7 @@ DEFINED_IN = q, browsing, a, monitoring
 @cache
 def _decoder_of(base: type) -> msgspec.msgpack.Decoder[Any]:
     """The decoder for all queries, requests or jobs that may be sent."""
-    kinds = [kind for kind in base.__subclasses__() if kind not in LOCAL]
+    kinds = [kind for kind in base.__subclasses__() if getattr(kind, "ROUTE", None) != "client"]
     return msgspec.msgpack.Decoder(Union[tuple(kinds)])  # noqa: UP007  (made of a list)
 
 
@@ -169,56 +161,11 @@ def encode_request(request: Request) -> bytes:
     Its ids and settings are checked first, because msgpack cannot encode every invalid value.
     Raises the same errors as the call does on a local directory.
     """
-    sent = _checked(request)
+    sent = validate(request)
     try:
         return _encoder.encode(sent)
     except (TypeError, ValueError) as error:
         raise RequestError(f"an argument cannot be sent to the server: {error}") from None
-
-
-def _checked(request: Request) -> Request:  # noqa: C901, PLR0912 (one case for each request)
-    match request:
-        case a.CreateStore():
-            check_store_id(request.store_id)
-            if request.template is not None:
-                check_template_name(request.template)
-            return replace(request, settings=checked(request.settings))
-        case a.UpdateStore():
-            _check_id(request.store_id)
-            own = {name: item for name, item in request.settings.items() if name != "template"}
-            if (template := request.settings.get("template")) is not None:
-                check_template_name(template)
-            settings = {**request.settings, **checked(own, clearing=True)}
-            return replace(request, settings=settings)
-        case a.SaveTemplate():
-            check_template_name(request.name)
-            return replace(request, settings=checked(request.settings))
-        case a.RemoveTemplate():
-            check_template_name(request.name)
-        case a.CopyStore():
-            _check_id(request.source)
-            check_store_id(request.target)
-            if request.select is not None:
-                check_selector(request.select)
-        case a.ListStores() if request.tags is not None:
-            return replace(request, tags=check_tags(request.tags))
-        case a.RecoverStore():
-            check_store_id(request.store_id)
-            if request.as_ is not None:
-                check_store_id(request.as_)
-        case a.EraseFromTrash():
-            check_store_id(request.store_id)
-            check_optional_int(request.incarnation, "incarnation")
-        case a.RemoveStore() | a.DescribeStore() | a.SetFrozen() | a.FinishErasure():
-            _check_id(request.store_id)
-        case _:
-            pass
-    return request
-
-
-def _check_id(store_id: object) -> None:
-    if store_id != SYSTEM:
-        check_store_id(store_id)
 
 
 def decode_request(data: bytes) -> Request:

@@ -1,11 +1,11 @@
 """Backups between a client and its server: the requests that transfer a file in parts.
 
 Each side names only files on its own machine. The client creates the id of a transfer. A part that
-was lost with a connection is requested or sent again.
+was lost with a connection is requested or sent again. A transfer belongs to its token, so its later
+steps declare no right. The server checks the right on a restored store once it knows the id.
 """
 
 from hashlib import sha256
-from typing import ClassVar
 
 import msgspec
 
@@ -39,8 +39,11 @@ def check_part(found: Part) -> bytes:
 class WriteBackup(Request[BackupInfo], frozen=True):
     """Write a backup into a file of the server, which the client then fetches."""
 
-    CHANGES: ClassVar[bool] = False
-    LONG: ClassVar[bool] = True
+    CHANGES = False
+    LONG = True
+    RIGHT = "manage"
+    ROUTE = "any node"
+    REPLICA = "store_id", "current if possible"
 
     transfer: bytes
     store_id: str
@@ -51,8 +54,8 @@ class WriteBackup(Request[BackupInfo], frozen=True):
 class WriteTrashBackup(Request[BackupInfo], frozen=True):
     """Like `WriteBackup`, for a store in the trash. Nodes of a cluster send it to each other."""
 
-    CHANGES: ClassVar[bool] = False
-    LONG: ClassVar[bool] = True
+    CHANGES = False
+    LONG = True
 
     transfer: bytes
     store_id: str
@@ -63,7 +66,8 @@ class WriteTrashBackup(Request[BackupInfo], frozen=True):
 class FetchPart(Request[Part], frozen=True):
     """The next bytes of a backup."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
 
     transfer: bytes
     offset: int
@@ -72,7 +76,8 @@ class FetchPart(Request[Part], frozen=True):
 class SendPart(Request[int], frozen=True):
     """The next bytes of a backup that is to be restored; the answer is how many the server has."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
 
     transfer: bytes
     part: Part
@@ -83,7 +88,9 @@ class SendPart(Request[int], frozen=True):
 class RestoreSent(Request[str], frozen=True):
     """Restore the backup that was sent. The answer is the id of the new store."""
 
-    LONG: ClassVar[bool] = True
+    LONG = True
+    RIGHT = None
+    ROUTE = "this node"
 
     transfer: bytes
     as_: str | None
@@ -93,7 +100,8 @@ class RestoreSent(Request[str], frozen=True):
 class EndTransfer(Request[None], frozen=True):
     """Delete the server's file."""
 
-    CHANGES: ClassVar[bool] = False
+    CHANGES = False
+    RIGHT = None
 
     transfer: bytes
 

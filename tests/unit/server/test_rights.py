@@ -45,10 +45,34 @@ def test_a_client_without_rights_may_do_nothing(kind: type[Any]) -> None:
         NOBODY.check(wanted)
 
 
-def test_what_is_not_listed_needs_an_administrator() -> None:
+ON_ITS_STORE = {
+    "read": {"DescribeStore", "Audit", "Verify"},
+    "manage": {
+        "CreateStore", "UpdateStore", "RemoveStore", "RecoverStore", "EraseFromTrash", "SetFrozen",
+        "FinishErasure", "BackUpStore", "CompareBackup", "WriteBackup", "CopyStore", "Scavenge",
+    },
+}  # fmt: skip
+"""The requests and jobs that each right adds. They are written here a second time on purpose."""
+
+
+@pytest.mark.parametrize("right", ["write", "read", "manage"])
+def test_a_right_allows_exactly_the_expected_requests(right: Any) -> None:
+    client = Identity("client", ("tenant-8",), all_rights([right]))
+    allowed = {
+        kind.__name__
+        for kind in (*a.Request.__subclasses__(), *a.Job.__subclasses__())
+        if all(client.may(*need) for need in needs(made(kind), "tenant-8"))
+    }
+    for_all = (SHOWN_IN_PART | OF_A_TRANSFER) - {"Audit"}  # this audit names a store
+    assert allowed == for_all.union(*(ON_ITS_STORE.get(each, ()) for each in client.rights))
+
+
+def test_a_call_that_declares_no_right_needs_an_administrator() -> None:
     manager = Identity("manager", ("*",), all_rights(["manage"]))
-    for unlisted in (a.SaveTemplate("small", {}), a.VerifyCatalog(), object()):
-        assert needs(unlisted, "tenant-8") == [("admin", SYSTEM)]
+    of_a_store = a.SetCopyAside("tenant-8", 1)
+    assert "RIGHT" not in vars(a.SetCopyAside)
+    assert needs(of_a_store, "tenant-8") == [("admin", SYSTEM)]
+    for unlisted in (a.Request(), a.Job(), of_a_store, a.VerifyCatalog(), object()):
         with pytest.raises(AccessDenied, match="may not administer"):
             manager.check(needs(unlisted, "tenant-8"))
         Identity("admin").check(needs(unlisted, "tenant-8"))

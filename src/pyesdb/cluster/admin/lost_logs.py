@@ -24,7 +24,7 @@ import threading
 import time
 from collections.abc import Mapping
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -45,6 +45,7 @@ from pyesdb.model.administration import (
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState, LogRecovery, NewLog
+from pyesdb.node.lifecycle.handlers import Handler
 from pyesdb.node.replicas.copies import list_copies, set_aside
 from pyesdb.telemetry.log import logger
 
@@ -55,9 +56,6 @@ if TYPE_CHECKING:
     from pyesdb.cluster.nats.connection import NatsConnection
     from pyesdb.cluster.nats.supervisor import LogServer
     from pyesdb.cluster.peers import Peers
-    from pyesdb.model.results import RemoteLogServer
-
-Request = DescribeLogs | ListLogServers | PlanRecovery | RecoverLogs | SetCopyAside
 
 PATIENCE_S = 20.0
 """How long logs must lack a majority before they count as lost. An election takes up to 8 s, and a
@@ -115,22 +113,23 @@ class Recovery:
             )
         self._reported = lost
 
-    def answer(self, request: Request) -> int | list[RemoteLogServer] | LogRecovery | None:
-        """Handle a request from an operator or from another node."""
-        match request:
-            case DescribeLogs():
-                own = node_of(self._database).database
-                return self._server.data.generation if request.database in ("", own) else 0
-            case ListLogServers():
-                return self._server.group.remote_servers()
-            case PlanRecovery():
-                return self.plan()
-            case RecoverLogs():
-                return self.recover()
-            case SetCopyAside():
-                node = node_of(self._database)
-                set_aside(node, request.store_id, request.incarnation)
-                return None
+    def handlers(self) -> tuple[Handler[Any], ...]:
+        """The requests of an operator or of another node."""
+        return (
+            Handler(DescribeLogs, lambda _, request: self.generation_for(request.database)),
+            Handler(ListLogServers, lambda _, __: self._server.group.remote_servers()),
+            Handler(PlanRecovery, lambda _, __: self.plan()),
+            Handler(RecoverLogs, lambda _, __: self.recover()),
+            Handler(SetCopyAside, lambda _, request: self._set_own_aside(request)),
+        )
+
+    def generation_for(self, database: str) -> int:
+        """The answer to `DescribeLogs`."""
+        own = node_of(self._database).database
+        return self._server.data.generation if database in ("", own) else 0
+
+    def _set_own_aside(self, request: SetCopyAside) -> None:
+        set_aside(node_of(self._database), request.store_id, request.incarnation)
 
     def plan(self) -> LogRecovery:
         """Return what `recover` would do. Raises Unavailable if a node does not answer."""
@@ -239,7 +238,7 @@ class Recovery:
 
     def _ask(self, name: str, request: SetCopyAside) -> None:
         if name == self._cluster.node:
-            self.answer(request)
+            self._set_own_aside(request)
             return
         for member in self._cluster.others:
             if member.name == name:

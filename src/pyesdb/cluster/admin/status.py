@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
@@ -49,6 +49,7 @@ from pyesdb.model.results import (
     StoreFigures,
     VerifyResult,
 )
+from pyesdb.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.telemetry.clock import now_us
 
 if TYPE_CHECKING:
@@ -106,21 +107,27 @@ class Overview:
             ask_each(self._cluster.others, self._see, ASK_S)
             self._stopped.wait(WATCH_S)
 
-    def answer(
-        self,
-        request: DescribeCluster | DrainNode | UpgradeCluster | VerifyCopy,
-        on_progress: OnProgress | None = None,
-    ) -> ClusterState | ClusterUpgrade | VerifyResult | None:
-        """Handle a request about the cluster."""
-        if isinstance(request, DescribeCluster):
-            return self.describe(request.stores)
-        if isinstance(request, DrainNode):
-            self._check_name(request.node)
-            node, placement = node_of(self._database), self._replication.placement
-            return drain(node, self._cluster, placement, request.node, drained=request.drained)
-        if isinstance(request, UpgradeCluster):
-            return upgrade(self._cluster, self._peers, self._database)
-        return self.verify(request.node, request.store_id, on_progress)
+    def handlers(self) -> tuple[Handler[Any], ...]:
+        """The requests about the cluster."""
+        return (
+            Handler(DescribeCluster, lambda _, request: self.describe(request.stores)),
+            Handler(DrainNode, lambda _, request: self.drain(request)),
+            Handler(UpgradeCluster, lambda _, __: self.upgrade()),
+            Handler(VerifyCopy, self._verify_copy),
+        )
+
+    def drain(self, request: DrainNode) -> None:
+        """Move a node's stores to the other nodes, or take that back."""
+        self._check_name(request.node)
+        node, placement = node_of(self._database), self._replication.placement
+        drain(node, self._cluster, placement, request.node, drained=request.drained)
+
+    def upgrade(self) -> ClusterUpgrade:
+        """Move the cluster to the newest machine version that all nodes know."""
+        return upgrade(self._cluster, self._peers, self._database)
+
+    def _verify_copy(self, context: RequestContext, request: VerifyCopy) -> VerifyResult:
+        return self.verify(request.node, request.store_id, context.on_progress)
 
     def figures(
         self, own: list[StoreFigures], visible: Callable[[str], bool]

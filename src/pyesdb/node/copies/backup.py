@@ -6,7 +6,6 @@ cluster, a backup has every event that was acknowledged before the call, or is r
 
 from collections.abc import Mapping
 from contextlib import closing
-from os import PathLike
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -17,6 +16,7 @@ from msgspec.structs import replace
 from pyesdb.machine.control import previous_incarnations
 from pyesdb.machine.forgetting import CLEAN, FORGOTTEN
 from pyesdb.machine.state import newest_state
+from pyesdb.model.administration import BackUpStore, CompareBackup
 from pyesdb.model.checks import check_progress
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import (
@@ -31,6 +31,7 @@ from pyesdb.model.errors import (
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.model.results import BackupInfo
 from pyesdb.node.catalog.catalog import READY, Record
+from pyesdb.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import purging, reconcile
 from pyesdb.node.replication import StoreElsewhere
@@ -50,16 +51,14 @@ _CATALOG = Record(SYSTEM, 0, 0, READY, 0, {}, {})
 """The catalog, which the nodes of a cluster copy from each other."""
 
 
-def backup_store(
-    node: Node, store_id: str, path: str | PathLike[str], on_progress: Progress | None
-) -> BackupInfo:
+def backup_store(context: RequestContext, request: BackUpStore) -> BackupInfo:
     """Write a backup of a store as it is now, while other processes may write to it.
 
     Raises StoreNotFound, RequestError (the path exists), DiskFull, Corrupt (in the store).
     """
-    check_store_id(store_id)
-    check_progress(on_progress)
-    target = _new_path(node, path)
+    node, store_id = context.node, check_store_id(request.store_id)
+    check_progress(on_progress := context.on_progress)
+    target = _new_path(node, request.path)
     part = target.with_name(f"{target.name}.{uuid4().hex}.part")
     try:
         try:
@@ -107,14 +106,14 @@ def _lacks_majority(node: Node, incarnation: int) -> bool:
     return node.replication is not None and node.replication.stale_since(incarnation) is not None
 
 
-def is_current(node: Node, store_id: str, encoded: bytes) -> bool:
+def is_current(context: RequestContext, request: CompareBackup) -> bool:
     """Whether a backup with this manifest has the store's present events, settings and key.
 
     False if this node cannot be sure. Raises StoreNotFound, StoreFailed, RequestError.
     """
-    check_store_id(store_id)
+    node, store_id = context.node, check_store_id(request.store_id)
     try:
-        old = msgspec.json.decode(encoded, type=archive.Manifest)
+        old = msgspec.json.decode(request.manifest, type=archive.Manifest)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise RequestError(f"The manifest is invalid: {error}") from None
     try:
@@ -315,3 +314,6 @@ def _manifest(
         lives=previous_incarnations(moment.identity),
         replicas=replicas,
     )
+
+
+HANDLERS = Handler(BackUpStore, backup_store), Handler(CompareBackup, is_current)

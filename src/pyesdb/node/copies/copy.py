@@ -7,15 +7,17 @@ from contextlib import closing
 from datetime import datetime
 from typing import Any
 
+from pyesdb.model.administration import CopyStore
 from pyesdb.model.checks import check_int
 from pyesdb.model.durations import to_us
 from pyesdb.model.events import Origin
 from pyesdb.model.keys import Key
 from pyesdb.model.names import check_store_id
-from pyesdb.model.selectors import Selector, check_selector
+from pyesdb.model.selectors import Selector
 from pyesdb.node.catalog.catalog import missing
 from pyesdb.node.copies.backup import check_identity, copy_of, snapshot_of
-from pyesdb.node.lifecycle.stores import check_free, create_from_draft
+from pyesdb.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.node.lifecycle.stores import check_free, create_from_draft, keeping_default
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import drafts, reconcile
 from pyesdb.node.recovery.drafts import Draft
@@ -31,31 +33,20 @@ from pyesdb.store.reading.read import OneConnection
 AsOf = int | datetime | None
 
 
-def copy_store(
-    node: Node,
-    source: str,
-    target: str,
-    select: Selector | None,
-    as_of: AsOf,
-    max_stores: int | None,
-    default: str,
-) -> None:
+def copy_store(context: RequestContext, request: CopyStore) -> None:
     """Create a store `target` from `source`, with its settings. When this returns, it is durable.
 
     It replaces the store `default` if that is unused.
     Raises StoreNotFound, StoreAlreadyExists, LimitExceeded, InvalidSelector, RequestError.
     """
-    node.writable()
-    check_store_id(source)
-    check_store_id(target)
-    if select is not None:
-        check_selector(select)
+    node, source, target = context.node, check_store_id(request.source), request.target
+    select, as_of = request.select, request.as_of
     if isinstance(as_of, datetime):
         to_us(as_of, "as_of")
     elif as_of is not None:
         check_int(as_of, "as_of")
-    check_free(node, target, default)
-    with drafts.new_draft(node) as draft:
+    check_free(node, target, context.default)
+    with keeping_default(context), drafts.new_draft(node) as draft:
         reconcile.hook("draft made")
         if select is None:
             key = _clone(node, source, draft, as_of)
@@ -65,7 +56,7 @@ def copy_store(
         draft.sync()
         reconcile.hook("draft filled")
         data = _settings(node, source, draft) | encrypted
-        create_from_draft(node, target, data, max_stores, default)
+        create_from_draft(context, target, data)
 
 
 def _settings(node: Node, source: str, draft: Draft) -> dict[str, Any]:
@@ -121,3 +112,6 @@ def _split(
         moment = OneConnection(reader, Origin(source, runtime.incarnation))
         extract.copy_selected(moment, select, until, draft.file, lambda: [key] if key else [])
     return key
+
+
+HANDLERS = (Handler(CopyStore, copy_store),)

@@ -3,17 +3,18 @@
 Invariants: the store's content is what was backed up; no store is overwritten.
 """
 
-from os import PathLike
 from pathlib import Path
 from typing import Any
 
 from pyesdb.config import settings as table
+from pyesdb.model.administration import RestoreBackup
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import RequestError
 from pyesdb.model.keys import Key
 from pyesdb.model.names import check_store_id
 from pyesdb.node.catalog import incarnations
-from pyesdb.node.lifecycle.stores import check_free, create_from_draft
+from pyesdb.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.node.lifecycle.stores import check_free, create_from_draft, keeping_default
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import drafts, reconcile, unpacking
 from pyesdb.sqlite import archive, backup, cipher
@@ -24,30 +25,23 @@ from pyesdb.sqlite.new_file import checked_path
 from pyesdb.telemetry.log import logger
 
 
-def restore_backup(
-    node: Node,
-    path: str | PathLike[str],
-    as_: str | None,
-    on_progress: Progress | None,
-    max_stores: int | None,
-    default: str,
-) -> str:
+def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
     """Create a store from a backup, with a new incarnation; returns its id.
 
     It replaces the store `default` if that is unused. Raises RequestError, Corrupt, NewerFormat
     (the file), StoreAlreadyExists, LimitExceeded.
     """
-    node.writable()
+    node, on_progress, as_ = context.node, context.on_progress, request.as_
     check_progress(on_progress)
-    source = checked_path(path)
+    source = checked_path(request.path)
     manifest = archive.read_manifest(source)
     store_id = check_store_id(manifest.store_id if as_ is None else as_)
-    check_free(node, store_id, default)
+    check_free(node, store_id, context.default)
     data = _settings(node, manifest)
     key = _key(node, manifest, store_id, source)
     keys: Keys = lambda: [key] if key else []  # noqa: E731
     progress = _in_two_halves(manifest, on_progress)
-    with drafts.new_draft(node) as draft:
+    with keeping_default(context), drafts.new_draft(node) as draft:
         reconcile.hook("draft made")
         backup.run_steps(archive.extract(source, manifest, draft.file), progress)
         if key is not None:
@@ -61,7 +55,7 @@ def restore_backup(
         reconcile.hook("draft proved")
         data["draft"] = draft.name
         incarnations.avoid(node.catalog, node.system, manifest.incarnation)
-        create_from_draft(node, store_id, data, max_stores, default)
+        create_from_draft(context, store_id, data)
     return store_id
 
 
@@ -126,3 +120,6 @@ def _layers(node: Node, manifest: Manifest) -> list[dict[str, Any]]:
             manifest.store_id,
         )
     return layers
+
+
+HANDLERS = (Handler(RestoreBackup, restore_backup, lambda _, __, event: event.store_id),)

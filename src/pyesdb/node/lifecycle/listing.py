@@ -1,22 +1,23 @@
 """Lists of stores, settings, trash, templates and the audit trail. Reads the catalog only."""
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from copy import deepcopy
 from datetime import datetime
 from pathlib import Path
 from typing import cast
 
+from pyesdb.model import administration as a
 from pyesdb.model import queries as q
-from pyesdb.model.administration import Audit
 from pyesdb.model.config import StoreSettings
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError, RequestError
-from pyesdb.model.names import SYSTEM, check_store_id, check_tags
-from pyesdb.model.results import StoreInfo, StoreStatus, TrashedStore
+from pyesdb.model.names import SYSTEM, check_store_id
+from pyesdb.model.results import StoreInfo, StoreReport, StoreStatus, TrashedStore
 from pyesdb.model.selectors import select
 from pyesdb.node.catalog import catalog as c
+from pyesdb.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import copies
@@ -123,20 +124,13 @@ def _system_info(node: Node) -> StoreInfo:
     )
 
 
-def list_stores(
-    node: Node,
-    prefix: str | None,
-    tags: Iterable[str] | None,
-    *,
-    system: bool,
-    visible: Visible = everything,
-) -> dict[str, StoreInfo]:
+def list_stores(context: RequestContext, request: a.ListStores) -> dict[str, StoreInfo]:
     """The stores that exist, by id; `tags`: those that carry all of them."""
-    node.check()
+    node, visible, prefix = context.node, context.visible, request.prefix
     if prefix is not None and not isinstance(prefix, str):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise RequestError(f"prefix must be a str, not {type(prefix).__name__}")
-    wanted: set[str] = set() if tags is None else set(check_tags(tags))
-    found = {SYSTEM: _system_info(node)} if system else {}
+    wanted = set(request.tags or ())
+    found = {SYSTEM: _system_info(node)} if request.system and visible(SYSTEM) else {}
     for store_id, record in sorted(node.catalog.records().items()):
         if record.exists and store_id.startswith(prefix or "") and visible(store_id):
             described = _info(node, record)
@@ -145,7 +139,7 @@ def list_stores(
     return found
 
 
-def audit(node: Node, wanted: Audit) -> q.Page:
+def audit(node: Node, wanted: a.Audit) -> q.Page:
     """The next lifecycle events: what was done, when, by which user and from which host."""
     node.check()
     store_id = wanted.store_id
@@ -159,7 +153,7 @@ def audit(node: Node, wanted: Audit) -> q.Page:
     return q.Page(events, read.version, read.head, read.next_state())
 
 
-def trash(node: Node, visible: Visible = everything) -> list[TrashedStore]:
+def trash(node: Node, visible: Visible) -> list[TrashedStore]:
     """The stores in the trash, the oldest removal first; `bytes` is their size on disk."""
     node.check()
     return [
@@ -188,3 +182,18 @@ def templates(node: Node) -> dict[str, StoreSettings]:
     node.check()
     found = sorted(node.catalog.templates(), key=lambda template: template.name)
     return {template.name: cast(StoreSettings, deepcopy(template.settings)) for template in found}
+
+
+def _changed_stores(context: RequestContext, request: a.ChangedStores) -> StoreReport:
+    context.node.writable()  # the watch needs the stores' lock files
+    return context.node.watch.report(request, context.visible)
+
+
+HANDLERS = (
+    Handler(a.ListStores, list_stores),
+    Handler(a.ChangedStores, _changed_stores),
+    Handler(a.DescribeStore, lambda context, request: info(context.node, request.store_id)),
+    Handler(a.ListTrash, lambda context, _: trash(context.node, context.visible)),
+    Handler(a.ListTemplates, lambda context, _: templates(context.node)),
+    Handler(a.Audit, lambda context, request: audit(context.node, request)),
+)

@@ -5,36 +5,39 @@ log. A store that is not open applies it before its next command.
 """
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
-from pyesdb.config import settings as table
+from pyesdb.model import administration as a
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.errors import (
     InvalidConfig,
     RequestError,
+    StoreNotFound,
+    StoreRemoved,
     WrongExpectedVersion,
 )
-from pyesdb.model.names import SYSTEM, check_template_name
+from pyesdb.model.names import SYSTEM
 from pyesdb.node.catalog import catalog as c
 from pyesdb.node.full_disk import append_event
+from pyesdb.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.node.lifecycle.listing import existing
+from pyesdb.node.lifecycle.repeated import RequestEvent
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import reconcile
 from pyesdb.node.replicas import copies
 from pyesdb.node.replication import Replication
 
 
-def update_store(node: Node, store_id: str, settings: Mapping[str, Any]) -> StoreConfig:
+def update_store(context: RequestContext, request: a.UpdateStore) -> StoreConfig:
     """Change settings of a store, or its template; None resets one to the layer below.
 
     When this returns, the store's own log has the change, or a sleeping store gets it with its next
     command. Raises StoreNotFound, InvalidConfig.
     """
-    node.writable()
-    given = dict(settings)
-    templates = {"template": given.pop("template")} if "template" in given else {}
+    node, wanted = context.node, dict(request.settings)
+    templates = {"template": wanted.pop("template")} if "template" in wanted else {}
     check_template(node, templates.get("template"))
-    wanted = table.checked(given, clearing=True)
     check_cluster_settings(node, wanted, templates.get("template"))
 
     def change(record: c.Record) -> tuple[str, dict[str, Any]] | None:
@@ -42,19 +45,32 @@ def update_store(node: Node, store_id: str, settings: Mapping[str, Any]) -> Stor
         moved = {k: v for k, v in templates.items() if record.template != v}
         return (c.UPDATED, {"settings": new, **moved}) if new or moved else None
 
-    return node.config_of(_change(node, store_id, change))
+    return node.config_of(_change(node, request.store_id, change))
 
 
-def set_frozen(node: Node, store_id: str, *, frozen: bool) -> None:
+def set_frozen(context: RequestContext, request: a.SetFrozen) -> None:
     """Freeze or thaw a store. Idempotent. Raises StoreNotFound."""
-    node.writable()
 
     def change(record: c.Record) -> tuple[str, dict[str, Any]] | None:
-        if record.frozen == frozen:
+        if record.frozen == request.frozen:
             return None
-        return (c.FROZEN if frozen else c.THAWED), {"incarnation": record.incarnation}
+        return (c.FROZEN if request.frozen else c.THAWED), {"incarnation": record.incarnation}
 
-    _change(node, store_id, change)
+    _change(context.node, request.store_id, change)
+
+
+def _resume_change(node: Node, _: object, event: RequestEvent) -> None:
+    """Put a change of a store into its own log, because the catalogs of other nodes may be late."""
+    record = node.catalog.get(event.store_id) if node.replication else None
+    if record and record.ready and record.incarnation <= event.position:  # not a later store
+        copies.check_here(node, record)
+        with suppress(StoreNotFound, StoreRemoved):  # it was removed meanwhile
+            apply_to_store(node, event.store_id)
+
+
+def _resume_update(node: Node, request: a.UpdateStore, event: RequestEvent) -> StoreConfig:
+    _resume_change(node, request, event)
+    return node.config_of(existing(node, request.store_id))
 
 
 def _change(
@@ -88,15 +104,13 @@ def apply_to_store(node: Node, store_id: str) -> c.Record:
     return record
 
 
-def save_template(node: Node, name: str, settings: Mapping[str, Any]) -> None:
+def save_template(context: RequestContext, request: a.SaveTemplate) -> None:
     """Save a template under a name (spelt like a store id), and apply it to its stores.
 
     Open stores of this process have the new settings when this returns, the others before their
     next command. Raises InvalidConfig.
     """
-    node.writable()
-    check_template_name(name)
-    wanted = table.checked(settings)
+    node, name, wanted = context.node, request.name, request.settings
     check_cluster_settings(node, wanted)
 
     def change(found: c.Template | None) -> tuple[str, dict[str, Any]] | None:
@@ -108,13 +122,12 @@ def save_template(node: Node, name: str, settings: Mapping[str, Any]) -> None:
     node.refresh()
 
 
-def remove_template(node: Node, name: str) -> None:
+def remove_template(context: RequestContext, request: a.RemoveTemplate) -> None:
     """Remove a template: it cannot be given to new stores, and those that have it keep it.
 
     Raises InvalidConfig if it does not exist.
     """
-    node.writable()
-    check_template_name(name)
+    node, name = context.node, request.name
 
     def change(found: c.Template | None) -> tuple[str, dict[str, Any]]:
         if found is None or found.removed:
@@ -183,3 +196,11 @@ def _change_template(
     stream = c.template_stream(name)
     if kind := c.append_change(node.system, stream, lambda: node.catalog.template(name), change):
         reconcile.hook(f"noted {kind}")
+
+
+HANDLERS = (
+    Handler(a.UpdateStore, update_store, _resume_update),
+    Handler(a.SetFrozen, set_frozen, _resume_change),
+    Handler(a.SaveTemplate, save_template),
+    Handler(a.RemoveTemplate, remove_template),
+)

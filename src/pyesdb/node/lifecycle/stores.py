@@ -2,14 +2,13 @@
 
 import os
 import time
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from pyesdb.config import settings as table
 from pyesdb.machine.state import FIRST_VERSION_RECORDED_SINCE
-from pyesdb.model.administration import CreateStore
-from pyesdb.model.checks import check_optional_int
+from pyesdb.model import administration as a
 from pyesdb.model.errors import (
     AccessDenied,
     InvalidConfig,
@@ -27,7 +26,9 @@ from pyesdb.node import full_disk
 from pyesdb.node.catalog import catalog as c
 from pyesdb.node.full_disk import append_event
 from pyesdb.node.lifecycle.default_store import removed, replace, taken, used
+from pyesdb.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.node.lifecycle.quota import append_new_store
+from pyesdb.node.lifecycle.repeated import RequestEvent
 from pyesdb.node.lifecycle.settings import check_cluster_settings, check_template
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import purging, reconcile
@@ -35,54 +36,42 @@ from pyesdb.node.replicas import copies
 from pyesdb.node.replicas.waiting import catch_up, wait_for_copies
 from pyesdb.sqlite import replace_directory
 from pyesdb.telemetry.clock import now_us
+from pyesdb.telemetry.log import logger
 
 _TIMEOUT_S = 15.0
 _RECENT_US = 100_000
 """A catalog whose last entry is younger than this had a majority a moment ago."""
 
 
-def needs_no_barrier(node: Node, request: CreateStore, max_stores: int | None) -> bool:
+def needs_no_barrier(context: RequestContext, request: a.CreateStore) -> bool:
     """Whether a node of a cluster can create a store without catching up with the catalog first.
 
     The append itself detects a store with this id, and nothing else may depend on the catalog.
     Without a majority a barrier is better, because its error says that nothing was stored.
     """
+    node, max_stores = context.node, context.max_stores
     if not (node.periods and node.periods.is_on) or request.template is not None:
         return False
     if "replicas" in request.settings or abs(now_us() - node.system.applier.clock) > _RECENT_US:
         return False
     has_room = max_stores is None or node.catalog.count()[0] < max_stores
-    return has_room and node.catalog.get(check_store_id(request.store_id)) is None
+    return has_room and node.catalog.get(request.store_id) is None
 
 
-def create_store(
-    node: Node,
-    store_id: str,
-    settings: Mapping[str, Any],
-    server: Mapping[str, Any],
-    *,
-    exist_ok: bool,
-    template: str | None = None,
-    max_stores: int | None = None,
-) -> None:
-    """Create a store. When this returns, it is running and durable.
-
-    `server`: default settings that are written into the store. Raises StoreAlreadyExists,
-    InvalidStoreId, InvalidConfig, LimitExceeded when `max_stores` exist already.
-    """
-    check_store_id(store_id)
-    node.writable()
-    wanted = table.checked(settings)
+def create_store(context: RequestContext, request: a.CreateStore) -> None:
+    """Raises StoreAlreadyExists, InvalidConfig, LimitExceeded when `max_stores` exist already."""
+    node, store_id = context.node, request.store_id
+    wanted, template = request.settings, request.template
     check_template(node, template)
     check_cluster_settings(node, wanted, template)
-    data: dict[str, Any] = {"settings": wanted, "server": dict(server)}
+    data: dict[str, Any] = {"settings": wanted, "server": dict(context.server)}
     if template is not None:
         data["template"] = template
     if node.periods and node.periods.is_on:  # its first command will begin a period
         data["streamless"] = True
-    made = _note_created(node, store_id, data, max_stores)
+    made = _note_created(node, store_id, data, context.max_stores)
     if isinstance(made, c.Record):
-        _existing(node, made, wanted, template, exist_ok=exist_ok)
+        _existing(node, made, wanted, template, exist_ok=request.exist_ok)
         return
     reconcile.hook("noted StoreCreated")
     _finish_creation(node, store_id, made)
@@ -98,15 +87,14 @@ def _make_own_copy(node: Node, store_id: str) -> None:
             copies.make_copy(node, record, time.monotonic() + _TIMEOUT_S)
 
 
-def create_from_draft(
-    node: Node, store_id: str, data: dict[str, Any], max_stores: int | None, default: str
-) -> None:
+def create_from_draft(context: RequestContext, store_id: str, data: dict[str, Any]) -> None:
     """Create a store from a draft: `data` has the draft's name and the settings.
 
     It replaces the default store if that is unused. Raises StoreAlreadyExists, LimitExceeded; then
     nothing was stored.
     """
-    made = _note_created(node, store_id, data, max_stores, default)
+    node, default = context.node, context.default
+    made = _note_created(node, store_id, data, context.max_stores, default)
     if isinstance(made, c.Record):
         raise taken(store_id, default)
     reconcile.hook("noted StoreCreated")
@@ -114,9 +102,23 @@ def create_from_draft(
     wait_for_copies(node, store_id, made)
 
 
+@contextmanager
+def keeping_default(context: RequestContext) -> Generator[None]:
+    """Create the default store again if the store that was to replace it failed late."""
+    try:
+        yield
+    except PyesdbError:
+        record = None if context.node.ended else context.node.catalog.get(context.default)
+        if record is not None and record.last == c.CREATE_FAILED:
+            try:
+                create_store(context, a.CreateStore(context.default, {}, exist_ok=True))
+            except PyesdbError as error:  # the next open creates it
+                logger.warning("the default store could not be created: %s", error)
+        raise
+
+
 def check_free(node: Node, store_id: str, default: str) -> None:
     """Raise StoreAlreadyExists before long work starts, if the id is taken."""
-    node.writable()
     record = node.catalog.get(store_id)
     if record is not None and record.exists and not _is_replaceable(node, record, default):
         raise taken(store_id, default)
@@ -232,24 +234,33 @@ def _check_created(node: Node, store_id: str, incarnation: int) -> None:
         raise StoreFailed(c.missing(store_id, record).args[0])
 
 
-def remove_store(node: Node, store_id: str, *, default: str, missing_ok: bool, purge: bool) -> None:
+def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
     """Remove a store: move its data to the trash, or erase it at once.
 
     `purge`: also erase what the trash has under this id, even if the store does not exist.
     """
-    node.writable()
-    if store_id in (SYSTEM, default):
+    node, store_id, purge = context.node, request.store_id, request.purge
+    if store_id in (SYSTEM, context.default):
         raise RequestError(
             f"store {store_id!r} cannot be removed: it is "
             + ("the catalog" if store_id == SYSTEM else "the default store (PYESDB_STORE_ID)")
         )
-    check_store_id(store_id)
     with full_disk.using_reserve(node.layout):
         there, seen = _remove(node, store_id, purge=purge)
         if purge:  # another node may have answered meanwhile, and the id be used again
             there = purging.purge(node, store_id, seen) or there
-    if not there and not missing_ok:
+    if not there and not request.missing_ok:
         raise c.missing(store_id, node.catalog.get(store_id))
+
+
+def _resume_removal(node: Node, request: a.RemoveStore, event: RequestEvent) -> None:
+    """If the id is used again, keep its set-aside directories: they may be the new store's."""
+    if request.purge and event.type in (c.REMOVED, c.ERASED):
+        record = node.catalog.get(event.store_id)
+        if record is not None and record.incarnation > event.position:
+            purging.erase_from_trash(node, event.store_id, None, event.position)
+        else:
+            purging.purge(node, event.store_id, event.position)
 
 
 def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
@@ -301,11 +312,9 @@ def _make_short_copy(node: Node, record: c.Record) -> None:
         node.runtime(record.store_id, _TIMEOUT_S)
 
 
-def erase_from_trash(node: Node, store_id: str, incarnation: int | None) -> None:
+def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None:
     """Erase the removed stores of an id, or one incarnation. Raises StoreNotFound."""
-    node.writable()
-    check_store_id(store_id)
-    check_optional_int(incarnation, "incarnation")
+    node, store_id, incarnation = context.node, request.store_id, request.incarnation
     with full_disk.using_reserve(node.layout):
         if not purging.erase_from_trash(node, store_id, incarnation):
             which = "" if incarnation is None else f" with the incarnation {incarnation}"
@@ -315,17 +324,25 @@ def erase_from_trash(node: Node, store_id: str, incarnation: int | None) -> None
             )
 
 
-def recover_store(
-    node: Node, store_id: str, as_: str | None, max_stores: int | None, default: str
-) -> str:
+def _resume_erasure(node: Node, request: a.EraseFromTrash, event: RequestEvent) -> None:
+    if event.type == c.ERASED:
+        purging.erase_from_trash(node, event.store_id, request.incarnation, event.position)
+
+
+def _finish_erasure(context: RequestContext, request: a.FinishErasure) -> bool:
+    if context.node.erasure is None:
+        return context.node.replication is None
+    return context.node.erasure.finish_purge(check_store_id(request.store_id))
+
+
+def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
     """Recover the newest removed store of an id, with its incarnation; returns its id.
 
     It replaces the default store if that is unused. Raises StoreNotFound (nothing is in the trash),
     StoreAlreadyExists, LimitExceeded (`max_stores`).
     """
-    node.writable()
-    check_store_id(store_id)
-    target = store_id if as_ is None else check_store_id(as_)
+    node, default = context.node, context.default
+    store_id, target = request.store_id, request.as_ or request.store_id
     while True:
         record = node.catalog.get(store_id)
         there = record if target == store_id else node.catalog.get(target)
@@ -344,7 +361,7 @@ def recover_store(
         try:
             changes = _recovery(trashed, target, there)
             if taken_by is None:
-                append_new_store(node, target, changes, max_stores)
+                append_new_store(node, target, changes, context.max_stores)
             elif replace(node, taken_by, changes, _TIMEOUT_S) is None:
                 raise _id_taken(target, default)
         except WrongExpectedVersion:
@@ -392,3 +409,12 @@ def _recovery(trashed: c.Record, target: str, there: c.Record | None) -> list[c.
             (*arriving, data | {"from": trashed.store_id, "record": known}),
         ]
     return changes
+
+
+HANDLERS = (
+    Handler(a.CreateStore, create_store, skips_barrier=needs_no_barrier),
+    Handler(a.RemoveStore, remove_store, _resume_removal),
+    Handler(a.EraseFromTrash, erase_from_trash, _resume_erasure),
+    Handler(a.FinishErasure, _finish_erasure),
+    Handler(a.RecoverStore, recover_store, lambda _, request, __: request.as_ or request.store_id),
+)

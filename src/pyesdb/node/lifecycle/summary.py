@@ -8,13 +8,14 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from pyesdb.config import settings as table
-from pyesdb.model.administration import RestoreCatalog
+from pyesdb.model.administration import RestoreCatalog, SummarizeCatalog
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
 from pyesdb.model.errors import WrongExpectedVersion
 from pyesdb.model.names import check_template_name
 from pyesdb.node.catalog import catalog as c
 from pyesdb.node.catalog import tokens as t
 from pyesdb.node.lifecycle import listing
+from pyesdb.node.lifecycle.handlers import Handler
 from pyesdb.node.lifecycle.tokens import added_data
 from pyesdb.node.node import Node
 
@@ -31,7 +32,6 @@ def summarize(node: Node) -> CatalogSummary:
 
 def restore(node: Node, request: RestoreCatalog) -> None:
     """Add the missing templates and tokens, all or none. Raises RequestError, InvalidConfig."""
-    node.writable()
     while changes := list(_missing(node, request)):
         try:
             c.append_together(node.system, changes)
@@ -62,3 +62,9 @@ def _usable(node: Node, settings: Mapping[str, Any]) -> dict[str, Any]:
     elif usable.get("durability") == "os":
         del usable["durability"]
     return usable
+
+
+HANDLERS = (
+    Handler(SummarizeCatalog, lambda context, _: summarize(context.node)),
+    Handler(RestoreCatalog, lambda context, request: restore(context.node, request)),
+)

@@ -10,6 +10,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import ConflictError, NotFound, RequestError
 from pyesdb.node.catalog import tokens as t
 from pyesdb.node.catalog.catalog import append_change
+from pyesdb.node.lifecycle.handlers import Handler
 from pyesdb.node.node import Node
 
 _DIGEST_BYTES = 32
@@ -93,6 +94,13 @@ def _change(
     change: Callable[[t.TokenRecord | None], tuple[str, dict[str, Any]] | None],
 ) -> None:
     """Append the event that `change` returns for the token."""
-    node.writable()
     check_token_name(name)
     append_change(node.system, t.token_stream(name), lambda: node.catalog.token(name), change)
+
+
+HANDLERS = (
+    Handler(a.AddToken, lambda context, request: add_token(context.node, request)),
+    Handler(a.RotateToken, lambda context, request: rotate_token(context.node, request)),
+    Handler(a.RemoveToken, lambda context, request: remove_token(context.node, request.name)),
+    Handler(a.ListTokens, lambda context, _: list_tokens(context.node)),
+)

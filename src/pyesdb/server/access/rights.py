@@ -3,19 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, NamedTuple, cast
+from typing import NamedTuple
 
 from pyesdb.model import administration as a
 from pyesdb.model import commands as c
-from pyesdb.model import monitoring as m
 from pyesdb.model import queries as q
-from pyesdb.model.access import RIGHTS, Right, matches
+from pyesdb.model.access import RIGHTS, Need, Right, matches
 from pyesdb.model.errors import AccessDenied
 from pyesdb.model.names import SYSTEM
-from pyesdb.wire import files
-
-Need = tuple[Right, str]
-"""A right and the store on which it is needed. SYSTEM stands for the whole database."""
 
 
 class Identity(NamedTuple):
@@ -82,54 +77,11 @@ def needs(what: object, store_id: str) -> list[Need]:
             return [("write" if isinstance(what, _OF_WRITERS) else "read", store_id)]
         case c.DeleteStream(tombstone=True) | c.SetStreamMetadata() | c.TruncateStream():
             return [("manage", store_id)]
-        case a.Scavenge():
-            return [("manage", store_id)]
-        case a.Verify():
-            return [("read", store_id)]
+        case a.Job():
+            return [(what.RIGHT, store_id)]
         case a.Request():
-            return _of_request(cast("a.Request[Any]", what))
+            return what.needs()
         case _:
             if isinstance(what, c.Command):  # these commands also read their result
                 return [("write", store_id), ("read", store_id)]
-            return [("admin", SYSTEM)]
-
-
-def _of_request(request: a.Request[Any]) -> list[Need]:
-    match request:
-        case (
-            a.ListStores()
-            | a.ChangedStores()
-            | a.ListTrash()
-            | a.ListTemplates()
-            | a.ListFigures()
-            | m.ListStoreRows()
-            | m.SumUpStores()
-            | m.ListSubscriptionRows()
-            | a.ListClients()
-            | a.SummarizeCatalog()
-            | a.Audit(store_id=None)
-        ):
-            return []  # the answer is filtered to what the client may see
-        case a.DescribeStore(store_id=store_id) | a.Audit(store_id=str(store_id)):
-            return [("read", store_id)]
-        case a.CopyStore(source=source, target=target):
-            return [("read", source), ("manage", target)]
-        case a.BackUpStore(store_id=store_id) | a.CompareBackup(store_id=store_id):
-            return [("manage", store_id)]
-        case (
-            a.CreateStore(store_id=store_id)
-            | a.UpdateStore(store_id=store_id)
-            | a.RemoveStore(store_id=store_id)
-            | a.EraseFromTrash(store_id=store_id)
-            | a.FinishErasure(store_id=store_id)
-            | a.SetFrozen(store_id=store_id)
-        ):
-            return [("manage", store_id)]
-        case a.RecoverStore(store_id=store_id, as_=other):
-            return [("manage", store_id), ("manage", other or store_id)]
-        case files.WriteBackup(store_id=store_id):
-            return [("manage", store_id)]
-        case files.FetchPart() | files.EndTransfer() | files.SendPart() | files.RestoreSent():
-            return []  # a transfer belongs to its token; `transfers` checks the new store
-        case _:
             return [("admin", SYSTEM)]

@@ -35,7 +35,8 @@ from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
     from pyesdb.embedded.store import EmbeddedStore
-    from pyesdb.server.access.rights import Identity, Need
+    from pyesdb.model.access import Need
+    from pyesdb.server.access.rights import Identity
     from pyesdb.server.calls.shared import Shared
     from pyesdb.store.runtime import StoreRuntime
 
@@ -295,7 +296,7 @@ class ClientCall:
         """Return the command, query, request, job or watch. Raises RequestError."""
         if self._value is None:
             return decode(self.sent.body)
-        if isinstance(self._value, codec.LOCAL):  # the wire format cannot express these
+        if getattr(self._value, "ROUTE", None) == "client":  # the wire format cannot express these
             raise e.RequestError(
                 "A client cannot specify a path on the server. Upload or download the file instead."
             )

@@ -76,25 +76,10 @@ Nodes = Callable[[int | None], Sequence["Address"]]
 """Returns the other nodes, in the order in which to try them for a store's incarnation."""
 
 
-def may_be_forwarded(request: a.Request[Any]) -> bool:
-    """True if any node can run a request. Some requests concern only this node or its files."""
-    if isinstance(request, files.TransferRequest):
-        return isinstance(request, files.WriteBackup)
-    return request.CHANGES and not isinstance(request, (a.RecoverLogs, a.SetCopyAside))
-
-
 def needs_newer_copy(database: EmbeddedDatabase, request: a.Request[Any]) -> bool:
     """True if a request copies or seals a store whose newest events are only on other nodes."""
-    match request:
-        case (
-            files.WriteBackup(store_id=store_id)
-            | a.CopyStore(source=store_id)
-            | a.RemoveStore(store_id=store_id)
-        ):
-            found = database.node.running(store_id)
-            return found is not None and found.halted
-        case _:
-            return False
+    replica = request.REPLICA and database.node.running(getattr(request, request.REPLICA[0]))
+    return replica is not None and replica.halted
 
 
 def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last: bool) -> bool:
@@ -104,17 +89,16 @@ def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last
     or no other node is left to try (`is_last`), a backup uses this node's replica anyway, because a
     stale backup is better than none. The result is then False.
     """
-    match request:
-        case files.WriteBackup(store_id=store_id) | a.CopyStore(source=store_id):
-            runtime = _replica(database, store_id)
-        case _:
-            return True
+    field, state = request.REPLICA or ("", "running")
+    if state == "running":
+        return True
+    runtime = _replica(database, store_id := getattr(request, field))
     if runtime is None or runtime.halted:  # see `needs_newer_copy`
         return database.node.replication is None
     try:
         runtime.catch_up(CATCH_UP_S)
     except PyesdbError as error:
-        if isinstance(request, a.CopyStore) or not (is_last or _is_stale(database, runtime)):
+        if state == "current" or not (is_last or _is_stale(database, runtime)):
             raise StoreStarting(
                 f"The newest events of store {store_id!r} may be missing on this node. Try "
                 f"again. ({error})",

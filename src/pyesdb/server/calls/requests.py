@@ -17,6 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from pyesdb.config.validation import validate
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.model.errors import CommandMismatch, StoreStarting, Unavailable
@@ -26,7 +27,7 @@ from pyesdb.node.catalog.catalog import CREATE_FAILED, PREFIX
 from pyesdb.node.lifecycle.repeated import FINISH_S, RequestEvent, finish_request
 from pyesdb.server.access.rights import needs
 from pyesdb.server.calls import keyed, visible
-from pyesdb.server.calls.forwarding import Router, catch_up_for, may_be_forwarded, needs_newer_copy
+from pyesdb.server.calls.forwarding import Router, catch_up_for, needs_newer_copy
 from pyesdb.store.reading import answers
 from pyesdb.store.reading.read import AllRead
 from pyesdb.wire import codec, files
@@ -109,7 +110,7 @@ def _is_for_others(call: ClientCall, request: a.Request[Any], router: Router | N
         return False
     if router.forwarder.has_file_of(request):
         return True
-    if not may_be_forwarded(request):
+    if not request.may_be_forwarded():
         call.forward = None
         return False
     return is_late
@@ -193,10 +194,10 @@ class RecordedRequests:
         node, known = self._database.node, RequestEvent()
         is_keyed = keyed.is_keyed(id_)
         if again or is_keyed:
-            if is_keyed or (a.needs_newest_catalog(request) and may_be_forwarded(request)):
+            if is_keyed or (request.needs_newest_catalog() and request.may_be_forwarded()):
                 node.system.catch_up(FINISH_S)
             known = self._last_event(id_)
-            if known.position and finish_request(node, request, known):
+            if known.position and finish_request(node, known):
                 return _answer(self._database, request, known)
 
         def check() -> None:
@@ -210,7 +211,7 @@ class RecordedRequests:
         with suppress(_RecordedElsewhere), first_event.checked_by(check):
             return carry_out()
         found = self._last_event(id_)
-        if not finish_request(node, request, found):
+        if not finish_request(node, found):
             raise Unavailable("This request failed on another node. Try again.")
         return _answer(self._database, request, found)
 
@@ -245,15 +246,10 @@ class RecordedRequests:
 def _answer(database: EmbeddedDatabase, request: a.Request[Any], event: RequestEvent) -> Any:
     if event.refusal:
         raise keyed.repeated_refusal(event.refusal)
-    match request:
-        case a.RecoverStore():
-            return request.as_ or request.store_id
-        case a.RestoreBackup() | files.RestoreSent():
-            return event.store_id
-        case a.UpdateStore(store_id=store_id):
-            return database.administer(a.DescribeStore(store_id)).config
-        case _:
-            return None
+    if isinstance(request, files.RestoreSent):  # `transfers` has run it as this request
+        request = a.RestoreBackup(request.name, request.as_)
+    handler = database.handlers.get(type(request))
+    return handler and handler.resume and handler.resume(database.node, validate(request), event)
 
 
 class RunningRequest:

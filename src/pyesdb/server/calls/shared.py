@@ -8,11 +8,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
+from pyesdb.config.validation import validate
 from pyesdb.model import administration as a
 from pyesdb.model import limits
 from pyesdb.model.errors import StoreNotFound, StoreRemoved
 from pyesdb.model.monitoring import MeasureServer
 from pyesdb.model.names import SYSTEM
+from pyesdb.node.lifecycle.handlers import Handler
+from pyesdb.node.lifecycle.listing import Visible
 from pyesdb.node.replicas import copies
 from pyesdb.server.access.audit import Refusals
 from pyesdb.server.access.paths import Paths
@@ -33,7 +36,7 @@ if TYPE_CHECKING:
     from pyesdb.cluster.admin.status import Overview
     from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.embedded.store import EmbeddedStore
-    from pyesdb.model.results import CertificateState, StoreFigures
+    from pyesdb.model.results import CertificateState, ServerState, StoreFigures
     from pyesdb.server.access.login_link import LoginLink
     from pyesdb.server.access.tokens import Access
     from pyesdb.wire.messages import Call
@@ -43,8 +46,6 @@ Authenticate = Callable[[Scope], Identity | None]
 
 FORGET_AT = 64
 """The number of cached stores at which the server first checks for removed stores."""
-_OF_CLUSTER = (a.DescribeCluster, a.DrainNode, a.UpgradeCluster, a.VerifyCopy)
-_OF_RECOVERY = a.DescribeLogs, a.ListLogServers, a.PlanRecovery, a.RecoverLogs, a.SetCopyAside
 
 
 class ServiceOptions(NamedTuple):
@@ -189,20 +190,27 @@ class Shared:
             )
         return found
 
-    def administer(self, request: a.Request[Any], on_progress: OnProgress | None) -> Any:
-        """Answer a request about stores, the cluster or this server."""
-        if isinstance(request, a.ListClients):
-            return self.meter.clients()
-        if isinstance(request, MeasureServer):
-            return measure(self.sampler, request)
-        if isinstance(request, a.DescribeServer):
-            return replace(self.database.administer(request), certificate=self.meter.certificate())
-        overview, recovery = self.options.overview, self.options.recovery
-        if overview is not None and isinstance(request, _OF_CLUSTER):
-            return overview.answer(request, on_progress)
-        if recovery is not None and isinstance(request, _OF_RECOVERY):
-            return recovery.answer(request)
-        return self.database.administer(request, on_progress)
+    def administer(
+        self, request: a.Request[Any], on_progress: OnProgress | None, visible: Visible
+    ) -> Any:
+        """Answer a request. A handler of the server or its cluster replaces the database's."""
+        for owner in self, self.options.overview, self.options.recovery:
+            for handler in owner.handlers() if owner else ():
+                if handler.kind is type(request):
+                    context = self.database.context(on_progress, visible)
+                    return handler.run(context, validate(request))
+        return self.database.administer(request, on_progress, visible)
+
+    def handlers(self) -> tuple[Handler[Any], ...]:
+        """The requests about this server."""
+        return (
+            Handler(a.ListClients, lambda _, __: self.meter.clients()),
+            Handler(MeasureServer, lambda _, request: measure(self.sampler, request)),
+            Handler(a.DescribeServer, self._describe),
+        )
+
+    def _describe(self, _: object, request: a.DescribeServer) -> ServerState:
+        return replace(self.database.administer(request), certificate=self.meter.certificate())
 
     def figures(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
         """Return statistics from all nodes for the stores that `visible` accepts."""

@@ -33,9 +33,10 @@ from pyesdb.wire import files
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
     from pyesdb.embedded.database import EmbeddedDatabase
+    from pyesdb.model.access import Need
     from pyesdb.model.results import BackupInfo
     from pyesdb.node.node import Node
-    from pyesdb.server.access.rights import Identity, Need
+    from pyesdb.server.access.rights import Identity
 
 MOST, MOST_OF_ONE = 32, 8
 """The limits on concurrent transfers, for all clients and for one token."""

@@ -38,7 +38,7 @@ _OTHER_ID = ("as", "from")
 """The fields of StoreRecovered that hold the store's new id and its former id."""
 
 
-def administer(  # noqa: PLR0911  (one case for each request)
+def administer(
     shared: Shared,
     identity: Identity,
     request: a.Request[Any],
@@ -50,18 +50,10 @@ def administer(  # noqa: PLR0911  (one case for each request)
     if isinstance(request, (m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows)):
         hide_paths = partial(shared.paths.answer, identity=identity)
         return Lists(shared.sampler, identity, hide_paths).answer(request)
-    if isinstance(request, a.ChangedStores):
-        return shared.database.changed_stores(request, identity.sees)
-    if "admin" in identity.rights:
-        return shared.administer(request, told)
+    if "admin" in identity.rights and not isinstance(request, a.ChangedStores):
+        return shared.administer(request, told, listing.everything)
     node = shared.database.node
     match request:
-        case a.ListStores():
-            return listing.list_stores(
-                node, request.prefix, request.tags, system=False, visible=identity.sees
-            )
-        case a.ListTrash():
-            return listing.trash(node, identity.sees)
         case a.ListTemplates():
             return _templates(node, identity)
         case a.SummarizeCatalog():
@@ -74,7 +66,7 @@ def administer(  # noqa: PLR0911  (one case for each request)
             check_template(node, identity, name)
         case _:
             pass
-    return shared.administer(request, told)
+    return shared.administer(request, told, identity.sees)
 
 
 def default_store(database: EmbeddedDatabase, identity: Identity) -> str:

@@ -1,0 +1,43 @@
+"""Runs the checks that the fields of a request declare; see `model.administration`."""
+
+from collections.abc import Callable, Mapping
+from functools import cache
+from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+
+from msgspec.structs import replace
+
+from pyesdb.config.settings import checked
+from pyesdb.model.administration import Request
+from pyesdb.model.names import check_template_name
+
+R = TypeVar("R", bound=Request[Any])
+
+
+def validate(request: R) -> R:
+    """Return the request with its fields in their stored form. Raises a RequestError."""
+    values = {
+        name: check(value)
+        for name, check, is_optional in _checks_of(type(request))
+        if (value := getattr(request, name)) is not None or not is_optional
+    }
+    return replace(request, **values)
+
+
+@cache
+def _checks_of(kind: type) -> list[tuple[str, Callable[[Any], Any], bool]]:
+    return [
+        (name, _NAMED_CHECKS.get(check, check), type(None) in get_args(hint))
+        for name, hint in get_type_hints(kind, include_extras=True).items()
+        for member in (get_args(hint) if get_origin(hint) is Union else [hint])
+        for check in getattr(member, "__metadata__", ())
+    ]
+
+
+def _check_changes(settings: Mapping[str, Any]) -> dict[str, Any]:
+    if (template := settings.get("template")) is not None:
+        check_template_name(template)
+    own = {name: value for name, value in settings.items() if name != "template"}
+    return {**settings, **checked(own, clearing=True)}
+
+
+_NAMED_CHECKS: dict[Any, Any] = {"settings": checked, "setting changes": _check_changes}

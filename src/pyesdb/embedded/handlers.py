@@ -1,0 +1,62 @@
+"""Collects the handlers of a directory, and has those of the requests about the node itself."""
+
+from typing import Any, NoReturn
+
+from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.model import administration as a
+from pyesdb.model import monitoring as m
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import RequestError
+from pyesdb.model.names import check_store_id
+from pyesdb.model.results import CopyState, ServerState
+from pyesdb.node.copies import backup, copy, restore
+from pyesdb.node.lifecycle import listing, settings, stores, summary, tokens
+from pyesdb.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.node.recovery.system_store import verify_system
+from pyesdb.node.replicas.abandoning import abandon_stream
+from pyesdb.node.replicas.copies import list_copies
+from pyesdb.telemetry.clock import now_us
+
+
+def refuse_without_cluster() -> NoReturn:
+    """Refuse a request that only a node of a cluster has a handler for."""
+    raise RequestError(
+        "this database does not belong to a cluster: use the address of a node, pyesdb://HOST"
+    )
+
+
+def _refuse_without_server(*_: object) -> NoReturn:
+    raise RequestError("Only a server samples its stores. Run `pyesdb serve`, and use its address.")
+
+
+def _describe_server(*_: object) -> ServerState:
+    from pyesdb.wire.messages import package_version  # programs without a server do not
+
+    return ServerState(package_version(), to_datetime(now_us()), MACHINE_VERSION)
+
+
+def _erase_traces(context: RequestContext, request: a.EraseTraces) -> str:
+    if context.node.erasure is None:
+        refuse_without_cluster()
+    check_store_id(request.store_id)
+    return context.node.erasure.erase_traces(request)
+
+
+def _abandon_stream(context: RequestContext, request: a.AbandonStream) -> CopyState | None:
+    if context.node.periods is None:
+        refuse_without_cluster()
+    return abandon_stream(context.node, request)
+
+
+_MODULES = stores, settings, listing, tokens, summary, backup, copy, restore
+_SAMPLED: tuple[Any, ...] = m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows, m.MeasureServer
+HANDLERS: tuple[Handler[Any], ...] = (
+    *(handler for module in _MODULES for handler in module.HANDLERS),
+    *(Handler[Any](kind, _refuse_without_server) for kind in _SAMPLED),
+    Handler(a.ListClients, lambda _, __: []),
+    Handler(a.DescribeServer, _describe_server),
+    Handler(a.VerifyCatalog, lambda context, _: verify_system(context.node, context.on_progress)),
+    Handler(a.ListCopies, lambda context, request: list_copies(context.node, request)),
+    Handler(a.EraseTraces, _erase_traces),
+    Handler(a.AbandonStream, _abandon_stream),
+)
