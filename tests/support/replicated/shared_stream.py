@@ -48,13 +48,15 @@ class Connection(short_logs.Connection):
         kept = self._cluster.on_follower
         return [kept.get(each.number, each) for each in messages[: int(limits.get("count", 256))]]
 
-    async def request(self, subject: str, body: bytes, _: float) -> bytes:
+    async def request(self, subject: str, body: bytes, timeout_s: float) -> bytes:
         self._cluster.questions += ".periods." in subject
+        if subject in self._cluster.unanswered:
+            await asyncio.sleep(timeout_s)
         if ".log." in subject and self._cluster.stream is None:
             raise LeaderUnavailable("no responders")
         if ".log." in subject and self._cluster.refusal:
             return self._cluster.refusal
-        return await super().request(subject, body, _)
+        return await super().request(subject, body, timeout_s)
 
 
 class Replica:
@@ -131,6 +133,8 @@ class Cluster:
         self.stores = range(1, stores + 1)
         self.loses_requests = True
         self.refusal = b""
+        self.unanswered: set[str] = set()
+        """The subjects whose requests time out, instead of failing at once."""
         self.on_follower: dict[int, Stored] = {}
         self.questions = self.skew_us = 0
         self.named = {KEY}

@@ -11,10 +11,11 @@ from typing import Any
 import pytest
 
 from pyesdb.cluster.logs import replication, shared_check, shared_stream, shared_streams, stream_log
-from pyesdb.cluster.nats.connection import LOG_FULL
+from pyesdb.cluster.nats.connection import LOG_FULL, Stored
 from pyesdb.log import parts
 from pyesdb.log.contract import State
 from pyesdb.log.periods import Progress
+from pyesdb.model.commands import encode_entry
 from pyesdb.model.errors import Unavailable
 from tests.support.replicated.shared_stream import KEY, PERIOD, Cluster, Node
 from tests.support.replicated.short_logs import SimulatedLoop, now_us
@@ -223,6 +224,40 @@ async def test_a_thousand_stores_resume_after_one_question_to_each_node() -> Non
 
 
 @simulated
+async def test_no_store_waits_for_a_node_that_hangs() -> None:
+    cluster = Cluster(0)
+    cluster.loses_requests = False
+    await cluster.write()
+    cluster.nodes[2].kill()
+    cluster.unanswered.update(cluster.nodes[2].connection.subscriptions)
+    for _ in range(2):  # the second election interrupts a roll call
+        cluster.elect()
+        await asyncio.sleep(0.1)
+    cluster.nodes[0].replicas[1].append()
+    await asyncio.sleep(0.5)
+    assert not cluster.nodes[0].replicas[1].calls
+
+
+@seeded
+@simulated
+async def test_the_old_messages_of_a_late_server_replace_no_entry(seed: int) -> None:
+    cluster = Cluster(seed)
+    late, *others = cluster.nodes
+    await lose_entries(cluster, others, 1)
+    late.kill()
+    entry, stream = late.replicas[1].file[-1], cluster.stream
+    body = parts.encode_message(0, [((1, 0), encode_entry(entry))] * 5)
+    stream.messages.append(Stored(stream.last + 1, stream.messages[-1].time + 1, body))
+    files = [list(node.replicas[1].file) for node in cluster.nodes]
+    for node in others:
+        bring_back(node)
+    await cluster.pass_time(15)
+    late.start()
+    await cluster.until(cluster.is_unusable)
+    assert [node.replicas[1].file for node in cluster.nodes] == files
+
+
+@simulated
 async def test_a_late_store_ignores_a_message_that_only_a_follower_has() -> None:
     cluster = Cluster(0)
     late = cluster.nodes[0].replicas[1]
@@ -264,12 +299,12 @@ async def test_no_part_after_a_malformed_message_is_counted(body: bytes) -> None
     cluster = Cluster(0)
     await cluster.write()
     cluster.commit(body)
+    await cluster.until(lambda: cluster.nodes[0].logs.shared.is_unusable(KEY))
     replica = cluster.nodes[0].replicas[1]
     replica.append()
     await cluster.pass_time(5)
     assert replica.calls
     assert replica.state is State.UNCONFIRMED
-    assert cluster.is_unusable()
 
 
 @simulated

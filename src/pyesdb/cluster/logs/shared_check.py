@@ -46,6 +46,8 @@ class _Doubt:
     def __init__(self, check: PeriodCheck) -> None:
         self.check = check
         self.since = now_us()
+        self.has_verdict = False
+        """Whether the period has been judged under the current leader."""
         self.short_since: float | None = None
         """Since when every check has found the period short (monotonic seconds)."""
         self.is_lost = False
@@ -83,7 +85,7 @@ class SharedCheck:
     def interrupt(self) -> None:
         """Record that the leader may have changed, so that its successor is judged afresh."""
         for doubt in self._doubts.values():
-            doubt.short_since, doubt.is_lost = None, False
+            doubt.has_verdict, doubt.short_since, doubt.is_lost = False, None, False
 
     def take_warnings(self, question: SharedQuestion) -> bool:
         """Return whether another node misses entries of a period that is confirmed here."""
@@ -127,7 +129,7 @@ class SharedCheck:
 
     async def _ask(self, logs: list[PartLog]) -> dict[str, dict[PeriodKey, Progress]]:
         """Ask all nodes. Only a repeated question waits for slow ones, as some stores need them."""
-        is_repeated = all(log.period in self._doubts for log in logs)
+        is_repeated = all(self._doubt(log.period).has_verdict for log in logs)
         question = SharedQuestion(self._key, [])
         for log in logs:
             doubt = self._doubt(log.period)
@@ -159,7 +161,7 @@ class SharedCheck:
                 is_lost = state is not State.BEHIND and bool(doubt.check.missing)
             if state is State.SHORT:
                 error = stream_log.short_error(self._key, own.entry)
-        doubt.short_since, doubt.is_lost = short_since, is_lost
+        doubt.has_verdict, doubt.short_since, doubt.is_lost = True, short_since, is_lost
         if state not in (State.UNCONFIRMED, State.SHORT):
             del self._doubts[log.period]
         log.decide(own, state, error)

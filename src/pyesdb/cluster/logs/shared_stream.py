@@ -140,17 +140,18 @@ class SharedStream(StreamLink[Flight]):
     def _call(self) -> None:
         """Index the ready messages."""
         messages, self._ready = self._ready, []
+        periods: list[PeriodKey] = []
         for message in () if self._is_malformed else messages:
             try:
-                periods = self.logs.add(message.time, message.body)
+                periods += self.logs.add(message.time, message.body)
             except msgspec.DecodeError as error:  # later parts cannot be counted
                 logger.error("message %d of the log %s: %s", message.number, self.stream, error)
                 self._is_malformed = True
                 break
-            for incarnation, _ in periods:
-                self._node.on_entry(incarnation)
         self._has_grown.set()
         self._notify()
+        for incarnation, _ in periods:  # last, so that a failing listener skips no message
+            self._node.on_entry(incarnation)
 
     def _notify(self) -> None:
         if self._is_stuck():
