@@ -2,6 +2,7 @@
 
 Later layers override earlier ones: default < file < PYESDB_* < mapping given in code. Settings of
 stores from here are the layer "server": they apply to new stores, never to existing ones.
+Only `raft_group` is not stored with them: it is the node's default for all stores.
 
 Invariants: no unknown name or invalid value is ignored, and no message contains a secret.
 """
@@ -54,7 +55,8 @@ class Loaded(NamedTuple):
 
     def server(self) -> dict[str, Any]:
         """The settings of stores: the layer "server" of new stores."""
-        return {name: self.given[name].value for name in BY_NAME if name in self.given}
+        stored = [name for name in BY_NAME if name in self.given and name != "raft_group"]
+        return {name: self.given[name].value for name in stored}
 
     def process(self, name: str) -> Any:
         """A setting of this process, or its default."""

@@ -14,6 +14,7 @@ _HEAD = """\
 # Remove the "#" in front of a line to use it. Durations: seconds, or "15min",
 # "30d"; sizes: bytes, or "10MB".
 # Settings of stores apply to new stores; existing ones keep theirs.
+# The exception is raft_group, which also applies to a cluster's existing stores.
 """
 _INSTEAD = {"duration": '"30d"', "size": '"10GB"', "int": "1000000", "list": "[]", "text": '""'}
 _EXAMPLES = {"backup_to": '"/srv/backups"', "replicas": "3"}

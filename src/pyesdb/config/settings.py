@@ -42,6 +42,12 @@ def _replicas(value: object) -> int:
     return value
 
 
+def _raft_group(value: object) -> str:
+    if value not in ("auto", "own", "shared"):
+        raise InvalidConfig(f'raft_group must be "auto", "own" or "shared", not {value!r:.60}')
+    return str(value)
+
+
 def _file_system(value: object) -> str:
     if value not in ("local", "any"):
         raise InvalidConfig(f'file_system must be "local" or "any", not {value!r:.60}')
@@ -143,6 +149,13 @@ TABLE = (
         "number of replicas, in a cluster only: 1, 3 or 5; by default the value of `serve "
         "--replicas`",
     ),
+    Setting(
+        "raft_group",
+        _raft_group,
+        "auto",
+        'in a cluster only: "own" or "shared" with other stores; "auto" is "own" while the cluster '
+        "has at most 200 stores, or max_awake_stores if that is higher",
+    ),
     Setting("max_events", _number("max_events", 1, _MANY), None, "events a store may hold"),
     Setting("max_bytes", _number("max_bytes", 1, _MANY), None, "bytes of events, as encoded"),
     Setting("max_streams", _number("max_streams", 1, _MANY), None, "streams ever created"),
@@ -198,6 +211,9 @@ TABLE = (
 )
 """The settings of a store."""
 
+CLUSTER_SINCE = {"replicas": 0, "raft_group": 4}
+"""The settings of a store that only a cluster has, with the machine version that each needs."""
+
 PROCESS = (
     Setting(
         "max_stores",
@@ -223,8 +239,8 @@ PROCESS = (
         "max_awake_stores",
         _number("max_awake_stores", 0, 1_000_000),
         200,
-        "in a cluster: above this number of awake stores, those idle longest go to sleep; with 0, "
-        "even busy stores do, which is for tests",
+        "in a cluster: above this number of awake stores with their own Raft group, those idle "
+        "longest go to sleep; with 0, even busy stores do, which is for tests",
     ),
     Setting(
         "file_system",
@@ -274,6 +290,11 @@ SERVER = (
 
 BY_NAME = {setting.name: setting for setting in TABLE}
 EVERY = {setting.name: setting for setting in (*TABLE, *PROCESS, *SERVER)}
+
+
+def offered(*, is_cluster: bool) -> dict[str, Setting]:
+    """The settings of a store that this kind of database has, by name."""
+    return {name: BY_NAME[name] for name in BY_NAME if is_cluster or name not in CLUSTER_SINCE}
 
 
 def unknown(name: object, known: Iterable[str]) -> str:

@@ -11,14 +11,14 @@ from typing import Any, NamedTuple
 from pyesdb.config.keys import KeySource
 from pyesdb.config.load import Config, Loaded, load
 from pyesdb.config.mistyped_addresses import check_not_an_address
-from pyesdb.config.settings import BY_NAME, checked
+from pyesdb.config.settings import BY_NAME, CLUSTER_SINCE, checked
 from pyesdb.model.access import masked
 from pyesdb.model.checks import check_bool
 from pyesdb.model.errors import InvalidTarget, NoTarget, RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.node import file_systems
 from pyesdb.node.directory import is_database
-from pyesdb.node.lifecycle.settings import check_replicas
+from pyesdb.node.lifecycle.settings import check_cluster_setting
 from pyesdb.node.node import Node
 from pyesdb.node.registry import open_memory, open_node
 from pyesdb.node.replication import Replication
@@ -83,7 +83,8 @@ def open_target(
     if taking_over or read_only:  # no store is made with the setting
         server.pop("replicas", None)
     else:
-        check_replicas(replication, *loaded.effective("replicas"))
+        for name in sorted(CLUSTER_SINCE.keys() & loaded.given.keys()):
+            check_cluster_setting(replication, name, *loaded.given[name])
     max_stores: int | None = loaded.process("max_stores")
     if place == ":memory:":
         server["durability"] = "os"
@@ -110,6 +111,8 @@ def open_target(
         node.opened.budget.memory = loaded.process("memory_budget_bytes") or default_memory()
     if node.periods is not None:
         node.periods.awake_max = loaded.process("max_awake_stores")
+        if "raft_group" in loaded.given:
+            node.periods.raft_group = loaded.process("raft_group")
     return Opened(node, keys, server, max_stores)
 
 

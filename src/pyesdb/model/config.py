@@ -15,6 +15,7 @@ class StoreSettings(TypedDict, total=False):
     timeout: float | timedelta
     durability: Literal["fsync", "os"]
     replicas: int
+    raft_group: Literal["auto", "own", "shared"]
     max_events: int
     max_bytes: int
     max_streams: int
@@ -43,7 +44,7 @@ class ServerSettings(StoreSettings, total=False):
 
     `max_stores`: stores in the directory at most; `max_open_stores`: stores kept open at most.
     `memory_budget_bytes`: memory for all open stores and their caches.
-    `max_awake_stores`: stores of a cluster that have a stream, before idle ones go to sleep.
+    `max_awake_stores`: stores of a cluster with their own stream, before idle ones go to sleep.
     `file_system`: "any" also accepts a directory on a network or shared file system.
     `backup_...`, `scavenge_every`, `max_transfer_bytes`, `keep_free_bytes` and `kurrent` are for
     servers.
@@ -68,7 +69,7 @@ class StoreConfig(msgspec.Struct, frozen=True):
 
     None: no limit. `snapshots_keep` 0 keeps all. `origin(key)` names the layer of a value.
     `data_dir` is "" through a server, unless the client is an administrator.
-    `replicas` is 1 outside a cluster.
+    `replicas` is 1 outside a cluster, and `raft_group` has no effect there.
     """
 
     data_dir: str
@@ -91,11 +92,14 @@ class StoreConfig(msgspec.Struct, frozen=True):
     tags: tuple[str, ...]
     origins: dict[str, Origin] = {}
     replicas: int = 1
+    raft_group: Literal["auto", "own", "shared"] = "auto"
 
     def origin(self, key: str) -> Origin:
         """The layer of a setting: default < server < template < store; raises InvalidConfig."""
         if key in self.origins:
             return self.origins[key]
+        if key in StoreSettings.__annotations__:  # a server of an earlier release lacks the setting
+            return "default"
         from pyesdb.model.errors import InvalidConfig
 
         raise InvalidConfig(

@@ -131,7 +131,10 @@ class Context(ABC):
 
     def _layered(self, record: Record, template: Template | None) -> StoreConfig:
         settings = template.settings if template else {}
-        layers = [record.server, settings, record.settings]
+        server = record.server
+        if self.periods and self.periods.raft_group != "auto":
+            server = server | {"raft_group": self.periods.raft_group}
+        layers = [server, settings, record.settings]
         replicas = self.replication.default_replicas if self.replication else 1
         found = table.effective(self.base, record.store_id, *layers, replicas=replicas)
         if self.replication is None or found.durability == "fsync":

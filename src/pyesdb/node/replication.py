@@ -34,7 +34,7 @@ class PlacementRules(NamedTuple):
     replicas: Mapping[int, int] = MappingProxyType({})
     """The setting `replicas` of each store that has it, by incarnation."""
     raft_groups: Mapping[int, str] = MappingProxyType({})
-    """The setting `raft_group` of each store that has it, by incarnation."""
+    """The same for `raft_group`. The catalog updates it in place, so do not iterate over it."""
 
 
 class NewStream(NamedTuple):

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 import pyesdb
+from pyesdb.config.settings import CLUSTER_SINCE
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.administration import RestoreCatalog
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
@@ -213,8 +214,8 @@ class Restore:
 
 
 def _has_same_effect(found: dict[str, Any], recorded: dict[str, Any]) -> bool:
-    """True if a template is the recorded one. A restore may have dropped these two settings."""
-    dropped = {"replicas", "durability"} - found.keys()
+    """True if a template is the recorded one. A restore may have dropped these settings."""
+    dropped = {*CLUSTER_SINCE, "durability"} - found.keys()
     kept = {name: value for name, value in recorded.items() if name not in dropped}
     return msgspec.json.encode(found, order="sorted") == msgspec.json.encode(kept, order="sorted")
 
@@ -222,8 +223,10 @@ def _has_same_effect(found: dict[str, Any], recorded: dict[str, Any]) -> bool:
 def _inherited(found: Manifest) -> dict[str, Any]:
     """The change that resets the settings which a restored store got from its template."""
     names = set(found.template_settings) - set(found.settings)
-    if "template_settings" in found.replicas and "settings" not in found.replicas:
-        names.add("replicas")
+    for name in CLUSTER_SINCE:
+        layers = getattr(found, name)
+        if "template_settings" in layers and "settings" not in layers:
+            names.add(name)
     return dict.fromkeys(names)
 
 

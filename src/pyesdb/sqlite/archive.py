@@ -71,6 +71,8 @@ class Manifest(msgspec.Struct, frozen=True):
     replicas: dict[str, int] = {}
     """The setting `replicas`, by the field above that it belongs to. It is not in those fields,
     because older releases refuse to restore a setting that they do not know."""
+    raft_group: dict[str, str] = {}
+    """Like `replicas`. Each setting of clusters has such a field."""
 
 
 class Digest:

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from pyesdb.config import text
-from pyesdb.config.settings import BY_NAME, EVERY
+from pyesdb.config.settings import EVERY, offered
 from pyesdb.model.errors import InvalidConfig
 
 WORDS: dict[text.Kind, tuple[str, ...]] = {
@@ -41,5 +41,5 @@ def toml(name: str) -> str:
 
 
 NAMES = sorted(EVERY)
-ANYWHERE = [name for name in BY_NAME if name != "replicas"]
+ANYWHERE = list(offered(is_cluster=False))
 """The settings of a store that need no cluster."""

@@ -15,6 +15,8 @@ BAD_SETTINGS: list[dict[str, Any]] = [
     {"durability": 1},
     {"replicas": 2},
     {"replicas": True},
+    {"raft_group": "Own"},
+    {"raft_group": ["own"]},
     {"description": 5},
     {"description": "\ud800"},
     {"tags": "eu"},

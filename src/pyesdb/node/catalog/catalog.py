@@ -204,6 +204,8 @@ class Fold:
         self.changes: dict[str, int] = {}
         """By id, in ascending order: the position at which its record or placement last changed."""
         self._rules: PlacementRules | None = None
+        self._raft_groups: dict[int, str] = {}
+        """By incarnation. It is updated in place, so a new store does not rebuild the rules."""
 
     def add(self, event: RecordedEvent) -> None:
         """Apply an event of `$system`."""
@@ -212,8 +214,10 @@ class Fold:
             self.changes.pop(store_id, None)
             self.changes[store_id] = event.position
             record = self.records[store_id]
-            if event.type not in (CREATED, READY) or self._replicas(record):
+            if event.type not in (CREATED, READY) or self._setting(record, "replicas"):
                 self._rules = None
+            if record.exists:
+                self._note_raft_group(record)
         if event.stream.startswith((TEMPLATE_PREFIX, NODE_PREFIX, ZONE_PREFIX)):
             self._rules = None
 
@@ -275,14 +279,25 @@ class Fold:
         return PlacementRules(
             frozenset([name for name, node in self.nodes.items() if node.drained]),
             {name: found.zone for name, found in self.zones.items() if found.zone},
-            {one.incarnation: count for one in having_logs if (count := self._replicas(one))},
+            {
+                record.incarnation: count
+                for record in having_logs
+                if (count := self._setting(record, "replicas"))
+            },
+            self._raft_groups,
         )
 
-    def _replicas(self, record: Record) -> int | None:
-        """The setting `replicas` of a store, from the highest layer that has it."""
+    def _note_raft_group(self, record: Record) -> None:
+        if raft_group := self._setting(record, "raft_group"):
+            self._raft_groups[record.incarnation] = raft_group
+        else:
+            self._raft_groups.pop(record.incarnation, None)
+
+    def _setting(self, record: Record, name: str) -> Any:
+        """A setting of a store, from the highest layer that has it; None if no layer has it."""
         template = self.templates.get(record.template or "")
         layers = record.settings, template.settings if template else {}, record.server
-        return next((layer["replicas"] for layer in layers if "replicas" in layer), None)
+        return next((layer[name] for layer in layers if name in layer), None)
 
     def _following(
         self, store_id: str, record: Record | None, event: RecordedEvent

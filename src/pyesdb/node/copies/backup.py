@@ -13,6 +13,7 @@ from uuid import uuid4
 import msgspec
 from msgspec.structs import replace
 
+from pyesdb.config.settings import CLUSTER_SINCE
 from pyesdb.machine.control import previous_incarnations
 from pyesdb.machine.forgetting import CLEAN, FORGOTTEN
 from pyesdb.machine.state import newest_state
@@ -289,8 +290,9 @@ def _manifest(
         "server": dict(record.server),
         "template_settings": dict(template.settings) if template else {},
     }
-    replicas = {
-        name: found.pop("replicas") for name, found in layers.items() if "replicas" in found
+    of_cluster: dict[str, Any] = {
+        setting: {name: layer.pop(setting) for name, layer in layers.items() if setting in layer}
+        for setting in CLUSTER_SINCE
     }
     return archive.Manifest(
         format=archive.MANIFEST_FORMAT,
@@ -312,7 +314,7 @@ def _manifest(
         template_settings=layers["template_settings"],
         key=cipher.new_check(moment.key) if moment.key else None,
         lives=previous_incarnations(moment.identity),
-        replicas=replicas,
+        **of_cluster,
     )
 
 

@@ -14,6 +14,7 @@ from pyesdb.model.keys import Key
 from pyesdb.model.names import check_store_id
 from pyesdb.node.catalog import incarnations
 from pyesdb.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.node.lifecycle.settings import unsupported_settings
 from pyesdb.node.lifecycle.stores import check_free, create_from_draft, keeping_default
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import drafts, reconcile, unpacking
@@ -99,25 +100,28 @@ def _settings(node: Node, manifest: Manifest) -> dict[str, Any]:
 
 
 def _layers(node: Node, manifest: Manifest) -> list[dict[str, Any]]:
-    """The settings of the store, the server and the template; `replicas` only in a cluster.
+    """The settings of the store, the server and the template, as far as this database has them.
 
-    A cluster with too few nodes takes that setting, too: a backup must always be restorable.
+    A cluster with too few nodes takes `replicas`, too: a backup must always be restorable.
     """
     layers: list[dict[str, Any]] = []
-    dropped = False
+    dropped: set[str] = set()
     for name in "settings", "server", "template_settings":
         layer = dict(getattr(manifest, name))
-        # a node that does not know the setting leaves it among the others
-        count = layer.pop("replicas", manifest.replicas.get(name))
-        if count is not None and node.replication is not None:
-            layer |= table.checked({"replicas": count})
-        elif count is not None:
-            dropped = True
+        for setting in table.CLUSTER_SINCE:
+            # a node that does not know the setting leaves it among the others
+            value = layer.pop(setting, getattr(manifest, setting).get(name))
+            if value is not None and setting not in unsupported_settings(node):
+                layer |= table.checked({setting: value})
+            elif value is not None:
+                dropped.add(setting)
         layers.append(layer)
-    if dropped:
+    for setting in sorted(dropped):
         logger.warning(
-            "store %s is restored without its setting replicas: outside a cluster it has one copy",
+            "store %s is restored without its setting %s, which needs %s",
             manifest.store_id,
+            setting,
+            "a cluster" if node.replication is None else "`pyesdb cluster upgrade`",
         )
     return layers
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from pyesdb.config import settings as table
 from pyesdb.model import administration as a
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.errors import (
@@ -146,8 +147,16 @@ def check_cluster_settings(
     `template`: the one that the store gets with them.
     """
     below = node.catalog.template(template) if template else None
-    inherited = below.settings.get("replicas") if below else None
-    check_replicas(node.replication, settings.get("replicas") or inherited)
+    inherited = below.settings if below else {}
+    for name, version in table.CLUSTER_SINCE.items():
+        if value := settings.get(name) or inherited.get(name):
+            check_cluster_setting(node.replication, name, value)
+            if name in unsupported_settings(node):
+                raise InvalidConfig(
+                    f"the {name} setting needs machine version {version}, and this cluster has "
+                    f"{node.machine()}. Nothing was changed. Run `pyesdb cluster upgrade` first, "
+                    f"or set {name} in the settings file of every node"
+                )
     if node.replication is not None and settings.get("durability") == "os":
         raise InvalidConfig(
             'a cluster has no durability "os": it acknowledges events only after a majority of '
@@ -155,22 +164,28 @@ def check_cluster_settings(
         )
 
 
-def check_replicas(replication: Replication | None, count: int | None, origin: str = "") -> None:
-    """Raise InvalidConfig unless a store can have so many copies. None: the setting is not given.
+def unsupported_settings(node: Node) -> set[str]:
+    """The settings of clusters that this database's catalog must not store."""
+    return {
+        name
+        for name, version in table.CLUSTER_SINCE.items()
+        if node.replication is None or node.machine() < version
+    }
 
-    So only the catalogs of clusters have the setting.
-    """
-    if count is None:
-        return
+
+def check_cluster_setting(
+    replication: Replication | None, name: str, value: Any, origin: str = ""
+) -> None:
+    """Raise InvalidConfig outside a cluster, or if the cluster has too few nodes for the value."""
     where = f"{origin}: " if origin else ""
     if replication is None:
         raise InvalidConfig(
-            f"{where}the replicas setting applies only to clusters, and this database is not in a "
+            f"{where}the {name} setting applies only to clusters, and this database is not in a "
             "cluster: each store has one copy. Nothing was changed. Omit the setting"
         )
-    if count > replication.replicas_max:
+    if name == "replicas" and value > replication.replicas_max:
         raise InvalidConfig(
-            f"{where}replicas={count} needs {count} nodes that are not drained, and this cluster "
+            f"{where}replicas={value} needs {value} nodes that are not drained, and this cluster "
             f"has {replication.replicas_max}. Nothing was changed. Add nodes, or use fewer replicas"
         )
 

@@ -29,7 +29,11 @@ from pyesdb.node.lifecycle.default_store import removed, replace, taken, used
 from pyesdb.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.node.lifecycle.quota import append_new_store
 from pyesdb.node.lifecycle.repeated import RequestEvent
-from pyesdb.node.lifecycle.settings import check_cluster_settings, check_template
+from pyesdb.node.lifecycle.settings import (
+    check_cluster_settings,
+    check_template,
+    unsupported_settings,
+)
 from pyesdb.node.node import Node
 from pyesdb.node.recovery import purging, reconcile
 from pyesdb.node.replicas import copies
@@ -52,7 +56,9 @@ def needs_no_barrier(context: RequestContext, request: a.CreateStore) -> bool:
     node, max_stores = context.node, context.max_stores
     if not (node.periods and node.periods.is_on) or request.template is not None:
         return False
-    if "replicas" in request.settings or abs(now_us() - node.system.applier.clock) > _RECENT_US:
+    if request.settings.keys() & {"replicas", *unsupported_settings(node)}:
+        return False
+    if abs(now_us() - node.system.applier.clock) > _RECENT_US:
         return False
     has_room = max_stores is None or node.catalog.count()[0] < max_stores
     return has_room and node.catalog.get(request.store_id) is None

@@ -16,6 +16,7 @@ from pyesdb.node.catalog import catalog as c
 from pyesdb.node.catalog import tokens as t
 from pyesdb.node.lifecycle import listing
 from pyesdb.node.lifecycle.handlers import Handler
+from pyesdb.node.lifecycle.settings import unsupported_settings
 from pyesdb.node.lifecycle.tokens import added_data
 from pyesdb.node.node import Node
 
@@ -57,9 +58,9 @@ def _missing(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
 def _usable(node: Node, settings: Mapping[str, Any]) -> dict[str, Any]:
     """The settings of a template without those that do not exist in this kind of database."""
     usable = table.checked(settings)
-    if node.replication is None:
-        usable.pop("replicas", None)
-    elif usable.get("durability") == "os":
+    for name in unsupported_settings(node):
+        usable.pop(name, None)
+    if node.replication is not None and usable.get("durability") == "os":
         del usable["durability"]
     return usable
 

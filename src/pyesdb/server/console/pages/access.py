@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 from typing import Any
 
-from pyesdb.config.settings import BY_NAME
+from pyesdb.config.settings import offered
 from pyesdb.model import access as model
 from pyesdb.model import administration as a
 from pyesdb.model.errors import ConflictError, NotFound
@@ -150,7 +150,7 @@ async def _count_stores(visit: Visit, template: str) -> int:
 async def save_template(visit: Visit) -> Question:
     """Create a template, or change the one in the parameter `name`."""
     back = visit.url("/access", show="templates")
-    names = [name for name in BY_NAME if name != "replicas" or visit.options.nodes]
+    names = offered(is_cluster=bool(visit.options.nodes))
     settings: dict[str, Any] = {}
     fields = [Field("name", "Name", required=True, placeholder="free-plan")]
     known, title, about = "", "New template", "A template holds settings that several stores share."

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from pyesdb.config.settings import BY_NAME
+from pyesdb.config.settings import BY_NAME, offered
 from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.errors import PyesdbError
@@ -50,7 +50,7 @@ async def settings(visit: Visit) -> View:
         "settings.html",
         row=None if isinstance(listed, PyesdbError) else next(iter(listed.stores), None),
         cluster=cluster,
-        table=BY_NAME,
+        table=offered(is_cluster=bool(visit.options.nodes)),
         spell=setting_fields.shown,
     )
 
