@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -25,7 +25,6 @@ from pyesdb.model import queries as q
 from pyesdb.model.access import Secret
 from pyesdb.node.replicas import copies
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.app import App
 from pyesdb.server.calls import forwarding
 from pyesdb.server.calls.forwarding import Forwarded, Forwarder, Forwarding
 from pyesdb.wire import codec
@@ -34,7 +33,6 @@ from tests.support.cluster.copies import last_entry
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import PEER, SECRET, Served
 from tests.support.server import tools
-from tests.support.server.direct import Direct, append_command
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.waiting import until
 
@@ -356,24 +354,6 @@ def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
             while len(answered) < len(calls):
                 found = m.from_server(client.recv(decode=False))
                 answered |= {each.n for each in found if isinstance(each, m.Answer)}
-
-
-def test_decoded_calls_are_forwarded_and_answered_with_values(served: Served) -> None:
-    with pyesdb.open(served.url(0)) as db:
-        db.create_store("shop").append("s", NewEvent("E", 0))
-    served.halt(0)
-    application = App(served.nodes.databases[0], served.servers[0].app.service.shared.options)
-
-    async def use() -> None:
-        async with Direct.connected(application.service, SECRET) as client:
-            await client.use("shop")
-            await client.ask(append_command("s"))
-            page = await client.ask(q.ReadAll())
-            assert [event.position for event in page.events] == [1, 2]
-
-    with closing(application):
-        asyncio.run(use())
-    assert sum(served.calls("append")[1:]) == 1
 
 
 def test_nothing_more_is_asked_for_a_client_that_is_gone() -> None:

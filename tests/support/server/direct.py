@@ -1,4 +1,4 @@
-"""A protocol without a network: it gives decoded calls to a `Caller`, and receives values."""
+"""A client without a network: it passes encoded calls to a `Caller`, as a session does."""
 
 from __future__ import annotations
 
@@ -6,21 +6,30 @@ import asyncio
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import count
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 import pyesdb
+from pyesdb.model import administration as a
 from pyesdb.model import commands as c
+from pyesdb.model import queries as q
+from pyesdb.model.events import Origin
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.versions import ANY
-from pyesdb.server.calls.call import Invocation
 from pyesdb.server.calls.service import Service
 from pyesdb.telemetry.clock import now_us
+from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.machine.lab import event
 
 LONGEST_S = 60.0
+_KINDS: dict[Any, m.Kind] = {
+    q.Query: "query", a.Request: "request", a.Job: "job", m.Find: "find", m.Watch: "watch",
+    c.Command: "command",
+}  # fmt: skip
 
 
 def append_command(stream: str) -> Any:
@@ -40,6 +49,8 @@ class Direct:
         self.store, self.incarnation = "", None
         self.changes: asyncio.Queue[Any] = asyncio.Queue()
         self._answers: dict[Any, asyncio.Future[Any]] = {}
+        self._asked: dict[Any, Any] = {}
+        self._numbers = count(1)
 
     @classmethod
     @asynccontextmanager
@@ -58,15 +69,27 @@ class Direct:
         self.incarnation = (await self.ask(m.Find(()))).incarnation
 
     def ask(self, value: Any) -> asyncio.Future[Any]:
-        self.last = self.caller.start(Invocation(value, self.store, self.incarnation), self)
+        """Send a value without the checks of the real client."""
+        kind: m.Kind = _KINDS[next(base for base in _KINDS if isinstance(value, base))]
+        body = msgspec.msgpack.encode(value)
+        sent = m.Call(next(self._numbers), kind, self.store, self.incarnation, 30_000, body)
+        self.last = self.caller.start(sent, self)
+        self._asked[self.last] = value
         self._answers[self.last] = answer = asyncio.get_running_loop().create_future()
         return answer
 
-    def encode(self, call: Any, value: Any) -> Any:
-        return value
-
-    def result(self, call: Any, encoded: Any, applied: int) -> None:
-        self._answers.pop(call).set_result(encoded)
+    def result(self, call: Any, encoded: bytes, applied: int) -> None:
+        match call.sent.kind:
+            case "command":
+                value = codec.decode_outcome(encoded)
+            case "find":
+                value = msgspec.msgpack.decode(encoded, type=m.Found)
+            case "watch":
+                value = None
+            case _:
+                origin = Origin(self.store, self.incarnation or 0)
+                value = codec.decode_answer(self._asked[call], encoded, origin)
+        self._answers.pop(call).set_result(value)
 
     def error(self, call: Any, error: pyesdb.PyesdbError) -> None:
         self._answers.pop(call).set_exception(error)

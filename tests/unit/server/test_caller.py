@@ -1,4 +1,4 @@
-"""What `server.calls` does for any protocol: these clients have no socket and encode nothing."""
+"""What `server.calls` does for any protocol: these clients have no socket."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+import pyesdb
 from pyesdb import (
     AccessDenied,
     DeadlineExceeded,
@@ -23,7 +24,7 @@ from pyesdb.server import app
 from pyesdb.wire import files
 from pyesdb.wire import messages as m
 from tests.support.server.direct import LONGEST_S, Direct, append_command
-from tests.support.server.tools import events
+from tests.support.server.tools import events, serving
 
 
 def run(database: Any, body: Callable[[Direct], Awaitable[None]], **token: Any) -> None:
@@ -77,7 +78,7 @@ def test_a_request_cannot_name_a_path_of_the_server(database: Any, tmp_path: Any
     database.store().append("s", NewEvent("E"))
 
     async def body(client: Direct) -> None:
-        with pytest.raises(RequestError, match="path on the server"):
+        with pytest.raises(RequestError, match="Invalid value 'BackUpStore'"):
             await client.ask(a.BackUpStore("default", str(tmp_path / "backup")))
 
     run(database, body, may=["manage"])
@@ -85,11 +86,10 @@ def test_a_request_cannot_name_a_path_of_the_server(database: Any, tmp_path: Any
 
 
 def test_a_request_gets_the_id_by_which_other_nodes_avoid_running_it_again(database: Any) -> None:
-    async def body(client: Direct) -> None:
-        await client.ask(a.SetFrozen("default", frozen=True))
-        await client.ask(a.SetFrozen("default", frozen=False))
-
-    run(database, body, may=["manage"])
+    token = operations.add_token(database, "shop", stores=["default"], may=["manage"])
+    with serving(database) as server, pyesdb.open(server.url(token)) as db:
+        db.freeze_store("default")
+        db.thaw_store("default")
     ids = {event.metadata.get("request") for event in list(database.audit())[-2:]}
     assert len(ids) == 2
     assert all(ids)

@@ -10,27 +10,20 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-import msgspec
-from msgspec.structs import replace
-
-from pyesdb.model import administration as a
 from pyesdb.model import errors as e
-from pyesdb.model import queries as q
-from pyesdb.model.commands import Command, weight
 from pyesdb.server.calls import visible
 from pyesdb.server.calls.loop import StandbyLoop
 from pyesdb.server.calls.shares import SMALL_BYTES, Work
 from pyesdb.store.writing.pending import LoopDeadlines
 from pyesdb.telemetry.log import logger
-from pyesdb.wire import codec, files
+from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
@@ -50,48 +43,8 @@ ERRORS_OF_ONE_NODE = (
 """Errors after which another node may still answer the call. They include OutcomeUnknown, because
 a replica can stop while a command is in flight."""
 
-_KINDS: dict[Any, m.Kind] = {
-    q.Query: "query", a.Request: "request", a.Job: "job", m.Find: "find", m.Watch: "watch",
-    Command: "command",
-}  # fmt: skip
-
 Report = Callable[[], m.Changed | None]
 """Returns the current state of a watched store, or None if there is nothing to send."""
-
-
-class Invocation(NamedTuple):
-    """A call that is already decoded. The fields after `value` mirror `messages.Call`."""
-
-    value: Command | q.Query[Any] | a.Request[Any] | a.Job[Any] | m.Find | m.Watch
-    store: str = ""
-    incarnation: int | None = None
-    """The store's incarnation, as returned by a `Find`.
-
-    Without it, each call looks up its store on a thread. Commands may then overtake each other, and
-    a stopped replica answers queries with stale events.
-    """
-    left_ms: int = 30_000
-    applied: int = 0
-    trace: str = ""
-    id: bytes = b""
-    """The request id, by which nodes detect duplicates. It is generated for mutating requests."""
-    again: bool = False
-
-    def as_call(self, n: int) -> m.Call:
-        """Return the call in the wire format, without its body."""
-        value, id_ = self.value, self.id
-        kind = next((of for of in _KINDS if isinstance(value, of)), Command)
-        if not id_ and isinstance(value, a.Request) and value.CHANGES:
-            id_ = os.urandom(16)
-        place = self.store, self.incarnation, self.left_ms
-        return m.Call(n, _KINDS[kind], *place, b"", self.applied, self.trace, id_, self.again)
-
-    @property
-    def size(self) -> int:
-        """The size in bytes of a command or an upload part; 0 for other calls, which are small."""
-        if isinstance(self.value, files.SendPart):
-            return len(self.value.part.data)
-        return weight(self.value)[1] if isinstance(self.value, Command) else 0
 
 
 class Reply(Protocol):
@@ -110,10 +63,7 @@ class Reply(Protocol):
         """True if the client has read all its answers, and the server owns the event loop."""
         ...
 
-    def encode(self, call: ClientCall, value: Any) -> Any:
-        """Convert a value for `result`. Any thread may call this."""
-
-    def result(self, call: ClientCall, encoded: Any, applied: int) -> None:
+    def result(self, call: ClientCall, encoded: bytes, applied: int) -> None:
         """Receive the answer, and the number of the last log entry that it reflects."""
 
     def error(self, call: ClientCall, error: e.PyesdbError) -> None:
@@ -164,9 +114,9 @@ class ClientState:
         self._held: list[Work] = []
         """Work that waits until the client has read its answers."""
 
-    def begin(self, sent: Sequence[m.Call | Invocation], reply: Reply) -> list[ClientCall]:
+    def begin(self, sent: Sequence[m.Call], reply: Reply) -> list[ClientCall]:
         """Account for calls that arrived together, and return their states."""
-        calls = [ClientCall(self, what, reply, n) for n, what in enumerate(sent, self.count + 1)]
+        calls = [ClientCall(self, what, reply) for what in sent]
         self.count += len(calls)
         written = {call.sent.store if call.sent.kind == "command" else None for call in calls}
         store = written.pop() if len(written) == 1 else None
@@ -257,22 +207,15 @@ class ClientState:
 
 
 class ClientCall:
-    """The state of one call. `sent` has a body only if the call arrived encoded."""
+    """The state of one call."""
 
     __slots__ = (
-        "_value", "began", "cancelled", "client", "forward", "is_large", "operation", "pending",
-        "reply", "sent", "size",
+        "began", "cancelled", "client", "forward", "is_large", "operation", "pending", "reply",
+        "sent", "size",
     )  # fmt: skip
 
-    def __init__(
-        self, client: ClientState, what: m.Call | Invocation, reply: Reply, n: int
-    ) -> None:
-        """`n` is the sequence number of an `Invocation`. It keeps watches in order of arrival."""
-        self._value: Any = None
-        if isinstance(what, m.Call):
-            size = len(what.body)
-        else:
-            self._value, size, what = what.value, what.size, what.as_call(n)
+    def __init__(self, client: ClientState, what: m.Call, reply: Reply) -> None:
+        size = len(what.body)
         self.client, self.sent, self.reply = client, what, reply
         self.operation: str = what.kind
         """The label of the call in the metrics."""
@@ -286,29 +229,6 @@ class ClientCall:
         """Passes the call to another node. None if this node must answer it."""
         client.calls.add(self)
         client.bytes += size
-
-    @property
-    def is_encoded(self) -> bool:
-        """True if the call arrived in the wire format. Its reply then accepts encoded answers."""
-        return self._value is None
-
-    def value(self, decode: Callable[[bytes], Any]) -> Any:
-        """Return the command, query, request, job or watch. Raises RequestError."""
-        if self._value is None:
-            return decode(self.sent.body)
-        if getattr(self._value, "ROUTE", None) == "client":  # the wire format cannot express these
-            raise e.RequestError(
-                "A client cannot specify a path on the server. Upload or download the file instead."
-            )
-        return self._value
-
-    def encoded(self) -> m.Call:
-        """Return the call in the wire format, for another node."""
-        if self._value is None:
-            return self.sent
-        is_request = self.sent.kind == "request"
-        encode: Any = codec.encode_request if is_request else msgspec.msgpack.encode
-        return replace(self.sent, body=encode(self._value))
 
     @property
     def waits_for_replica(self) -> bool:
@@ -382,7 +302,7 @@ class ClientCall:
 
     def succeed(self, value: Any, source: StoreRuntime | None = None) -> None:
         """From any thread: answer with a value, which was read from the store `source`."""
-        encoded = self.reply.encode(self, value)
+        encoded = b"" if self.sent.kind == "watch" else codec.encode_answer(value)
         self.client.post(self.finish, encoded, 0 if source is None else source.applier.newest)
 
     def fail(self, error: BaseException) -> None:
@@ -401,13 +321,13 @@ class ClientCall:
         if self._end(error.code, 0):
             self.reply.error(self, error)
 
-    def finish(self, encoded: Any, applied: int, refusal: str = "") -> None:
+    def finish(self, encoded: bytes, applied: int, refusal: str = "") -> None:
         """Deliver the result.
 
         Call this only from a function that `ClientState.post` has scheduled. If the store refused
         the command, `refusal` is the error code.
         """
-        if self._end(refusal, len(encoded) if isinstance(encoded, bytes) else 0):
+        if self._end(refusal, len(encoded)):
             self.reply.result(self, encoded, applied)
 
     def _end(self, code: str, answer_bytes: int) -> bool:

@@ -14,7 +14,7 @@ from pyesdb.model.results import ClientFigures
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import catalog_is_stuck
 from pyesdb.server.calls import visible
-from pyesdb.server.calls.call import ClientCall, ClientState, Invocation, Reply, halted, stopping
+from pyesdb.server.calls.call import ClientCall, ClientState, Reply, halted, stopping
 from pyesdb.server.calls.commands import ClientCommands
 from pyesdb.server.calls.forwarding import Forwarding, Router
 from pyesdb.server.calls.history import HistoryCheck
@@ -88,11 +88,11 @@ class Caller:
         callers.add(self)
         shared.meter.connect(self)
 
-    def start(self, what: m.Call | Invocation, reply: Reply) -> ClientCall:
+    def start(self, what: m.Call, reply: Reply) -> ClientCall:
         """Begin a call. `reply` gets its result or its error later, never during this method."""
         return self.start_all([what], reply)[0]
 
-    def start_all(self, sent: Sequence[m.Call | Invocation], reply: Reply) -> list[ClientCall]:
+    def start_all(self, sent: Sequence[m.Call], reply: Reply) -> list[ClientCall]:
         """Begin calls that arrived together, in their order. Each succeeds or fails by itself."""
         client = self.client
         calls = client.begin(sent, reply)

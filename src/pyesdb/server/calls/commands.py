@@ -65,7 +65,7 @@ class ClientCommands:
                 if call.is_large:
                     call.on_thread(self._admit_large)
                     continue
-                command = call.value(codec.decode_command)
+                command = codec.decode_command(call.sent.body)
                 is_append = command.__class__ is AppendEvents
                 if (
                     is_append
@@ -83,7 +83,7 @@ class ClientCommands:
                 call.fail(error)
 
     def _admit_large(self, call: ClientCall) -> None:
-        call.on_loop(self._route, _admitted(call, call.value(codec.decode_command)))
+        call.on_loop(self._route, _admitted(call, codec.decode_command(call.sent.body)))
 
     def _route(self, call: ClientCall, command: Command) -> EmbeddedStore | None:
         """Pass an admitted command to its store. Returns the store if the command was queued."""
@@ -202,4 +202,4 @@ def _answer_all(commands: list[_Queued]) -> None:
 
 def _answer(call: ClientCall, store: EmbeddedStore, outcome: Outcome) -> None:
     refusal = outcome.code if isinstance(outcome, Refused) else ""
-    call.finish(call.reply.encode(call, outcome), store.runtime.applier.newest, refusal)
+    call.finish(codec.encode_outcome(outcome), store.runtime.applier.newest, refusal)

@@ -38,7 +38,6 @@ from pyesdb.model.errors import (
     StoreStarting,
     Unavailable,
 )
-from pyesdb.model.events import Origin
 from pyesdb.model.names import SYSTEM
 from pyesdb.node.copies.backup import CATCH_UP_S
 from pyesdb.node.replication import StoreElsewhere
@@ -169,7 +168,7 @@ class Router:
             sent = replace(call.sent, kind="find", body=b"")
         else:
             is_begun = error is not None and getattr(error, "begun", True)
-            sent = replace(call.encoded(), again=call.sent.again or is_begun)
+            sent = replace(call.sent, again=call.sent.again or is_begun)
         tried = bool(elsewhere or (error and not isinstance(error, StoreStarting)))
         incarnation = elsewhere.incarnation if elsewhere else sent.incarnation
         self._client.deadlines.discard(call)
@@ -213,24 +212,12 @@ class Router:
             known = forwarded.connection.known(call.sent.store, _found.decode(value))
             self._watch(call, RemoteStore(forwarded.connection, known, None))
         else:
-            result = value if call.is_encoded else call.reply.encode(call, _decoded(call, value))
-            self._client.post(call.finish, result, applied)
+            self._client.post(call.finish, value, applied)
 
 
 def _left_s(call: ClientCall) -> float:
     """Return the seconds until the client's deadline."""
     return call.sent.left_ms / 1000 - (time.perf_counter() - call.began)
-
-
-def _decoded(call: ClientCall, answer: bytes) -> Any:
-    """Decode another node's answer, for a call that did not arrive in the wire format."""
-    sent = call.sent
-    if sent.kind == "command":
-        return codec.decode_outcome(answer)
-    if sent.kind == "find":
-        return _found.decode(answer)
-    origin = Origin(sent.store or SYSTEM, sent.incarnation or 0)
-    return codec.decode_answer(call.value(bytes), answer, origin)
 
 
 class _Identified(msgspec.Struct):

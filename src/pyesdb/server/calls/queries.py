@@ -72,12 +72,12 @@ class ClientQueries:
         store = client.shared.known(sent.store, sent.incarnation)
         if store is None or sent.applied > store.runtime.applier.newest or client.share.gives_way():
             return False
-        query = call.value(codec.decode_query)
+        query = codec.decode_query(call.sent.body)
         client.guard(needs(query, sent.store))
         return self._quick.answer(store.runtime, query, call.succeed)
 
     def _query(self, call: ClientCall) -> None:
-        query = call.value(codec.decode_query)
+        query = codec.decode_query(call.sent.body)
         call.client.guard(needs(query, call.sent.store))
         store = call.store()
         if call.sent.applied > store.runtime.applier.newest:  # the client saw a later log entry
@@ -142,7 +142,7 @@ def find(call: ClientCall) -> None:
     client.shared.reach(sent.applied, left)
     store = client.shared.find_newest(sent.store, left, copying=call.waits_for_replica)
     try:
-        hosts = call.value(lambda body: _find.decode(body) if body else m.Find(())).hosts
+        hosts = _find.decode(sent.body).hosts if sent.body else ()
     except (msgspec.MsgspecError, ValueError) as error:
         raise RequestError(f"Invalid list of hosts: {error}") from None
     places_of = client.shared.options.places

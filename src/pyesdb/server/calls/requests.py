@@ -53,7 +53,7 @@ class RequestRunner:
 
     def start(self, call: ClientCall, router: Router | None) -> None:
         """From any thread: run a request, or wait for the answer to its first attempt."""
-        client, request = call.client, call.value(codec.decode_request)
+        client, request = call.client, codec.decode_request(call.sent.body)
         client.guard(needs(request, call.sent.store))
         if _is_for_others(call, request, router) and router is not None:
             client.post(router.forward, call, None)
@@ -146,7 +146,7 @@ def _deliver(call: ClientCall, answer: Any, error: BaseException | None) -> None
 
 def start_job(call: ClientCall) -> None:
     """Run a long job on one store. Unlike a request, a job ends when its client disconnects."""
-    client, job = call.client, call.value(codec.decode_job)
+    client, job = call.client, codec.decode_job(call.sent.body)
     client.guard(needs(job, call.sent.store))
 
     def on_step(done: int, total: int) -> None:

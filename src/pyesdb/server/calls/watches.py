@@ -51,7 +51,7 @@ class ClientWatches:
         if sent.store != m.ALL_STORES:
             self._client.guard([("read", sent.store)])
         try:
-            wanted: m.Watch = call.value(_watch.decode)
+            wanted = _watch.decode(sent.body)
         except msgspec.MsgspecError as error:
             raise RequestError(f"Invalid watch: {error}") from None
         if sent.store == m.ALL_STORES:
@@ -89,7 +89,7 @@ class ClientWatches:
             if key in self._watchers and self._watchers[key][0] is watcher:
                 self._stop(key)
                 pause = RETRY_S if call.sent.n < 0 else 0.0  # other replicas may be unusable too
-                client.loop.call_later(pause, self.watch_again, call.encoded(), reply)
+                client.loop.call_later(pause, self.watch_again, call.sent, reply)
             return None
 
         watcher = Watcher(store, wanted.subscriptions, lambda _: client.post(reply.changed, report))
@@ -163,7 +163,7 @@ class _Restarted:
     def _ignore(self, *_: Any, **__: Any) -> None:
         pass
 
-    encode = result = progress = _ignore
+    result = progress = _ignore
 
     def error(self, call: ClientCall, error: PyesdbError) -> None:
         sent = call.sent

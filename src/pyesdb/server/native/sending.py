@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from pyesdb.model import limits
 from pyesdb.server.calls.shares import SMALL_BYTES
@@ -82,12 +82,6 @@ class Sender:
     def is_idle(self) -> bool:
         """See `Reply`."""
         return self.direct is not None and not self._owed
-
-    def encode(self, call: ClientCall, value: Any) -> bytes:
-        """See `Reply`."""
-        if call.sent.kind == "command":
-            return codec.encode_outcome(value)
-        return b"" if call.sent.kind == "watch" else codec.encode_answer(value)
 
     def result(self, call: ClientCall, encoded: bytes, applied: int) -> None:
         """See `Reply`. A long answer is sent in parts, because messages have a size limit."""
