@@ -14,12 +14,12 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, RequestError
-from pyesdb.cli.output.answers import ANSWERS
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.upkeep.moving_logs import leaving_server
 from pyesdb.node.replicas import copies
 from pyesdb.operations.cluster import describe, drain
+from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.monitoring import monitor_of
 from tests.support.cluster.placement import having, hosts

@@ -12,7 +12,6 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, RequestError, Unavailable
-from pyesdb.cli.output.answers import ANSWERS
 from pyesdb.cluster.admin import status
 from pyesdb.cluster.logs.comparison import compared
 from pyesdb.cluster.logs.replication import LogSize
@@ -21,6 +20,7 @@ from pyesdb.cluster.remedies import replacing
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.results import ClusterState, CopyState
+from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.nodes import NAMES, Nodes
 from tests.support.cluster.placement import wait_for_followers

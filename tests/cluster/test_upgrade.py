@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import ConflictError, NewerFormat, NewEvent, OutcomeUnknown, Unavailable
-from pyesdb.cli.output.answers import ANSWERS
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
@@ -34,6 +33,7 @@ from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.sqlite import formats
 from pyesdb.store.reading import answers
+from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster import later_node
 from tests.support.cluster.copies import are_equal

@@ -143,7 +143,7 @@ def main() -> None:
     """
 
 
-@main.command()
+@main.command(cls=show.JsonCommand, prints=Version)
 @refuse_url(NO_DATABASE)
 @json_option
 def version() -> None:

@@ -166,7 +166,13 @@ def test_help_is_at_hand_without_what_it_does_not_need() -> None:
     )
     first, found = done.stdout.splitlines()
     assert first == "False"
-    heavy = {"rich", "pyesdb.transfer", "pyesdb.operations", "pyesdb.cli.output.answers", "tomllib"}
+    heavy = {
+        "rich",
+        "pyesdb.transfer",
+        "pyesdb.operations",
+        "tests.support.cli.command_tree",
+        "tomllib",
+    }
     assert not (heavy | {"pyesdb.demo.story"}) & set(found.split())
 
 

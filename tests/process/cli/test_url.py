@@ -14,7 +14,7 @@ import pytest
 import pyesdb
 from pyesdb.cli import main
 from pyesdb.cli.commands import serve as serving
-from pyesdb.cli.output.answers import ANSWERS
+from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.contract.remote import Serving
 from tests.support.earlier_catalogs import catalogs_beginning_after

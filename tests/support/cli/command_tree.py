@@ -1,10 +1,15 @@
-"""The names of all commands."""
+"""The names of all commands, and the documents that they print with --json."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 import click
+
+from pyesdb.cli import main
+from pyesdb.cli.commands.schema import documents_of
+
+ANSWERS = documents_of(main)
 
 
 def commands(group: click.Group, path: tuple[str, ...] = ()) -> Iterator[tuple[str, click.Command]]:

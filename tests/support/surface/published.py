@@ -198,7 +198,7 @@ def of_answers() -> Facts:
     """The fields of what commands print under --json, and what may stand in them."""
     import msgspec
 
-    from pyesdb.cli.output.answers import ANSWERS
+    from tests.support.cli.command_tree import ANSWERS
 
     for command, document in sorted(ANSWERS.items()):
         schema = msgspec.json.schema(document)

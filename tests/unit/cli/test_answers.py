@@ -12,8 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb.cli import main
-from pyesdb.cli.output.answers import ANSWERS
-from tests.support.cli.command_tree import commands
+from tests.support.cli.command_tree import ANSWERS, commands
 from tests.support.cli.fixtures import Shell, run_here
 
 WITHOUT = {"demo"}

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 import pyesdb
-from pyesdb.cli.output.answers import ANSWERS
+from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import run_here
 
 

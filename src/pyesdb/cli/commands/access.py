@@ -18,7 +18,7 @@ def access() -> None:
     """
 
 
-@access.command()
+@access.command(cls=show.JsonCommand, prints=TokenSecret)
 @_name
 @click.option(
     "--store",
@@ -55,7 +55,7 @@ def add(name: str, stores: tuple[str, ...], may: str, calls_per_second: int | No
     show.say(secret, TokenSecret(name=name, token=secret))
 
 
-@access.command("list")
+@access.command("list", cls=show.JsonCommand, prints=Token)
 @database_options
 def list_() -> None:
     """List the tokens, without their secrets."""
@@ -71,7 +71,7 @@ def list_() -> None:
     show.table(("name", "stores", "may", "created"), rows)
 
 
-@access.command()
+@access.command(cls=show.JsonCommand, prints=TokenSecret)
 @_name
 @database_options
 def rotate(name: str) -> None:
@@ -83,7 +83,7 @@ def rotate(name: str) -> None:
     show.say(secret, TokenSecret(name=name, token=secret))
 
 
-@access.command()
+@access.command(cls=show.JsonCommand, prints=TokenRemoved)
 @_name
 @database_options
 def remove(name: str) -> None:

@@ -134,7 +134,7 @@ def _events(
     return [pyesdb.NewEvent(event_type, value, id=event_id, **shared)]
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Appended)
 @click.argument("stream", shell_complete=stream_names)
 @click.argument("event_type", metavar="TYPE")
 @click.argument("payload", metavar="[DATA]", required=False)

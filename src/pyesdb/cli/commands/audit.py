@@ -9,11 +9,12 @@ import click
 
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show
+from pyesdb.cli.output.documents import Event
 
 NUMBER = click.IntRange(min=0)
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Event)
 @click.option(
     "--after", type=click.IntRange(min=0), default=0, metavar="N", help="Only positions above N."
 )

@@ -36,7 +36,7 @@ def _signals_interrupt() -> Generator[None]:
             signal.signal(each, before[each])
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints="pyesdb.operations.bench:Bench")
 @click.option(
     "--seconds",
     type=float,

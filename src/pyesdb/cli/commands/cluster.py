@@ -40,7 +40,7 @@ cluster.add_command(cluster_upgrade.upgrade)
 cluster.add_command(cluster_state.verify)
 
 
-@cluster.command()
+@cluster.command(cls=show.JsonCommand, prints=LocalNode)
 @click.option("--nodes", type=click.IntRange(1, 9), help="How many: 1, 3, 5... [default: 3]")
 @cluster_data_option
 @refuse_url(NO_DATABASE)

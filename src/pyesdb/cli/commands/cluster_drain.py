@@ -13,7 +13,7 @@ from pyesdb.cli.output.progress import progress
 _POLL_S = 1.0
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=DrainedNode)
 @click.argument("nodes", nargs=-1, required=True, metavar="NODE...")
 @click.option("--undo", is_flag=True, help="Let the nodes have stores again.")
 @database_options

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from pyesdb.model.results import LogRecovery, NewLog
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=LostLog)
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @database_options
 def recover(yes: bool) -> int:

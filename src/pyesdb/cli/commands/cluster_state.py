@@ -44,7 +44,7 @@ _store_option = click.option(
 )
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=ClusterStatus)
 @_store_option
 @database_options
 def status(pattern: str | None) -> int:
@@ -212,7 +212,7 @@ def _verdict(found: ClusterStatus) -> str:
     return f"NOT WELL: {', '.join(parts) or 'see above'}"
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=VerifiedCopy)
 @_store_option
 @database_options
 def verify(pattern: str | None) -> int:

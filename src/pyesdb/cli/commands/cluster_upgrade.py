@@ -7,7 +7,7 @@ from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import UpgradedCluster
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=UpgradedCluster)
 @database_options
 def upgrade() -> None:
     """Switch to the newest rules that all nodes know.

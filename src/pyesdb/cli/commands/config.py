@@ -20,7 +20,7 @@ def config() -> None:
     """Show the settings, and where each comes from."""
 
 
-@config.command()
+@config.command(cls=shown.JsonCommand, prints=Settings)
 @common_options
 def show() -> None:
     """Print every setting with its value and origin.

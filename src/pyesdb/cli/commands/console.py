@@ -19,7 +19,7 @@ from pyesdb.opening import target_of
 _HOST = "127.0.0.1"
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Serving)
 @click.argument("directory", metavar="[DIR]", required=False, shell_complete=directories)
 @click.option("--write", is_flag=True, help="Allow changes. By default the console only reads.")
 @click.option(

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from pyesdb.operations import Finding
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints="pyesdb.operations.diagnosis:Finding")
 @click.argument("directory", required=False, type=click.Path(path_type=str), metavar="[DIR]")
 @click.option(
     "--rebuild-catalog",

@@ -26,7 +26,7 @@ def new() -> None:
     click.echo(encryption.new_key())
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Rekeyed)
 @store_argument
 @directory_options
 def rekey(store_id: str) -> None:

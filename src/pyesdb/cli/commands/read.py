@@ -11,7 +11,7 @@ from pyesdb.cli.options.selection import selected, selection, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import AsOf, warn_of_position
 from pyesdb.cli.output import show, text
-from pyesdb.cli.output.documents import StreamName
+from pyesdb.cli.output.documents import Event, StreamName
 
 NUMBER = click.IntRange(min=0)
 
@@ -28,7 +28,7 @@ def _check(stream: str | None, everything: bool, one: Options, whole: Options) -
         raise click.UsageError(f"{used[0]} is for {'one stream' if everything else '--all'} only")
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Event)
 @click.argument("name", metavar="[STREAM]", required=False, shell_complete=stream_names)
 @click.option("--all", "everything", is_flag=True, help="All events of the store, by position.")
 @selection_options
@@ -93,7 +93,7 @@ def _print(found: pyesdb.Events, *, as_json: bool) -> None:
         show.event_line(event, console)
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=StreamName)
 @click.option("--prefix", help="Only names that start with this.")
 @click.option("--after", help="Only names that sort after this one.")
 @click.option("--limit", type=NUMBER, metavar="N", help="At most N names.")

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from pyesdb.server.tls import Certificate
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Serving)
 @click.option("--host", default="127.0.0.1", show_default=True, help="The address to listen on.")
 @click.option("--port", default=2115, show_default=True, help="The port; 0 takes a free one.")
 @click.option("--tls-cert", metavar="FILE", help="The certificate with its chain (PEM).")

@@ -8,7 +8,7 @@ from pyesdb.cli.options.completing import stream_names
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import json_fields, json_text
 from pyesdb.cli.output import show
-from pyesdb.cli.output.documents import SnapshotDeleted
+from pyesdb.cli.output.documents import Snapshot, SnapshotDeleted
 
 _VERSION = click.IntRange(min=0)
 
@@ -18,7 +18,7 @@ def snapshot() -> None:
     """Record and show snapshots of streams."""
 
 
-@snapshot.command()
+@snapshot.command(cls=show.JsonCommand, prints=Snapshot)
 @click.argument("source")
 @click.argument("stream", shell_complete=stream_names)
 @click.argument("version", type=_VERSION)
@@ -39,7 +39,7 @@ def record(source: str, stream: str, version: int, payload: str, metadata: str) 
     show.say(text, show.snapshot(found))
 
 
-@snapshot.command("show")
+@snapshot.command("show", cls=show.JsonCommand, prints=Snapshot)
 @click.argument("source")
 @click.argument("stream", shell_complete=stream_names)
 @click.option(
@@ -60,7 +60,7 @@ def show_one(source: str, stream: str, version: int | None) -> None:
         show.table(("field", "value"), list(show.fields(document).items()))
 
 
-@snapshot.command("list")
+@snapshot.command("list", cls=show.JsonCommand, prints=Snapshot)
 @click.option("--source", help="Only snapshots of this source.")
 @click.option("--stream", help="Only snapshots of this stream.")
 @common_options
@@ -78,7 +78,7 @@ def list_snapshots(source: str | None, stream: str | None) -> None:
     )
 
 
-@snapshot.command()
+@snapshot.command(cls=show.JsonCommand, prints=SnapshotDeleted)
 @click.argument("source")
 @click.argument("stream", shell_complete=stream_names)
 @click.option(

@@ -17,7 +17,7 @@ from pyesdb.model.sql import VIEWS, csv_lines, json_rows
 _COLUMNS = "\n\n".join(f"{view}: {', '.join(columns)}" for view, columns in VIEWS.items())
 
 
-@click.command(epilog=_COLUMNS)
+@click.command(epilog=_COLUMNS, cls=show.JsonCommand, prints=SqlRows)
 @click.argument("statement")
 @click.option(
     "--param",

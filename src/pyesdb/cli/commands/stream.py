@@ -35,7 +35,7 @@ def _print(info: pyesdb.StreamInfo) -> None:
         show.table(("field", "value"), list(rows.items()))
 
 
-@stream.command()
+@stream.command(cls=show.JsonCommand, prints=StreamInfo)
 @_stream_argument
 @common_options
 def info(name: str) -> None:
@@ -44,7 +44,7 @@ def info(name: str) -> None:
         _print(db.store(current().store).stream_info(name))
 
 
-@stream.command()
+@stream.command(cls=show.JsonCommand, prints=StreamInfo)
 @_stream_argument
 @click.option("--expected", type=Expected(), default="any", metavar="STATE", help=EXPECTED)
 @common_options
@@ -54,7 +54,7 @@ def delete(name: str, expected: pyesdb.ExpectedVersion) -> None:
         _print(db.store(current().store).delete_stream(name, expected=expected))
 
 
-@stream.command()
+@stream.command(cls=show.JsonCommand, prints=StreamInfo)
 @_stream_argument
 @click.option("--expected", type=Expected(), default="any", metavar="STATE", help=EXPECTED)
 @click.option("--missing-ok", is_flag=True, help="Also block a name that was never used.")
@@ -68,7 +68,7 @@ def tombstone(name: str, expected: pyesdb.ExpectedVersion, missing_ok: bool, yes
         _print(store.tombstone_stream(name, expected=expected, missing_ok=missing_ok))
 
 
-@stream.command()
+@stream.command(cls=show.JsonCommand, prints=StreamInfo)
 @_stream_argument
 @click.option(
     "--before",
@@ -84,7 +84,7 @@ def truncate(name: str, before: int) -> None:
         _print(db.store(current().store).truncate_stream(name, before_version=before))
 
 
-@stream.command()
+@stream.command(cls=show.JsonCommand, prints=StreamInfo)
 @_stream_argument
 @click.option("--max-age", metavar="DURATION|none", help="Hide events that are older than this.")
 @click.option("--max-count", metavar="N|none", help="Hide all but the newest N events.")

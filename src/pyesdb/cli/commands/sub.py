@@ -96,7 +96,7 @@ def sub() -> None:
     """
 
 
-@sub.command()
+@sub.command(cls=show.JsonCommand, prints=Subscription)
 @name_argument
 @selection_options
 @click.option(
@@ -122,7 +122,7 @@ def create(name: str, after: int | Literal["end"], exist_ok: bool, **settings: A
     _say(found)
 
 
-@sub.command()
+@sub.command(cls=show.JsonCommand, prints=Subscription)
 @name_argument
 @_subscription_options(preset=False)
 @common_options
@@ -135,7 +135,7 @@ def update(name: str, **settings: Any) -> None:
         _say(db.store(current().store).update_subscription(name, **given))
 
 
-@sub.command("list")
+@sub.command("list", cls=show.JsonCommand, prints=Subscription)
 @common_options
 def list_subscriptions() -> None:
     """List the subscriptions of a store."""
@@ -147,7 +147,7 @@ def list_subscriptions() -> None:
     )  # fmt: skip
 
 
-@sub.command()
+@sub.command(cls=show.JsonCommand, prints=Subscription)
 @name_argument
 @common_options
 def status(name: str) -> None:
@@ -163,7 +163,7 @@ def status(name: str) -> None:
         show.table(("field", "value"), [*rows.items(), *settings.items()])
 
 
-@sub.command()
+@sub.command(cls=show.JsonCommand, prints=Subscription)
 @name_argument
 @click.option("--every", type=DURATION, default=_WATCH_S, help="How often to poll. [default: 1s]")
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Poll N times, then end.")
@@ -198,7 +198,7 @@ def _print_progress(found: pyesdb.SubscriptionInfo, before: pyesdb.SubscriptionI
     )
 
 
-@sub.command()
+@sub.command(cls=show.JsonCommand, prints=Subscription)
 @name_argument
 @click.option(
     "--after",
@@ -223,7 +223,7 @@ def reset(name: str, after: int | Literal["end"], yes: bool) -> None:
         _say(db.store(current().store).reset_subscription(name, after=after))
 
 
-@sub.command()
+@sub.command(cls=show.JsonCommand, prints=SubscriptionRemoved)
 @name_argument
 @yes_option
 @common_options
@@ -238,7 +238,7 @@ def remove(name: str, yes: bool) -> None:
     show.say(f"{name} is removed", SubscriptionRemoved(subscription=name, removed=True))
 
 
-@sub.command()
+@sub.command(cls=show.JsonCommand, prints=Parked)
 @name_argument
 @click.option(
     "--after", type=click.IntRange(min=0), default=0, metavar="N", help="Only positions above N."
@@ -278,7 +278,7 @@ def parked(name: str, after: int, limit: int | None) -> None:
         )
 
 
-@sub.command()
+@sub.command(cls=show.JsonCommand, prints=Unparked)
 @name_argument
 @positions_argument
 @click.option("--all", "everything", is_flag=True, help="All parked events.")
@@ -291,7 +291,7 @@ def replay(name: str, positions: Sequence[int], everything: bool) -> None:
     show.say(f"{count} of {name} are tried again", Unparked(subscription=name, events=count))
 
 
-@sub.command()
+@sub.command(cls=show.JsonCommand, prints=Unparked)
 @name_argument
 @positions_argument
 @click.option("--all", "everything", is_flag=True, help="All parked events.")

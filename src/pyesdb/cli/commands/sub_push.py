@@ -19,7 +19,7 @@ SECRET = "PYESDB_WEBHOOK_SECRET"
 _SECRET_FILE_BYTES = 64 << 10
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Pushing)
 @name_argument
 @click.argument("endpoint_url", metavar="URL")
 @click.option(

@@ -9,12 +9,13 @@ from pyesdb.cli.options.completing import stream_names
 from pyesdb.cli.options.selection import selection, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show, text
+from pyesdb.cli.output.documents import Event
 
 LINES_DEFAULT = 10
 """Stored events that are printed first."""
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Event)
 @click.argument("name", metavar="[STREAM]", required=False, shell_complete=stream_names)
 @selection_options
 @click.option(

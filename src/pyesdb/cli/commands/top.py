@@ -28,7 +28,7 @@ _ORDERS: dict[str, Callable[[StoreActivity], Any]] = {
 }
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Activity)
 @click.option("--every", type=DURATION, default=_EVERY_S, help="The interval. [default: 2s]")
 @click.option("--once", is_flag=True, help="Print once, after one interval, and end.")
 @click.option(

@@ -44,7 +44,7 @@ def _file_errors(file: str) -> Generator[None]:
         raise click.UsageError(f"{file}: {error.strerror or error}") from None
 
 
-@click.command("export")
+@click.command("export", cls=show.JsonCommand, prints="pyesdb.transfer.results:ExportResult")
 @click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
 @click.option(
     "--format",
@@ -107,7 +107,7 @@ class _FileOrAddress(click.Path):
         return value if _is_address(value) else super().convert(value, param, ctx)
 
 
-@click.command("import")
+@click.command("import", cls=show.JsonCommand, prints="pyesdb.transfer.results:ImportResult")
 @click.argument("file", type=_FileOrAddress(exists=True, dir_okay=False, allow_dash=True))
 @click.option("--source", metavar="NAME", help="The name under which the store tracks this import.")
 @click.option("--create", is_flag=True, help="Create the database and the store if missing.")
@@ -212,7 +212,7 @@ def _import_kurrentdb(
             click.echo(people.visible(warning))
 
 
-@click.command("kurrent-position")
+@click.command("kurrent-position", cls=show.JsonCommand, prints=ConvertedPosition)
 @click.argument("commit_position", type=NUMBER)
 @click.option("--source", metavar="NAME", help="The name under which the store tracks the import.")
 @common_options

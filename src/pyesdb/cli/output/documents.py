@@ -1,6 +1,6 @@
 """The documents that commands print under --json, and from which `pyesdb schema` is made.
 
-Most are made from a struct of the public interface, with `of`. `answers` maps commands to them.
+Most are made from a struct of the public interface, with `of`. Each `JsonCommand` names its own.
 """
 
 from collections.abc import Mapping

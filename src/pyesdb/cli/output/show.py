@@ -65,6 +65,15 @@ def _dumps(value: object) -> str:
     return json.dumps(value, ensure_ascii=False, allow_nan=False, default=_encode)
 
 
+class JsonCommand(click.Command):
+    """A command that prints one document, or one per line, with --json; see `pyesdb schema`."""
+
+    def __init__(self, *args: Any, prints: type[msgspec.Struct] | str, **options: Any) -> None:
+        """`prints` is the document's type, or "module:name" if its import would slow the start."""
+        super().__init__(*args, **options)
+        self.prints = prints
+
+
 def say(words: str, document: Document) -> None:
     """Print the only answer of a command: a sentence for people, a document for programs."""
     if current().json:

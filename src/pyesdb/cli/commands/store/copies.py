@@ -35,7 +35,7 @@ KEEP = 7
 _PATH = click.Path(dir_okay=False)
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Backup)
 @click.argument("store_id", required=False, shell_complete=store_ids)
 @click.argument("path", required=False, type=_PATH)
 @click.option("--all", "everything", is_flag=True, help="Back up every store into --dir.")
@@ -160,7 +160,7 @@ def _print_row(row: "BackedUp") -> None:
     )
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Restored)
 @click.argument("path", required=False, type=click.Path(exists=True, dir_okay=False))
 @click.option("--as", "as_", metavar="ID", help="Restore under this id. Default: the original id.")
 @click.option(
@@ -247,7 +247,7 @@ def _print_restored(store: pyesdb.Store) -> None:
     )
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Copied)
 @click.argument("source", shell_complete=store_ids)
 @click.argument("target")
 @click.option(

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from pyesdb.operations import Cleaned as Row
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Recovered)
 @click.argument("store_id", shell_complete=removed_ids)
 @click.option("--as", "as_", metavar="ID", help="Recover under this id, if the old id is in use.")
 @database_options
@@ -49,7 +49,7 @@ def recover(store_id: str, as_: str | None) -> None:
     )
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Removed)
 @click.argument("store_id", shell_complete=removed_ids)
 @click.option(
     "--incarnation",
@@ -76,7 +76,7 @@ def erase(store_id: str, incarnation: int | None, missing_ok: bool, yes: bool) -
     show.say(summary, Removed(store=store_id, removed=True, purged=True, erased=erased))
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Trashed)
 @database_options
 def trash() -> None:
     """List the stores in the trash, with their expiry."""
@@ -86,7 +86,7 @@ def trash() -> None:
     show.documents(rows, "store", "removed", "expires", "bytes")
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=StoreSettings)
 @store_or_filter
 @click.option(
     "--template",
@@ -125,7 +125,7 @@ def update(
         return chosen.for_each(db, change)
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=StoreState)
 @store_or_filter
 @database_options
 def freeze(store_id: str | None, prefix: str | None, with_tags: Sequence[str]) -> int:
@@ -133,7 +133,7 @@ def freeze(store_id: str | None, prefix: str | None, with_tags: Sequence[str]) -
     return _set_status(ChosenStores.of(store_id, prefix, with_tags), StoreStatus.FROZEN)
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=StoreState)
 @store_or_filter
 @database_options
 def thaw(store_id: str | None, prefix: str | None, with_tags: Sequence[str]) -> int:
@@ -150,7 +150,7 @@ def _set_status(chosen: ChosenStores, status: StoreStatus) -> int:
         return chosen.for_each(db, change)
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Cleaned)
 @click.option(
     "--idle-for", type=DURATION_WITH_UNIT, help="Stores without a write for this long, like 30d."
 )

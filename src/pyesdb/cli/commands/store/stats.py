@@ -12,7 +12,7 @@ from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Stats
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Stats)
 @click.argument("store_ids", nargs=-1, metavar="[STORE_ID]...", shell_complete=store_ids)
 @database_options
 def stats(store_ids: Sequence[str]) -> int:

@@ -41,7 +41,7 @@ def store() -> None:
     """Create, remove and inspect event stores."""
 
 
-@store.command()
+@store.command(cls=show.JsonCommand, prints=Store)
 @store_argument
 @click.option("--exist-ok", is_flag=True, help="No error if the store exists; it stays unchanged.")
 @click.option(
@@ -65,7 +65,7 @@ def create(store_id: str, exist_ok: bool, template: str | None) -> None:
     )
 
 
-@store.command()
+@store.command(cls=show.JsonCommand, prints=Removed)
 @store_argument
 @click.option("--missing-ok", is_flag=True, help="No error if there is no such store.")
 @click.option(
@@ -88,7 +88,7 @@ def remove(store_id: str, missing_ok: bool, purge: bool, yes: bool) -> None:
     show.say(summary, Removed(store=store_id, removed=True, purged=purge, erased=erased))
 
 
-@store.command("list")
+@store.command("list", cls=show.JsonCommand, prints=Store)
 @click.option("--prefix", help="Only ids that start with this.")
 @click.option("--tag", "tags", multiple=True, help="Only stores with this tag (repeatable: all).")
 @click.option("--status", type=STATUS, help="Only with this status.")
@@ -120,7 +120,7 @@ def list_stores(
     return exits.OK
 
 
-@store.command()
+@store.command(cls=show.JsonCommand, prints=StoreState)
 @store_argument
 @database_options
 def status(store_id: str) -> None:
@@ -130,7 +130,7 @@ def status(store_id: str) -> None:
     show.say(str(answer), StoreState(store=store_id, status=answer))
 
 
-@store.command()
+@store.command(cls=show.JsonCommand, prints=StoreSettings)
 @store_argument
 @database_options
 def config(store_id: str) -> None:
@@ -151,7 +151,7 @@ def config(store_id: str) -> None:
         click.echo(text.visible(f"data_dir: {found.data_dir}"))
 
 
-@store.command()
+@store.command(cls=show.JsonCommand, prints=Scavenged)
 @store_or_filter
 @click.option(
     "--rewrite/--no-rewrite",

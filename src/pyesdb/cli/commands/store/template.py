@@ -23,7 +23,7 @@ def template() -> None:
     """Named settings for `pyesdb store create --template`."""
 
 
-@template.command()
+@template.command(cls=show.JsonCommand, prints=Template)
 @_name
 @setting_options
 @database_options
@@ -37,7 +37,7 @@ def save(name: str) -> None:
     show.say(f"{name}: {_text(saved)}", Template(template=name, settings=saved))
 
 
-@template.command("list")
+@template.command("list", cls=show.JsonCommand, prints=Template)
 @database_options
 def list_templates() -> None:
     """List the templates."""
@@ -50,7 +50,7 @@ def list_templates() -> None:
     show.table(("template", "settings"), ((name, _text(s)) for name, s in found.items()))
 
 
-@template.command("show")
+@template.command("show", cls=show.JsonCommand, prints=Template)
 @_name
 @database_options
 def show_one(name: str) -> None:
@@ -67,7 +67,7 @@ def show_one(name: str) -> None:
         show.table(("setting", "value"), ((k, text.setting(k, v)) for k, v in found.items()))
 
 
-@template.command()
+@template.command(cls=show.JsonCommand, prints=TemplateRemoved)
 @_name
 @database_options
 def remove(name: str) -> None:

@@ -16,7 +16,7 @@ from pyesdb.cli.output.progress import progress
 from pyesdb.store import damage
 
 
-@click.command()
+@click.command(cls=show.JsonCommand, prints=Verified)
 @click.argument("store_ids", nargs=-1, metavar="STORE_ID...", shell_complete=store_ids)
 @click.option("--all", "everything", is_flag=True, help="Every store, and the catalog ($system).")
 @filter_options
