@@ -18,14 +18,16 @@ from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.contract.remote import Serving
 from tests.support.earlier_catalogs import catalogs_beginning_after
+from tests.support.operation_examples import command_lines
 
 EXPORT = "export.jsonl"
 BEGINS = 2**48
 """Both catalogs begin here, so that their incarnations can be compared."""
 LINES = (
+    *(f"{line} --json" for line in command_lines("shop", "SIDE.example")),
+    "store erase shop-copy --yes --json",
     "store create acme --max-events 500 --tags eu",
     "store create acme",
-    "store list --json",
     "append order-1 Placed {} --store acme --tag a --id 11111111-1111-4111-8111-111111111111",
     "append order-1 Paid {} --store acme --expected 0 --json",
     "append order-1 Paid {} --store acme --expected 7 --json",
@@ -64,13 +66,11 @@ LINES = (
     f"import {EXPORT} --store copy --create --json",
     "kurrent-position 5 --store acme --json",
     "store stats acme --json",
-    "store status acme --json",
     "store config acme --json",
     "config show --store acme --json",
     "store update acme --timeout 30 --json",
     "store update acme --max-events nonsense --json",
     "store template save tenant --max-events 9 --json",
-    "store template list --json",
     "store template show tenant --json",
     "store template remove tenant --json",
     "store freeze acme --json",
@@ -81,10 +81,6 @@ LINES = (
     "store remove second --json",
     "store trash",
     "store recover second --as third --json",
-    "store copy acme fourth --json",
-    "store remove fourth --json",
-    "store erase fourth --yes --json",
-    "store erase fourth --yes --json",
     "store remove third --purge --json",
     "store backup acme SIDE.backup --json",
     "store backup acme SIDE.backup --json",

@@ -19,6 +19,7 @@ from pyesdb.model.monitoring import SumUpStores
 from pyesdb.worker import Worker
 from tests.support.cluster.ports import free_ports
 from tests.support.contract.newer_calls import NEWER_CALLS
+from tests.support.operation_examples import EXAMPLES
 from tests.support.versions.fixtures import Process, Raised, Sources, Start, slow
 
 PAIRS = [
@@ -242,15 +243,22 @@ def test_the_calls_that_4356f45f_added(
     assert client("store.sql('SELECT max(position) FROM events').rows[0][0]") == 3
 
 
-def test_a_released_server_refuses_a_new_query_or_request_clearly(server: Server) -> None:
+def test_a_released_server_refuses_a_new_query_or_request_clearly(
+    server: Server, tmp_path: Path
+) -> None:
     server.start("a22f5762")
     with pyesdb.open(server.url()) as db:
         with pytest.raises(pyesdb.NewerFormat, match=r"too old for the call Previews\. .* Upgrade"):
             db.store()._ask(Previews())
         with pytest.raises(pyesdb.NewerFormat, match="too old for the call SumUpStores"):
             db._backend.administer(SumUpStores())
-        with pytest.raises(pyesdb.NewerFormat, match="too old for the call EraseFromTrash"):
-            db.erase_from_trash("gone")
+        refusals: dict[str, str] = {}
+        for example in EXAMPLES:
+            try:
+                example.run(db, example.fill("STORE", "shop"), tmp_path)
+            except pyesdb.NewerFormat as error:
+                refusals[example.method] = str(error)
+        assert "too old for the call EraseFromTrash" in refusals["erase_from_trash"]
         assert db.store().append("s", pyesdb.NewEvent("E")).version == 0
 
 

@@ -9,6 +9,7 @@ import httpx
 
 from pyesdb.server.http.routing import Route
 from pyesdb.server.http.table import ROUTES
+from tests.support.operation_examples import http_requests
 
 BY_NAME = {route.name: route for route in ROUTES}
 
@@ -28,12 +29,13 @@ class Tour:
         events = [{"type": f"{own}-type", "data": own}] * 3
         append = {"events": events, "tracking": {"source": own, "position": 1}}
         parking = [{"position": 1, "action": "park", "reason": own}]
+        operations = http_requests(own)
+        operations["create_store"]["json"] |= self._settings
+        operations["restore_backup"]["content"] = self._backup
         return {
             "get_about": {},
             "get_openapi": {},
-            "create_store": {"json": {"description": own, **self._settings}},
-            "get_store": {},
-            "update_store": {"json": {"tags": [own]}},
+            "create_store": operations["create_store"],
             "append_to_stream": {
                 "params": stream,
                 "json": append,
@@ -60,26 +62,15 @@ class Tour:
             "claim_events": {"params": name, "json": {"limit": 1}},
             "settle_events": {"params": name, "json": {"lease": self._lease, "nack": parking}},
             "list_parked": {"params": name},
-            "get_stats": {},
             "list_types": {},
             "list_streams": {},
             "run_sql": {"json": {"sql": "SELECT * FROM events"}},
             "verify_store": {},
-            "download_backup": {},
-            "restore_backup": {"store": f"{own}-restored", "content": self._backup},
-            "copy_store": {"json": {"to": f"{own}-copy"}},
-            "delete_store": {"store": f"{own}-copy"},
-            "list_stores": {"params": {"figures": "true"}},
-            "list_trash": {},
-            "read_audit": {"params": {"limit": 1000}},
             "list_clients": {},
-            "save_template": {"params": name, "json": {"max_events": 9}},
-            "list_templates": {},
             "add_token": {"params": name, "json": {"stores": [own], "may": ["read"]}},
             "list_tokens": {},
-            # From here on, the examples take away what the others have made.
-            "recover_store": {"store": f"{own}-copy"},
-            "erase_from_trash": {"store": f"{own}-copy"},
+            **operations,
+            # From "recover_store" on, the examples take away what the others have made.
             "replay_parked": {"params": name, "json": {"all": True}},
             "discard_parked": {"params": name, "json": {"all": True}},
             "reset_subscription": {"params": name, "json": {"after": 0}},
@@ -88,9 +79,6 @@ class Tour:
             "truncate_stream": {"params": stream, "json": {"before_version": 1}},
             "delete_stream": {"params": stream},
             "scavenge_store": {},
-            "freeze_store": {},
-            "thaw_store": {},
-            "delete_template": {"params": name},
             "rotate_token": {"params": name},
             "delete_token": {"params": name},
             "get_cluster": {},

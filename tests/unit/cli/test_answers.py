@@ -14,6 +14,7 @@ import pyesdb
 from pyesdb.cli import main
 from tests.support.cli.command_tree import ANSWERS, commands
 from tests.support.cli.fixtures import Shell, run_here
+from tests.support.operation_examples import command_lines
 
 WITHOUT = {"demo"}
 """It prints its steps as it goes; tests/process/cli/test_demo.py knows them."""
@@ -43,25 +44,16 @@ LINES: dict[str, list[str]] = {
     "snapshot delete": ["snapshot delete cart s --store a"],
     "store create": ["store create b --tags eu"],
     "store list": ["store list", "store list --system", "store list --idle-for 1ms"],
-    "store status": ["store status a"],
-    "store config": ["store config a"],
     "store stats": ["store stats", "store stats a"],
     "store verify": ["store verify a", "store verify --all"],
     "store update": ["store update a --timeout 9 --set description=null"],
-    "store freeze": ["store freeze b"],
-    "store thaw": ["store thaw b"],
     "store scavenge": ["store scavenge a"],
     "store template save": ["store template save small --max-events 10"],
-    "store template list": ["store template list"],
     "store template show": ["store template show small"],
-    "store template remove": ["store template remove small"],
     "store clean": ["store clean --action remove --older-than 1ms --keep a --prefix b --dry-run"],
     "store backup": ["store backup a a.backup", "store backup --all --dir backups"],
-    "store restore": ["store restore a.backup --as c"],
     "store copy": ["store copy a d", "store copy a e --as-of 1 --type Placed"],
-    "store remove": ["store remove b", "store remove e"],
-    "store erase": ["store erase e --yes"],
-    "store trash": ["store trash"],
+    "store remove": ["store remove b"],
     "store recover": ["store recover b --as f"],
     "stream info": ["stream info s --store a"],
     "stream metadata": ["stream metadata s --max-age 30d --max-count 9 --custom {} --store a"],
@@ -83,6 +75,10 @@ LINES: dict[str, list[str]] = {
     "stream tombstone": ["stream tombstone s --store a"],
 }
 """A session in this order: of each command, lines with different answers."""
+SESSION = [
+    (next(name for name in ANSWERS if f"{line} ".startswith(f"{name} ")), line)
+    for line in command_lines("shop", "shop.backup")
+] + [(name, line) for name, lines in LINES.items() for line in lines]
 
 
 WITH_CIPHERS = {"store rekey"}
@@ -105,7 +101,7 @@ OF_A_CLUSTER = {
 def test_every_command_with_json_has_a_type_and_a_line() -> None:
     found = {name for name, command in commands(main) if has_json(command)}
     elsewhere = WITH_CIPHERS | ENDLESS | OF_A_CLUSTER | {"sub push", "version", "kurrent-position"}
-    assert found - WITHOUT == set(ANSWERS) == set(LINES) | elsewhere
+    assert found - WITHOUT == set(ANSWERS) == set(dict(SESSION)) | elsewhere
 
 
 def _park(shell: Shell) -> None:
@@ -126,14 +122,13 @@ def test_every_answer_is_what_its_schema_says(
     shell("append", "s", "Placed", '{"n": 1}', "--store", "a")
     _park(shell)
     empty: list[str] = []
-    for name, lines in LINES.items():
-        for line in lines:
-            stdin = '{"type": "Placed"}\n' if " - " in line else ""
-            documents = shell(*line.split(), "--json", stdin=stdin).documents
-            if not documents:
-                empty.append(line)
-            for document in documents:
-                msgspec.convert(document, ANSWERS[name])
+    for name, line in SESSION:
+        stdin = '{"type": "Placed"}\n' if " - " in line else ""
+        documents = shell(*line.split(), "--json", stdin=stdin).documents
+        if not documents:
+            empty.append(line)
+        for document in documents:
+            msgspec.convert(document, ANSWERS[name])
     assert empty == []
 
 

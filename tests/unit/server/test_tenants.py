@@ -19,6 +19,7 @@ import pyesdb
 from pyesdb import Append, Decider, NewEvent, operations, select
 from pyesdb.api.sync.database import Database
 from pyesdb.api.sync.store import Store
+from tests.support.operation_examples import EXAMPLES
 from tests.support.server.tools import events, serving
 
 MINE, OTHER, TRASHED, NEVER = "tenant-7", "tenant-8", "tenant-9", "tenant-none"
@@ -58,29 +59,17 @@ def call(function: Callable[[], Any]) -> str:
         return f"{type(error).__name__}: {error} {vars(error)}"
 
 
+ELSEWHERE = {"list_stores", "trash", "templates", "save_template", "remove_template", "close"}
+"""Methods that name no store. They are tested below."""
 DATABASE: dict[str, Callable[[Any, str, Path], Any]] = {
+    **{each.method: each.run for each in EXAMPLES if each.method not in ELSEWHERE},
     "store": lambda db, other, _: db.store(other).stats(),
-    "create_store": lambda db, other, _: db.create_store(other),
+    # With these arguments, only the missing right on the other store can refuse the call.
     "remove_store": lambda db, other, _: db.remove_store(other, missing_ok=True, purge=True),
-    "recover_store": lambda db, other, _: db.recover_store(other, as_=f"{MINE}"),
-    "erase_from_trash": lambda db, other, _: db.erase_from_trash(other),
-    "get_store_status": lambda db, other, _: db.get_store_status(other),
-    "get_store_config": lambda db, other, _: db.get_store_config(other),
-    "update_store": lambda db, other, _: db.update_store(other, max_events=1),
-    "freeze_store": lambda db, other, _: db.freeze_store(other),
-    "thaw_store": lambda db, other, _: db.thaw_store(other),
-    "store_stats": lambda db, other, _: db.store_stats(other),
+    "recover_store": lambda db, other, _: db.recover_store(other, as_=MINE),
     "copy_store": lambda db, other, _: db.copy_store(other, MINE),
-    "audit": lambda db, other, _: db.audit(store_id=other),
-    "backup_store": lambda db, other, folder: db.backup_store(other, folder / "stolen"),
-    "restore_backup": lambda db, other, folder: db.restore_backup(folder / "backup", as_=other),
 }
 """Methods that name a store."""
-ELSEWHERE = {
-    "list_stores", "trash", "templates", "save_template", "remove_template",
-    "close",
-}  # fmt: skip
-"""Those that name none, or are tested below."""
 
 STORE: dict[str, Callable[[Any], Any]] = {
     "save_subscription": lambda store: store.save_subscription("mine", select.event_type("E")),
@@ -134,7 +123,7 @@ def public(kind: type) -> set[str]:
 
 
 def test_every_method_is_tried() -> None:
-    assert public(Database) == set(DATABASE) | ELSEWHERE
+    assert public(Database) == {each.method for each in EXAMPLES} | {"store", "close"}
     assert public(Store) == set(STORE)
 
 
