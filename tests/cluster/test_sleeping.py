@@ -15,7 +15,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, StoreStatus, select
 from pyesdb.cluster.logs.new_streams import name_stream
-from pyesdb.cluster.upkeep import memory, sleeping, unused_streams
+from pyesdb.cluster.upkeep import sleeping, unused_streams
 from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
 from pyesdb.embedded.database import node_of
 from pyesdb.model.commands import Barrier, with_digest
@@ -147,22 +147,6 @@ def test_the_stores_idle_longest_sleep_and_lose_their_runtimes(upgraded: Nodes) 
         *[(False, "")] * 2,
     ]
     assert [(copy.equal, copy.problem) for copy in stores["a"].copies] == [(True, "")] * 3
-
-
-def test_only_a_large_cluster_closes_idle_files_early(
-    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(memory, "OPEN_S", 0.0)
-    monkeypatch.setattr(sleeping, "IDLE_S", 3600.0)
-    first = upgraded.databases[0]
-    for store_id in "ab":
-        first.create_store(store_id).append("s", NewEvent("E"))
-    closing, runtime = memory.Memory(node_of(first)), node_of(first).runtime("a")
-    closing.close_idle()
-    assert runtime.open
-    allow_awake(upgraded, 1)
-    until(lambda: closing.close_idle() or not runtime.open)
-    assert first.store("a").append("s", NewEvent("E")).version == 1
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])

@@ -48,7 +48,6 @@ from pyesdb.cluster.upkeep.health_watch import HealthWatch
 from pyesdb.cluster.upkeep.leadership import Leadership
 from pyesdb.cluster.upkeep.log_generation import LogGeneration
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
-from pyesdb.cluster.upkeep.memory import Memory
 from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
 from pyesdb.cluster.upkeep.moving_logs import EVERY_S as MOVE_EVERY_S
 from pyesdb.cluster.upkeep.moving_logs import MovingLogs
@@ -181,7 +180,6 @@ def join(
             ),
             truncation.running(node.duties),
             leadership.running(),
-            Memory(node).running(),
             erasure.running(),
             Sleeping(node, replication, peers, cluster.others).running(),
             VanishedStreams(node, replication, peers, cluster.others).running(),

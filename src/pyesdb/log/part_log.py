@@ -16,9 +16,11 @@ import time
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Protocol
+from weakref import WeakValueDictionary
 
 import msgspec
 
+from pyesdb.concurrency.weak import alive
 from pyesdb.log.contract import Batch, Deliver, NotYetError, Standing, State
 from pyesdb.log.part_sender import PartSender, Transport
 from pyesdb.log.parts import Location, PartIndex, PeriodKey
@@ -56,7 +58,8 @@ class PartLogs:
         self.mutex = threading.Lock()
         """Guards the state of all logs. It is never held during a delivery."""
         self.delivered = threading.Condition(self.mutex)
-        self.started: dict[PeriodKey, PartLog] = {}
+        self.started = WeakValueDictionary[PeriodKey, "PartLog"]()
+        """Weak, so that the runtime of an idle store can end while its period is open."""
         self.unconfirmed: dict[PartLog, None] = {}
 
     def add(self, time_us: int, body: bytes) -> list[PeriodKey]:
@@ -78,12 +81,12 @@ class PartLogs:
         """Report the state of the stream to all stores, if it has changed."""
         if standing.state is not self.standing.state:
             self.standing = standing
-            self.schedule(self.started.values(), notify=True)
+            self.schedule(alive(self.started), notify=True)
 
     def hold(self) -> None:
         """Hold all logs, because the stream may have lost messages."""
         with self.mutex:
-            for log in self.started.values():
+            for log in alive(self.started):
                 if not log.is_held:
                     log.is_held, self.unconfirmed[log] = True, None
 

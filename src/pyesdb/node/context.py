@@ -52,6 +52,8 @@ class Context(ABC):
         self.file_states = FileStates(base)
         self.on_missing_file: Callable[[Record], None] = lambda _: None
         """Called for a store whose file is not here. A cluster node then fetches its replica."""
+        self.noticed: set[StoreRuntime] = set()
+        """The replicas with a new entry or an error that the reconciler has not examined yet."""
         self.leaving: set[int] = set()
         """The incarnations whose copies this node may be about to delete."""
         self.opened = OpenStores(read_only=read_only)

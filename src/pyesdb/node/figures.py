@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
@@ -20,7 +21,9 @@ from pyesdb.model.mutexes import new_lock
 from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
 from pyesdb.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.node.lifecycle.listing import Visible, everything, status_of
+from pyesdb.node.replicas.copies import reading_file
 from pyesdb.node.upkeep.stamps import content_stamp
+from pyesdb.sqlite.files import identity_of
 from pyesdb.store.reading import answers
 from pyesdb.store.reading.browsing.deliveries import subscription_state
 
@@ -168,6 +171,12 @@ def _applied(node: Node, record: Record) -> int:
 
 def _peek(node: Node, record: Record, status: StoreStatus) -> StoreSample:
     """Read a store, and close it again if only this read has opened it."""
+    path = node.layout.file(record.store_id)
+    if node.replication and node.running(record.store_id) is None and path.exists():
+        # A runtime would follow the log. It is needed only to replace a faulty replica.
+        with suppress(PyesdbError), reading_file(path) as reader:
+            if identity_of(reader.connection).get("incarnation") == record.incarnation:
+                return _read(reader, record.store_id, status)
     with node.opened.visit(record.store_id):
         runtime = node.runtime(record.store_id, 0.0)
         return runtime.peek(lambda reader: _read(reader, record.store_id, status), is_brief=True)

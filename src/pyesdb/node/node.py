@@ -112,6 +112,8 @@ class Node(Context):
         """Set when the node has joined its cluster."""
         self.has_removed_tokens = False
         """Whether its catalog is stuck with access tokens that other nodes no longer have."""
+        self._refreshed = 0
+        """The position of the catalog up to which `refresh` has succeeded."""
         self._missing: set[int] = set()
         """Incarnations of the stores whose missing file was already logged."""
         self.pool = ThreadPoolExecutor(2, thread_name_prefix="pyesdb")
@@ -152,10 +154,15 @@ class Node(Context):
         self.periods = Periods(self.system, self.catalog, replication, self._configure)
         self.periods.records.refresh()
         self.file_states.load()
+        self.opened.on_closed = partial(copies.remember_state, self)
         self.duties.add("file states", self._save_file_states, SAVE_EVERY_S)
         replication.follow_records(self.periods.records)
         replication.report_progress(partial(read_progress, self))
         self.system.follow()
+
+    def unsettled(self) -> list[StoreRuntime]:
+        """The replicas that frequent upkeep visits. See `Reconciler`."""
+        return self.reconciler.unsettled() if self.reconciler else []
 
     def machine(self) -> int:
         """The machine version of the catalog. In a cluster no store has a later one."""
@@ -172,9 +179,15 @@ class Node(Context):
 
         An idle store reads the catalog before it opens its files again.
         """
-        position = self.catalog.count()[1]
-        for runtime in self.opened.all():
-            if runtime.catalog_position == position:
+        changed, position = self.catalog.changed_after(self._refreshed)
+        has_failed = False
+        for store in changed:
+            runtime = self._runtimes.get(store.store_id)
+            if (
+                runtime is None
+                or runtime not in self.opened
+                or runtime.catalog_position == position
+            ):
                 continue
             record = self._existing_record(runtime)
             if record is None:
@@ -189,6 +202,9 @@ class Node(Context):
                 logger.warning(
                     "store %s has not applied its settings yet: %s", runtime.store_id, error
                 )
+                has_failed = True
+        if not has_failed:
+            self._refreshed = position
 
     def apply_record(self, runtime: StoreRuntime, record: Record) -> bool:
         """Apply a catalog record to an open store, and to its file before this returns.
@@ -248,6 +264,7 @@ class Node(Context):
         )
         if source:
             source.attach(made)
+            made.on_failure = self.noticed.add
             made.applier.catalog = self.system.applier
         return made
 
@@ -464,8 +481,11 @@ class Node(Context):
         self.watch.stop()
         if self.reconciler:
             self.reconciler.stop()
-            self.file_states.save()
         self.opened.close_in_parallel()
+        if self.reconciler:
+            for runtime in self.opened.all():  # so that the next start need not open them
+                copies.remember_state(self, runtime)
+            self.file_states.save()
         system = getattr(self, "system", None)
         for runtime in [*self.runtimes(), *([system] if system else [])]:
             runtime.close(error)

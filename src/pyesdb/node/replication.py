@@ -162,6 +162,13 @@ class Replication(Protocol):
         """From now on, call `on_entry(incarnation)` whenever `last_entry` has changed."""
         ...
 
+    def indexed_since(self, key: str) -> float | None:
+        """Since when this node has had all messages of a shared stream's leader (monotonic).
+
+        While it is None, `last_entry` may be far too low. It does not block.
+        """
+        ...
+
     def first_entry(self, incarnation: int, record: LogRecord | None = None) -> int:
         """The number of the first entry that the log of a store still has, or will have.
 

@@ -112,8 +112,8 @@ _clean_at: WeakKeyDictionary[StoreRuntime, int] = WeakKeyDictionary()
 
 
 def clean_copies(node: Node) -> None:
-    """Remove from this node's open copies, and from its catalog, what other nodes have erased."""
-    for runtime in node.runtimes():
+    """Remove from this node's replicas, and from its catalog, what other nodes have erased."""
+    for runtime in node.unsettled():
         try:
             clean_copy(node, runtime)
         except PyesdbError as error:  # the next run tries again

@@ -6,12 +6,13 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from pyesdb.concurrency.changes import Changes, notify_consumers
 from pyesdb.log.contract import Log, State
-from pyesdb.model.commands import Command, Entry, Expire, Scavenge, Tidy, with_digest
+from pyesdb.model.commands import Close, Command, Entry, Expire, Scavenge, Tidy, with_digest
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.errors import (
     Corrupt,
@@ -103,7 +104,13 @@ class StoreRuntime:
         self.used = time.monotonic()
         """When a caller last used it (monotonic seconds). Background work does not count."""
         self._made = self.used
+        self.written = -inf
+        """When a replica last applied an entry other than the end of a period."""
         self._reads = 0
+        self.counted_in: set[StoreRuntime] = set()
+        """It adds itself to this set whenever `operations` grows."""
+        self.on_failure: Callable[[StoreRuntime], None] = lambda _: None
+        """Called on any thread after an error of its file or its log."""
         self.sizes = LARGE
         self._must_close = False
         """Whether it is to be small, but holds resources that only a close frees."""
@@ -111,6 +118,8 @@ class StoreRuntime:
         """When a read last found the write connection in use (monotonic seconds)."""
         self.has_max_age: bool | None = None
         """Whether it has streams with a max_age; None: not known yet."""
+        self._max_age_checked = -1
+        """The last entry before `has_max_age` was last read for expiry."""
         self.configured = False
         """Whether its settings were compared with the catalog since its files were opened."""
         self.catalog_position = -1
@@ -287,6 +296,7 @@ class StoreRuntime:
 
         So a change to a subscription is in effect when its call returns.
         """
+        self.counted_in.add(self)
         if self.changes.groups.used:
             try:
                 notify_consumers(self.changes.groups, entry.commands)
@@ -321,6 +331,8 @@ class StoreRuntime:
 
     def _applied_shared(self, entry: Entry) -> None:
         """Do the same for an entry that any node may have proposed."""
+        if not (entry.commands and isinstance(entry.commands[-1], Close)):
+            self.written = time.monotonic()
         self.barrier_run.on_applied(entry)
         self.changes.external.notify()
         self._applied(entry)
@@ -329,6 +341,8 @@ class StoreRuntime:
         """Remember an error of a command if it is one of the file."""
         if isinstance(error, _OF_THE_FILE):
             self._set_failure(error)
+        else:
+            self.on_failure(self)
 
     def _set_failure(self, error: PyesdbError) -> None:
         """Remember an error of the file. Damage is logged once, and reported to other processes."""
@@ -341,6 +355,7 @@ class StoreRuntime:
                 logger.error("%s", self.failure)
                 if not self.readers.read_only:
                     damage.record(self.path, self.failure)
+        self.on_failure(self)
 
     def give_up_copy(self, why: str) -> None:
         """Let the node replace its copy of a replicated store, which was found to be damaged."""
@@ -392,6 +407,7 @@ class StoreRuntime:
         answer = self.peek(question)
         self._must_close = self.sizes is SMALL  # see `shrink`
         self._reads += 1
+        self.counted_in.add(self)
         return answer
 
     def ask_briefly(self, question: Callable[[Reader], T]) -> T:
@@ -401,6 +417,7 @@ class StoreRuntime:
         """
         self.used = time.monotonic()
         self._reads += 1
+        self.counted_in.add(self)
         try:
             return self.readers.read(question, self._lend if self.sizes is SMALL else None)
         except _OF_THE_FILE as error:
@@ -408,8 +425,11 @@ class StoreRuntime:
             raise
 
     def _lend(self, question: Callable[[Reader], T]) -> list[T]:
-        """See `Lend`."""
-        if not (self.applier.open and isinstance(self.queue, WriteQueue)):
+        """See `Lend`. A replica lends nothing to callers, who would delay the applying thread."""
+        return [] if self._shares_log else self._read_with_writer(question)
+
+    def _read_with_writer(self, question: Callable[[Reader], T]) -> list[T]:
+        if not self.applier.open:
             return []
         results = read_with_writer(self.queue, self.applier, self.path, question)
         if not results:
@@ -420,6 +440,7 @@ class StoreRuntime:
         """Do the same, or raise NotAtOnceError; see `ReaderPool.read_at_once`."""
         self.used = time.monotonic()
         self._reads += 1
+        self.counted_in.add(self)
         if self.sizes is SMALL:
             try:
                 if results := self._lend(lambda reader: reader.at_once(question, value_bytes)):
@@ -438,7 +459,7 @@ class StoreRuntime:
 
     def peek(self, question: Callable[[Reader], T], *, is_brief: bool = False) -> T:
         """Like `ask` or `ask_briefly`, but not as a use of the store: an idle one closes soon."""
-        lend = self._lend if is_brief and self.sizes is SMALL else None
+        lend = self._read_with_writer if is_brief and self.sizes is SMALL else None
         try:
             return self.readers.read(question, lend)
         except _OF_THE_FILE as error:
@@ -513,9 +534,17 @@ class StoreRuntime:
     def _check_max_age(self) -> None:
         """Set `has_max_age`. Another process may have given a stream its max_age."""
         if not self.has_max_age:
+            entry = self.applier.newest
             self.has_max_age = self.config.max_age is not None or self.peek(
                 answers.has_retention, is_brief=True
             )
+            self._max_age_checked = entry
+
+    @property
+    def may_expire(self) -> bool:
+        """False for a replica that is known to have no max_age. No other process writes to it."""
+        is_known = self._shares_log and self._max_age_checked == self.applier.newest
+        return not is_known or self.has_max_age is not False
 
     def scavenge(
         self,
@@ -612,6 +641,17 @@ class StoreRuntime:
     def was_used(self) -> bool:
         """Whether a caller has ever used it. Otherwise it has only followed its log."""
         return self.used > self._made
+
+    @property
+    def last_active(self) -> float:
+        """Like `used`. For a replica, the writes of other nodes count, but its start does not."""
+        if not self._shares_log:
+            return self.used
+        return max(self.written, self.used if self.was_used else -inf)
+
+    def is_idle_at(self, now: float) -> bool:
+        """Whether `idle_close_after` has passed at a monotonic time."""
+        return now - self.last_active >= self.config.idle_close_after
 
     def close_if_idle(self) -> bool:
         """Close the files if they are not in use; returns whether none is open.

@@ -92,6 +92,9 @@ class Replicated:
     def report_entries(self, on_entry: Any) -> None:
         pass
 
+    def indexed_since(self, key: str) -> float | None:
+        return None
+
     def first_entry(self, incarnation: int, record: Any = None) -> int:
         if incarnation in self.logs:
             return self.logs[incarnation].after + 1

@@ -75,6 +75,7 @@ def test_a_busy_store_does_not_keep_erased_events_in_the_others(
     stores = {name: database.create_store(name) for name in ("one", "two")}
     for store in stores.values():
         store.append("s", NewEvent("E"))
+    until(lambda: stores.keys() <= {runtime.store_id for runtime in node_of(database).unsettled()})
     tried: set[str] = set()
 
     def run(emptying: Any, *_: Any, **__: Any) -> bool:

@@ -149,3 +149,31 @@ def test_a_quiet_store_keeps_no_large_value(database: Any, count: int, size: int
     assert len(store.read("s").to_list()) == count + 1
     assert len(store.read_snapshot("source", "s", count).data) == 900_000
     assert apsw.memory_used() - before < 400_000
+
+
+def test_periodic_tasks_skip_open_stores_that_are_not_used(
+    database: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stores, node = written_stores(database, 8), node_of(database)
+    for _ in range(5):
+        node.opened.resize()
+    node.opened.close_idle()
+    node.refresh()
+    visited: set[object] = set()
+
+    def spy(runtime: object, name: str) -> Any:
+        visited.add(runtime)
+        return object.__getattribute__(runtime, name)
+
+    busy = runtime_of(stores[-1])
+    monkeypatch.setattr("pyesdb.node.upkeep.open_stores.IDLE_CHECKS_MAX", 2)
+    monkeypatch.setattr(type(busy), "__getattribute__", spy, raising=False)
+    write(stores[-1], 1)
+    node.opened.resize()
+    node.refresh()
+    assert visited - {node.system} == {busy}
+    node.opened.close_idle()
+    assert len(visited - {node.system, busy}) <= 2 < len(node.opened) - 1
+    for _ in range(2):  # the rest of this pass, and the next pass
+        node.opened.close_idle(float("inf"))
+    assert len(node.opened) == 0

@@ -183,7 +183,7 @@ class Replication:
         """The last message of each stream whose record has not reached this node yet, by key."""
         self._records: LogRecords | None = None
         self._new_streams = NewStreams(self._make_empty, self._delete)
-        self._on_entry: Callable[[int], None] = lambda _: None
+        self._entry_listeners: list[Callable[[int], None]] = []
         self._check_at = 0.0
         """When the logs are next checked for missed entries (monotonic seconds)."""
         self._checked = now_us()
@@ -325,7 +325,11 @@ class Replication:
 
     def report_entries(self, on_entry: Callable[[int], None]) -> None:
         """See `node.replication.Replication`."""
-        self._on_entry = on_entry
+        self._entry_listeners.append(on_entry)
+
+    def indexed_since(self, key: str) -> float | None:
+        """See `node.replication.Replication`."""
+        return self.shared.indexed_since(key)
 
     def report_progress(self, read: Callable[[str, int], Progress]) -> None:
         """See `node.replication.Replication`."""
@@ -679,7 +683,8 @@ class Replication:
         raise Unavailable("this node is starting or stopping")
 
     def _report_entry(self, incarnation: int) -> None:
-        self._on_entry(incarnation)
+        for listener in self._entry_listeners:
+            listener(incarnation)
 
     def _heard_of(self, name: str, message: int) -> None:
         """Report a message of a stream, if it is a new entry of an open period."""
@@ -690,7 +695,7 @@ class Replication:
             self._unrecorded[name] = message
         elif period == self.record_of(incarnation).current:
             self._last_entries[incarnation] = period.after + message
-            self._on_entry(incarnation)
+            self._report_entry(incarnation)
 
     def _recorded(self, incarnations: Iterable[int]) -> None:
         """Correct the last entries of logs whose periods have changed."""
@@ -701,7 +706,7 @@ class Replication:
             if name in self._unrecorded:
                 self._heard_of(name, self._unrecorded.pop(name))
             else:
-                self._on_entry(incarnation)
+                self._report_entry(incarnation)
 
     async def _arrived(self, message: Msg) -> None:
         """Pass an entry to its log.

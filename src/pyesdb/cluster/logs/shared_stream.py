@@ -64,6 +64,8 @@ class SharedStream(StreamLink[Flight]):
         self._node = node
         self.logs = PartLogs(self)
         self.check = SharedCheck(key, self.logs, node.roll_call, recorded_end)
+        self.indexed_since: float | None = None
+        """Since when the index has had all messages of the current leader (monotonic seconds)."""
         self._next = 1
         self._may_send = asyncio.Event()
         self._has_new_log = asyncio.Event()
@@ -169,6 +171,7 @@ class SharedStream(StreamLink[Flight]):
 
     def _hold(self) -> None:
         self._may_send.clear()
+        self.indexed_since = None
         self.logs.hold()
         if self._judging is not None:
             self._judging.cancel()
@@ -225,6 +228,7 @@ class SharedStream(StreamLink[Flight]):
     async def _judge_always(self, info: Info) -> None:
         """Judge the held logs, and those that start later, for as long as the leader stays."""
         await self._wait_for_index(info)
+        self.indexed_since = time.monotonic()
         pause = _AGAIN_S
         while True:
             self._has_new_log.clear()

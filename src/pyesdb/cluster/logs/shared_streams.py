@@ -88,6 +88,11 @@ class SharedStreams:
         stream = self._streams.get(period.stream)
         return stream.logs.index.last_entry((incarnation, period.after)) if stream else period.after
 
+    def indexed_since(self, key: str) -> float | None:
+        """See `SharedStream.indexed_since`."""
+        stream = self._streams.get(key)
+        return stream.indexed_since if stream else None
+
     def unconfirmed_since(self, incarnation: int, period: Period) -> int | None:
         """Since when a period has been waiting for the other replicas of its store (us)."""
         stream = self._streams.get(period.stream)

@@ -54,12 +54,14 @@ class Scrubbing:
     def scrub(self) -> None:
         """Check all replicas that are due."""
         node, now = self._node, time.monotonic()
-        self._scrub([node.system, *node.runtimes()])
+        self._scrub([node.system, *node.unsettled()])
         if now >= self._sleeping_due:
             self._sleeping_due = now + AGAIN_S
             self._due = {incarnation: due for incarnation, due in self._due.items() if due > now}
             for record in node.catalog.records().values():
-                if record.ready and node.running(record.store_id) is None:
+                if runtime := node.running(record.store_id):
+                    self._scrub([runtime])
+                elif record.ready:
                     self._scrub_sleeping(record)
             self._sleeping_due = now + EVERY_S
 

@@ -8,7 +8,8 @@ A replica is moved to the trash only after it has applied that entry.
 from __future__ import annotations
 
 import time
-from contextlib import closing, suppress
+from collections.abc import Generator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 
 from pyesdb.log.contract import State
 from pyesdb.log.periods import LogRecord
+from pyesdb.log.sharing import is_shared
 from pyesdb.machine.forgetting import CLEAN
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.commands import Seal, required
@@ -308,10 +310,19 @@ def list_copies(node: Context, wanted: ListCopies) -> list[CopyState]:
     return found
 
 
+def may_lack_runtime(node: Context, incarnation: int) -> bool:
+    """Whether a store of a cluster sleeps or shares a stream, so that it follows no own stream."""
+    if node.periods is None:
+        return False
+    period = node.periods.records.of(incarnation).current
+    return period is None or is_shared(period.stream)
+
+
 def _copy(node: Context, record: c.Record, wanted: ListCopies) -> CopyState | None:
-    """The state of a replica. A sleeping store gets no runtime for that."""
-    sleeps = node.periods and node.periods.records.of(record.incarnation).last is not None
-    if sleeps and node.running(record.store_id) is None:
+    """The state of a replica. An intact idle replica gets no runtime, and stays closed."""
+    runtime = node.running(record.store_id)
+    is_idle = runtime is None or not (runtime.open or runtime.halted or runtime.problem)
+    if is_idle and may_lack_runtime(node, record.incarnation):
         found = resting_state(node, record, durable=wanted.durable)
         if found is not None:
             return replace(found, kept=_is_kept(node, record.incarnation))
@@ -320,7 +331,8 @@ def _copy(node: Context, record: c.Record, wanted: ListCopies) -> CopyState | No
     if not is_here(node, record):
         return None
     try:
-        return running_state(node, node.runtime(record.store_id, 0), wanted)
+        with node.opened.visit(record.store_id):
+            return running_state(node, node.runtime(record.store_id, 0), wanted)
     except PyesdbError as error:
         return _unreadable(record.store_id, record.incarnation, error)
 
@@ -358,9 +370,16 @@ def remember_state(node: Context, runtime: StoreRuntime) -> None:
         node.file_states.put(runtime.incarnation, FileState(stamp, entry, chain, is_clean))
 
 
+@contextmanager
+def reading_file(path: Path) -> Generator[Reader]:
+    """Open a replica's file without a runtime. Raises PyesdbError."""
+    with closing(Reader(path, read_only=False, keys=None)) as reader, typed_errors(path):
+        yield reader
+
+
 def _file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | None:
     """Read the state of a replica from its file; None if the file belongs to another store."""
-    with closing(Reader(path, read_only=False, keys=None)) as reader, typed_errors(path):
+    with reading_file(path) as reader:
         meta = files.identity_of(reader.connection)
         if meta.get("incarnation") != record.incarnation:
             return None
@@ -425,8 +444,8 @@ def set_aside(node: Context, store_id: str, incarnation: int) -> None:
 def running_state(node: Context, runtime: StoreRuntime, wanted: ListCopies) -> CopyState:
     """The state of a replica with a runtime. It has no chain if the file cannot be read."""
     try:
-        state = runtime.peek(progress.last)
-        marks = runtime.peek(progress.marks) if wanted.marks else {}
+        state = runtime.peek(progress.last, is_brief=True)
+        marks = runtime.peek(progress.marks, is_brief=True) if wanted.marks else {}
         if wanted.durable:
             runtime.sync()
     except PyesdbError as error:

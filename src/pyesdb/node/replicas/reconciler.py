@@ -9,6 +9,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 from pyesdb.concurrency.signals import SyncWaiter
+from pyesdb.log.sharing import is_shared
 from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, StoreNotFound, StoreRemoved
 from pyesdb.node.catalog import catalog as c
 from pyesdb.node.locking import locked
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 _AGAIN_S = 5.0
 """The pause before a failed step is retried."""
 _RUNNING_S = 1.0
-"""The least time between two checks of all running stores."""
+"""The least time between two checks of the unsettled replicas."""
 _ABANDONED_S = 30.0
 """After this time another node finishes the creation of a store."""
 
@@ -34,12 +35,17 @@ _ABANDONED_S = 30.0
 class Reconciler:
     """A thread that creates, renews and deletes replicas whenever the catalog changes.
 
-    It visits a sleeping store once after the start, and then only if the store changes.
+    A replica is *settled* if it has all entries, and its store sleeps or may stay in a shared
+    stream. It needs no runtime then. It is visited once after the start, and again only after a
+    change in the catalog, an entry or an error.
     """
 
     def __init__(self, node: Context) -> None:
         assert node.periods is not None
+        assert node.replication is not None
         self._node = node
+        self._replication = node.replication
+        self._periods = node.periods
         self._records = node.periods.records
         self._position = 0
         """The position in the catalog up to which changes were queued."""
@@ -52,14 +58,19 @@ class Reconciler:
         self._known: dict[str, c.Record] = {}
         """The records that are reconciled."""
         self._kept: dict[str, StoreRuntime] = {}
-        """The stores that follow their logs. The node has only weak references to them."""
+        """The unsettled replicas. The node has only weak references to them."""
+        self._settled: dict[int, int] = {}
+        """The last entry of each settled replica in a shared stream, by incarnation."""
+        self._indexed: dict[str, float | None] = {}
+        """`Replication.indexed_since` of each shared stream, at the last check."""
         self._checked = 0.0
-        """When all running stores were last checked (monotonic seconds)."""
+        """When the unsettled replicas were last checked (monotonic seconds)."""
         self._waiter = SyncWaiter()
         self._stopped = False
         self._thread = threading.Thread(target=self._run, name="pyesdb-reconciler", daemon=True)
         self._records.listeners.append(self._logs_changed)
         node.on_missing_file = self._on_missing
+        node.replication.report_entries(self._on_entry)
 
     def start(self) -> None:
         """Start the thread."""
@@ -90,6 +101,42 @@ class Reconciler:
         self._asked.put(store_id)
         self._waiter.wake()
 
+    def unsettled(self) -> list[StoreRuntime]:
+        """Return the replicas that are not known to be settled. Any thread may call this."""
+        return list(self._node.noticed.union(self._kept.copy().values()))
+
+    def _on_entry(self, incarnation: int) -> None:
+        """Give a settled replica a runtime if its log has changed. It never blocks a thread."""
+        entry = self._settled.get(incarnation)
+        if entry is not None and not self._is_current(incarnation, entry):
+            self._settled.pop(incarnation, None)
+            store_id = self._node.catalog.id_of(incarnation)
+            if runtime := self._node.running(store_id):
+                self._node.noticed.add(runtime)
+            else:
+                self.check_again(store_id)
+
+    def _is_current(self, incarnation: int, entry: int) -> bool:
+        """Whether a log ends with a replica's last entry, as far as this node knows.
+
+        If a stream has lost entries of the replica, only a runtime reports that.
+        """
+        log = self._records.of(incarnation)
+        if log.last is not None:
+            return entry >= log.last
+        is_indexed = self._replication.indexed_since(log.periods[-1].stream) is not None
+        last = self._replication.last_entry(incarnation)
+        return entry == last if is_indexed else entry >= last
+
+    def _compare_with_streams(self) -> None:
+        """Compare the settled replicas with a shared stream once for each of its leaders."""
+        previous, keys = self._indexed, self._records.shared_streams()
+        self._indexed = {key: self._replication.indexed_since(key) for key in keys}
+        for key, since in self._indexed.items():
+            if since not in (None, previous.get(key)):
+                for incarnation in self._records.stores_in(key):
+                    self._on_entry(incarnation)
+
     def _on_missing(self, record: c.Record) -> None:
         """Replace a replica whose file has disappeared. Any thread may call this.
 
@@ -110,6 +157,7 @@ class Reconciler:
             self._checked = time.monotonic()
             self._queued |= dict.fromkeys(self._unfinished)
             self._unfinished.clear()
+            self._compare_with_streams()
             reconcile.sweep(self._node)
         while not self._stopped and (store_id := self._next()) is not None:
             self._visit(store_id)
@@ -151,15 +199,20 @@ class Reconciler:
         self._unfinished.discard(store_id)
 
     def _check_running(self) -> None:
-        """Replace the replicas that cannot go on, and let go of stores that have fallen asleep."""
+        """Replace the replicas that cannot continue, and drop those that have settled."""
+        for runtime in self._node.noticed.copy():
+            if runtime is self._node.running(runtime.store_id):
+                self._kept[runtime.store_id] = runtime
+            else:
+                self._unfinished.add(runtime.store_id)
+            self._node.noticed.discard(runtime)
         for store_id, runtime in list(self._kept.items()):
             if runtime.ended is not None:  # it was set aside
                 del self._kept[store_id]
                 self._unfinished.add(store_id)
-            elif (record := self._known.get(store_id)) and self._rests(record):
-                self._let_go(store_id)
-        for runtime in self._node.runtimes():
-            store_id = runtime.store_id
+            elif record := self._known.get(store_id):
+                self._settle(record)
+        for store_id, runtime in list(self._kept.items()):
             if runtime.ended is None and runtime.problem and not runtime.halted:
                 runtime.follow()  # its file could not be opened
             record = self._known.get(store_id)
@@ -186,28 +239,44 @@ class Reconciler:
             except Exception as error:  # noqa: BLE001  (as above)
                 logger.warning("store %s cannot leave this node yet: %r", store_id, error)
 
-    def _rests(self, record: c.Record) -> bool:
-        """Whether a store sleeps, and this node has all of it and is to keep it.
+    def _settle(self, record: c.Record) -> bool:
+        """Stop visiting a replica if it is settled, and return whether it is."""
+        incarnation = record.incarnation
+        self._settled.pop(incarnation, None)
+        period = self._records.of(incarnation).current
+        if period and not (is_shared(period.stream) and self._periods.fits(incarnation, period)):
+            return False
+        entry = self._intact_entry(record) if self._keeps(record) else None
+        if entry is None or not self._is_current(incarnation, entry):
+            return False
+        self._let_go(record.store_id)
+        if period:
+            self._settled[incarnation] = entry
+            self._on_entry(incarnation)  # an entry may have arrived meanwhile
+        return True
+
+    def _intact_entry(self, record: c.Record) -> int | None:
+        """Return the last entry of a replica; None if the replica is missing or needs work.
 
         A replica with scavenged data keeps its runtime until `scavenging.clean_copies` rewrites it.
         """
-        last = self._records.of(record.incarnation).last
-        if last is None or not self._keeps(record):
-            return False
         running = self._node.running(record.store_id)
         if running is None:
-            found = copies.resting_state(self._node, record)
-            return found is not None and found.entry >= last and found.is_clean
-        is_whole = running.incarnation == record.incarnation and not running.halted
-        if not is_whole or running.applier.newest < last:
-            return False
-        return running.applier.cleaned == leftovers.cleaned_here(running.path)
+            state = copies.resting_state(self._node, record)
+            return state.entry if state is not None and state.is_clean else None
+        if running.incarnation != record.incarnation or running.halted or running.problem:
+            return None
+        entry, cleaned = running.applier.newest, running.applier.cleaned
+        return entry if cleaned == 0 or cleaned == leftovers.cleaned_here(running.path) else None
 
     def _let_go(self, store_id: str) -> None:
-        """Close the files of a sleeping store. Its runtime ends with its last handle."""
+        """Drop a settled replica. Its runtime ends with its open files and its last handle.
+
+        An active store keeps its files open, because it will probably get another entry soon.
+        """
         runtime = self._kept.pop(store_id, None)
-        if runtime and self._node.opened.close(runtime, was_used=runtime.was_used):
-            copies.remember_state(self._node, runtime)
+        if runtime and runtime.is_idle_at(time.monotonic()):
+            self._node.opened.close(runtime, was_used=runtime.was_used)
 
     def _has_lost_file(self, record: c.Record) -> bool:
         """Whether the file of a store has disappeared while the store has a runtime."""
@@ -217,25 +286,24 @@ class Reconciler:
         return not running.path.exists() and not replace_directory.wait(running.path)
 
     def _keeps(self, record: c.Record) -> bool:
-        replication = self._node.replication
-        return replication is None or replication.keeps(record.incarnation)
+        return self._replication.keeps(record.incarnation)
 
     def _reconcile(self, record: c.Record) -> None:
         node = self._node
         if record.exists:
-            settled = reconcile.matches(node, record)  # else it is in the trash here
-            if settled and not self._keeps(record) and not copies.is_here(node, record):
+            is_in_place = reconcile.matches(node, record)  # else it is in the trash here
+            if is_in_place and not self._keeps(record) and not copies.is_here(node, record):
                 if node.layout.folder(record.store_id).exists():  # of a former store
                     deadline = time.monotonic() + copies.STEP_S
                     locked(node, record.store_id, deadline, lambda: copies.make_room(node, record))
                 return
-            if settled and self._has_lost_file(record):
+            if is_in_place and self._has_lost_file(record):
                 copies.renew(node, record, time.monotonic() + copies.STEP_S)
-            if settled and not record.recovered:  # a recovered store may still be sealed
+            if is_in_place and not record.recovered:  # a recovered store may still be sealed
                 is_new = copies.is_empty(node, record) and not copies.is_here(node, record)
                 if is_new:
                     copies.make_copy(node, record, time.monotonic() + copies.STEP_S)
-                if (is_new and copies.is_empty(node, record)) or self._rests(record):
+                if (is_new and copies.is_empty(node, record)) or self._settle(record):
                     self._let_go(record.store_id)
                     return
             try:
@@ -249,6 +317,7 @@ class Reconciler:
             self._kept[record.store_id] = found
             return
         self._kept.pop(record.store_id, None)
+        self._settled.pop(record.incarnation, None)
         node.file_states.forget(record.incarnation)
         reconcile.reconcile(node, record.store_id, time.monotonic() + copies.STEP_S)
 

@@ -5,11 +5,11 @@ opens the files again at the next call. So a call never races with a close.
 
 Invariants: a store in use is not closed; no lock is held while a store opens or closes its files;
 an error of one store is not raised in a call of another one; opening a store takes constant time
-on average, however many are open.
+on average, however many are open; a store that is open but not used costs `resize` nothing.
 """
 
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -29,6 +29,10 @@ _HYSTERESIS = 4
 """A store with large caches counts as this many times as busy, so that sizes rarely change."""
 CROWDED_S = 300.0
 """How long quiet stores stay small after the large caches last did not suffice for all."""
+_QUIET = 1.0
+"""Below this average, `resize` no longer examines a small store."""
+IDLE_CHECKS_MAX = 500
+"""A call of `close_idle` ends after this many stores of which none was idle."""
 _CLOSERS = 8
 """Threads that close stores at shutdown. They mostly wait for the disk."""
 _NOTHING = Usage()
@@ -55,6 +59,11 @@ class _Visit:
     """The store, if it was closed before."""
 
 
+def _take(stores: set[StoreRuntime], most: int) -> list[StoreRuntime]:
+    """Remove some stores from a set, to which other threads may add meanwhile."""
+    return [stores.pop() for _ in range(min(most, len(stores)))]
+
+
 class OpenStores:
     """The set of stores that have files open; a store that just closed may still be in it."""
 
@@ -64,7 +73,17 @@ class OpenStores:
         self._mutex = new_lock()
         self._open: dict[StoreRuntime, _Account] = {}
         self._candidates: dict[StoreRuntime, float] = {}
-        """Stores to evict, from the end, each with its `used` at the time they were sorted."""
+        """Stores to evict, from the end, each with its `last_active` when they were sorted."""
+        self._due: set[StoreRuntime] = set()
+        """The stores that the next `resize` examines. Stores add themselves without the mutex."""
+        self._unmeasured: set[StoreRuntime] = set()
+        """The stores whose caches may have grown since `close_idle` measured them."""
+        self._unchecked: set[StoreRuntime] = set()
+        """The rest of the current pass of `close_idle` over the open stores."""
+        self._freed = 0
+        """How many idle stores were closed since memory was last returned to the system."""
+        self.on_closed: Callable[[StoreRuntime], None] = lambda _: None
+        """Called after the files of a store were closed."""
         self._visits: dict[str, _Visit] = {}
         self._crowded_until = 0.0
         """Until then, only busy stores are large. The number of open stores cannot decide that,
@@ -77,11 +96,14 @@ class OpenStores:
     def __len__(self) -> int:
         return len(self._open)
 
+    def __contains__(self, runtime: StoreRuntime) -> bool:
+        return runtime in self._open
+
     def all(self) -> list[StoreRuntime]:
         """The open stores, the least recently used first."""
         with self._mutex:
             runtimes = list(self._open)
-        return sorted(runtimes, key=lambda runtime: runtime.used)
+        return sorted(runtimes, key=lambda runtime: runtime.last_active)
 
     def add(self, runtime: StoreRuntime) -> bool:
         """Register a store that opens a file; returns whether it is its first one.
@@ -98,6 +120,8 @@ class OpenStores:
                 if visit is not None:
                     visit.opened = runtime
             self._open[runtime].has_changed = True
+            runtime.counted_in = self._due
+            self._due.add(runtime)
             self._count(runtime)
         if first and visit is None:
             self.budget.on_opened(runtime.incarnation)
@@ -123,6 +147,8 @@ class OpenStores:
 
     def _remove(self, runtime: StoreRuntime) -> None:
         self._candidates.pop(runtime, None)
+        for stores in (self._due, self._unmeasured, self._unchecked):
+            stores.discard(runtime)
         if (account := self._open.pop(runtime, None)) is not None:
             self.budget.replace(account.usage, _NOTHING)
 
@@ -135,12 +161,12 @@ class OpenStores:
             except KeyError:
                 if is_sorted:
                     return
-                self._candidates = {store: store.used for store in reversed(self.all())}
+                self._candidates = {store: store.last_active for store in reversed(self.all())}
                 is_sorted = True
                 continue
             if self._is_visited(runtime):  # closing it would free none of the budget
                 continue
-            if runtime is not but and runtime.used == used and self.close(runtime):
+            if runtime is not but and runtime.last_active == used and self.close(runtime):
                 with self._mutex:
                     self.budget.on_evicted(runtime.incarnation, limit)
 
@@ -160,9 +186,11 @@ class OpenStores:
                     del self._visits[store_id]
             if (runtime := visit.opened) is not None:
                 was_used = runtime.was_used and runtime.used >= visit.began
-                if (keep_if_used and was_used) or not self.close(runtime, was_used=was_used):
+                is_active = was_used or runtime.written >= visit.began
+                if (keep_if_used and is_active) or not self.close(runtime, was_used=was_used):
                     with self._mutex:
                         self._count(runtime)
+                        self._due.add(runtime)
                     self.trim(runtime)
 
     def close(self, runtime: StoreRuntime, *, was_used: bool = True) -> bool:
@@ -177,11 +205,14 @@ class OpenStores:
         with self._mutex:
             if runtime.open:
                 return False
+            was_open = runtime in self._open
             self._remove(runtime)
             if runtime.failure:
                 self._failed.add(runtime)
             elif was_used and runtime.needs_expiry and not self._read_only:
                 self._closed.add(runtime)
+        if was_open:
+            self.on_closed(runtime)
         return True
 
     def discard(self, runtime: StoreRuntime) -> None:
@@ -205,8 +236,7 @@ class OpenStores:
 
     def resize(self) -> None:
         """Give the large caches to the busiest stores, and count what all stores use now."""
-        with self._mutex:
-            accounts = [item for item in self._open.items() if not self._is_visited(item[0])]
+        accounts = self._take_due()
         for runtime, account in accounts:
             if operations := runtime.operations - account.operations:
                 account.operations += operations
@@ -227,12 +257,26 @@ class OpenStores:
                     self.close(runtime)
                 with self._mutex:
                     self._count(runtime)
+                    if runtime in self._open:
+                        self._unmeasured.add(runtime)
+            if runtime.open and (account.has_changed or sizes is LARGE or account.rate >= _QUIET):
+                self._due.add(runtime)
         self.trim()
+
+    def _take_due(self) -> list[tuple[StoreRuntime, _Account]]:
+        """Return the stores whose size may change. Without a crowd, all stores become large."""
+        with self._mutex:
+            if self.budget.used.stores > self.budget.large_stores:
+                self._crowded_until = time.monotonic() + CROWDED_S
+            due = _take(self._due, len(self._due))
+            return [
+                (runtime, self._open[runtime])
+                for runtime in (dict.fromkeys(due) if self._is_crowded() else self._open)
+                if runtime in self._open and not self._is_visited(runtime)
+            ]
 
     def _choose_large(self, accounts: list[tuple[StoreRuntime, _Account]]) -> set[StoreRuntime]:
         places, memory = self.budget.large_stores, self.budget.memory // 2
-        if len(accounts) > places:
-            self._crowded_until = time.monotonic() + CROWDED_S
         least = BUSY if self._is_crowded() else 0.0
         scores = {
             runtime: score
@@ -254,19 +298,39 @@ class OpenStores:
         Also measures the stores that have not committed since their caches last grew.
         """
         now = time.monotonic() if now is None else now
-        closed = 0
-        for runtime in self.all():
-            if now - runtime.used >= runtime.config.idle_close_after:
-                closed += self.close(runtime)
-            elif runtime.apply_sizes():
-                with self._mutex:
-                    self._count(runtime)
-        with self._mutex:  # a signal may have interrupted a change of the sums
-            usages = [account.usage for account in self._open.values()]
-            self.budget.used = Usage(*map(sum, zip(*usages, strict=True)))
+        with self._mutex:
+            if not self._unchecked:
+                self._unchecked = set(self._open)
+                usages = [account.usage for account in self._open.values()]
+                # a signal may have interrupted a change of the sums
+                self.budget.used = Usage(*map(sum, zip(*usages, strict=True)))
+        while closed := self._close_next_idle(now):
+            self._freed += closed
+        with self._mutex:
+            unmeasured = _take(self._unmeasured, len(self._unmeasured))
+        for runtime in unmeasured:
+            self._measure(runtime)
         self.trim()
-        if closed > LARGE_MAX:
+        if self._freed > LARGE_MAX:
+            self._freed = 0
             return_free_memory()
+
+    def _close_next_idle(self, now: float) -> int:
+        """Check the next stores of the pass, and return how many were closed."""
+        with self._mutex:
+            runtimes = _take(self._unchecked, IDLE_CHECKS_MAX)
+        closed = 0
+        for runtime in runtimes:
+            if runtime.is_idle_at(now):
+                closed += self.close(runtime)
+            else:
+                self._measure(runtime)
+        return closed
+
+    def _measure(self, runtime: StoreRuntime) -> None:
+        if runtime.apply_sizes():
+            with self._mutex:
+                self._count(runtime)
 
     def expire(self) -> None:
         """Apply max_age in the stores that were open since the last run.
@@ -276,7 +340,8 @@ class OpenStores:
         with self._mutex:
             closed = self._closed.difference(self._open)
             self._closed.clear()
-        for runtime in [*self.all(), *closed]:
+            expiring = [runtime for runtime in self._open if runtime.may_expire]
+        for runtime in [*expiring, *closed]:
             try:
                 with self.visit(runtime.store_id):
                     runtime.expire_if_used()

@@ -165,11 +165,11 @@ class Shared:
             system.catch_up(timeout_s)
 
     def _forget(self) -> None:
-        """Drop removed and sleeping stores from the cache, at a constant amortized cost."""
-        periods = self.database.node.periods
+        """Drop removed stores and idle replicas from the cache, at a constant amortized cost."""
+        node = self.database.node
         for store_id, store in list(self._stores.items()):
-            sleeps = periods and periods.records.of(store.incarnation).last is not None
-            if store.ended is not None or (sleeps and not store.runtime.open):
+            is_optional = copies.may_lack_runtime(node, store.incarnation)
+            if store.ended is not None or (is_optional and not store.runtime.open):
                 self._stores.pop(store_id, None)
         self._forget_at = 2 * len(self._stores) + FORGET_AT
 

@@ -15,12 +15,13 @@ from pyesdb.sqlite.forking import in_sqlite
 from pyesdb.store.reader import Reader
 from pyesdb.store.writing.applier import Applier
 from pyesdb.store.writing.group_commit import WriteQueue
+from pyesdb.store.writing.proposer import Proposer
 
 T = TypeVar("T")
 
 
 def read_with_writer(
-    queue: WriteQueue, applier: Applier, path: Path, question: Callable[[Reader], T]
+    queue: WriteQueue | Proposer, applier: Applier, path: Path, question: Callable[[Reader], T]
 ) -> list[T]:
     """Return [answer], or [] if the write connection is in use. Commands wait for the answer."""
     answers: list[T] = []

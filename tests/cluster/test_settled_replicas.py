@@ -1,0 +1,123 @@
+"""A replica with all entries of its period in a shared stream needs no runtime and no upkeep."""
+
+import gc
+import time
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from pyesdb import NewEvent
+from pyesdb.embedded.database import node_of
+from pyesdb.model.administration import ListCopies
+from pyesdb.node.figures import Figures
+from pyesdb.node.node import Node
+from pyesdb.node.replicas import copies, reconciler
+from tests.support.cluster.copies import are_equal
+from tests.support.cluster.nodes import Nodes
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def node(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """A node without callers, whose replica of the store "shop" is settled and open."""
+    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.05)
+    nodes.raise_machine()
+    for database in nodes.databases:
+        periods = node_of(database).periods
+        assert periods is not None
+        periods.raft_group = "shared"
+    write(nodes, "shop")
+    return node_of(nodes.databases[2])
+
+
+def soon(is_reached: Callable[[], object]) -> None:
+    end = time.monotonic() + 30
+    until(lambda: is_reached() or time.monotonic() > end)
+    assert time.monotonic() <= end
+
+
+def write(nodes: Nodes, store_id: str) -> None:
+    """Append through the first node, and wait until the last node's replica has settled."""
+    token = (
+        nodes.databases[0].create_store(store_id, exist_ok=True).append("s", NewEvent("E")).token
+    )
+    node: Any = node_of(nodes.databases[2])
+    soon(lambda: node.reconciler._settled.get(token.incarnation, 0) >= token.applied)
+
+
+def drop_runtime(node: Node) -> None:
+    def has_ended() -> bool:
+        node.opened.close_idle(time.monotonic() + 3600)
+        gc.collect()
+        return node.running("shop") is None
+
+    soon(has_ended)
+
+
+def test_a_settled_replica_has_no_runtime_until_its_next_entry(nodes: Nodes, node: Any) -> None:
+    assert node.running("shop") not in node.unsettled()
+    drop_runtime(node)
+    assert are_equal(nodes, "shop")
+    assert [sample.figures.events for sample in Figures().all(node, "shop".__eq__)] == [1]
+    assert node.running("shop") is None
+    write(nodes, "shop")
+    assert are_equal(nodes, "shop")
+
+
+def test_a_restart_creates_no_runtime(
+    nodes: Nodes, node: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    until(lambda: are_equal(nodes, "shop"))
+    incarnation = node.catalog.get("shop").incarnation
+    key = node.periods.records.of(incarnation).current.stream
+    nodes.close()
+    created, create = list[str](), Node._runtime
+    monkeypatch.setattr(Node, "_runtime", lambda *args: created.append(args[1]) or create(*args))
+    nodes.open()
+    node = node_of(nodes.databases[2])
+    soon(lambda: node.reconciler._indexed.get(key) and incarnation in node.reconciler._settled)
+    assert are_equal(nodes, "shop")
+    assert "shop" not in created
+    write(nodes, "shop")
+
+
+def test_a_rotation_closes_the_files_of_idle_stores_only(nodes: Nodes, node: Any) -> None:
+    drop_runtime(node)
+    write(nodes, "busy")
+    busy, records = node.running("busy"), node.periods.records
+    connection, (key,) = busy.applier._connection, records.listed.streams
+    records.retire([key], lambda _: None)
+    soon(lambda: not records.stores_in(key))
+    soon(lambda: node.reconciler._kept.keys().isdisjoint(["shop", "busy"]))
+    soon(lambda: node.running("shop") not in node.opened)
+    node.opened.close_idle()
+    write(nodes, "busy")
+    assert node.running("busy").applier._connection is connection is not None
+
+
+def test_a_listing_opens_no_closed_replica(nodes: Nodes, node: Any) -> None:
+    write(nodes, "busy")
+    shop = node.running("shop")
+    until(lambda: node.opened.close(shop))
+    node.opened.budget.stores = len(node.opened)
+    listed = copies.list_copies(node, ListCopies(marks=True, store_ids=("shop", "busy")))
+    assert [bool(replica.chain) for replica in listed] == [True, True]
+    assert (shop.open, node.running("busy").open) == (False, True)
+
+
+def test_a_settled_replica_is_replaced_when_damage_is_found(nodes: Nodes, node: Any) -> None:
+    damaged = node.running("shop")
+    damaged.give_up_copy("page 2")
+    soon(lambda: damaged.ended is not None and are_equal(nodes, "shop"))
+
+
+def test_a_replica_that_is_ahead_of_its_stream_gets_a_runtime(
+    node: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    drop_runtime(node)
+    monkeypatch.setattr(node.replication, "last_entry", lambda _: 0)
+    monkeypatch.setattr(node.replication, "indexed_since", lambda _: 1.0)  # as after an election
+    soon(lambda: "shop" in node.reconciler._kept)
