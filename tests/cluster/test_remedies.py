@@ -78,6 +78,8 @@ FOLLOWED = {
     Remedy.MAKE_ROOM: (
         "test_refused_batches::test_full_logs_are_reported_and_take_events_after_a_restart"
     ),
+    Remedy.SAME_RAFT_GROUP: "test_remedies::test_nodes_get_the_same_raft_group",
+    Remedy.RELEASE_STREAM: "test_remedies::test_a_store_that_holds_a_retired_stream_is_named",
     Remedy.NEW_LOGS: "test_remedies::test_copies_that_all_contradict_their_log_get_new_logs",
     Remedy.SAVE_AND_REPLACE_COPY: "test_remedies::test_a_copy_is_saved_before_it_is_replaced",
     Remedy.SAVE_AND_REPLACE_ALL: "test_remedies::test_a_node_with_another_catalog_is_saved",
@@ -97,6 +99,7 @@ WRITERS = {
     "cli/commands/cluster_state.py": "_print _status _releases _problems _notes _verdict",
     "cluster/admin/status.py": "describe _short_of_nodes _stores _node",
     "cluster/logs/comparison.py": "compared _problem_of _compared _remedy_for _remedy_for_history",
+    "cluster/admin/sharing_warnings.py": "stream_problems held_streams differing_defaults",
     "cluster/placement.py": "warnings _weakness",
     "cluster/logs/stream_log.py": "short_error diverged_error",
     "cluster/upkeep/duplicates.py": "find_duplicates",
@@ -362,6 +365,61 @@ def test_a_backup_is_restored_beside_damaged_copies(
         run_printed(said, "store restore", FILE=tmp_path / "backup", NEW_ID="restored")
     assert len(list(nodes.databases[0].store("restored").read("s"))) == 3
     assert len(list(data_dir.glob("*/stores/shop/store.db"))) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick")
+def test_a_store_that_holds_a_retired_stream_is_named(
+    nodes: Nodes, data_dir: Path, tmp_path: Path
+) -> None:
+    nodes.raise_machine()
+    for name in "shop", "neighbour":
+        nodes.databases[0].create_store(name, raft_group="shared").append("t", NewEvent("E"))
+    fill(nodes, 3, size=20_000)
+    last_entry(nodes, "shop")
+    damage_copies(nodes, "abc")
+    db = nodes.databases[0]
+    records = cast("Any", node_of(db)).periods.records
+    (stream,) = records.listed.streams
+    with served(nodes) as url:
+        assert "prevent the deletion" not in status_when(url, Remedy.RESTORE_BACKUP)
+        records.retire([stream], lambda _: None)
+        text = status_when(url, Remedy.RELEASE_STREAM.format(store="shop"))
+        assert f"of store shop prevent the deletion of shared stream {stream}" in text
+        for name in "abc":
+            shutil.copytree(data_dir / name / "stores" / "shop", tmp_path / f"saved-{name}")
+        db.remove_store("shop", purge=True)
+        until(lambda: stream not in records.shared_streams())
+        assert "warning" not in status_when(url, "all is well")
+    assert db.store("neighbour").append("t", NewEvent("E")).version == 1
+
+
+@pytest.mark.slow
+def test_nodes_get_the_same_raft_group(nodes: Nodes) -> None:
+    fill(nodes, 2)
+    cast("Any", node_of(nodes.databases[1])).periods.raft_group = "own"
+    with served(nodes) as url:
+        status_when(url, f"(a has auto, b has own, c has auto): {Remedy.SAME_RAFT_GROUP}")
+    nodes.close()
+    nodes.open(config={"raft_group": "own"})
+    with served(nodes) as url:
+        assert "warning" not in status_when(url, "all is well")
+    check_well(nodes, 2)
+
+
+@pytest.mark.slow
+def test_the_problem_of_a_shared_stream_is_printed_once(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes.raise_machine()
+    for name in "xyz":
+        nodes.databases[0].create_store(name, raft_group="shared").append("s", NewEvent("E"))
+    logs = nodes.replications[0]
+    sizes = [size._replace(leader="") if size.is_shared else size for size in logs.sizes()]
+    monkeypatch.setattr(logs, "sizes", lambda: sizes)
+    with served(nodes) as url:
+        text = status_when(url, "NOT WELL: 3 stores with a problem")
+    assert text.count("has no leader") == text.count("(3 in all): its log has no leader") == 1
 
 
 @pytest.mark.slow

@@ -50,6 +50,11 @@ class Remedy(StrEnum):
         "no node has the newest entries. If that lasts, put this store's backups in a safe place, "
         "and run `pyesdb cluster recover`, which resumes from the newest copy"
     )
+    SAME_RAFT_GROUP = "set the same value on all nodes, in a rolling restart"
+    RELEASE_STREAM = (
+        "repair these copies. If no copy of a store can be repaired, save the folder "
+        "stores/{store} of each node, and only then run `pyesdb store remove {store} --purge`"
+    )
 
     # -- replicas
     SAVE_AND_REPLACE_COPY = (

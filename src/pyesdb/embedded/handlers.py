@@ -29,10 +29,12 @@ def _refuse_without_server(*_: object) -> NoReturn:
     raise RequestError("Only a server samples its stores. Run `pyesdb serve`, and use its address.")
 
 
-def _describe_server(*_: object) -> ServerState:
+def _describe_server(context: RequestContext, _: object) -> ServerState:
     from pyesdb.wire.messages import package_version  # programs without a server do not
 
-    return ServerState(package_version(), to_datetime(now_us()), MACHINE_VERSION)
+    periods, now = context.node.periods, to_datetime(now_us())
+    raft_group = periods.raft_group if periods else ""
+    return ServerState(package_version(), now, MACHINE_VERSION, raft_group=raft_group)
 
 
 def _erase_traces(context: RequestContext, request: a.EraseTraces) -> str:

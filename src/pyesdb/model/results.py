@@ -286,6 +286,8 @@ class ServerState(msgspec.Struct, frozen=True):
     """The newest machine version that it knows. Releases that do not say it know 2."""
     certificate: CertificateState | None = None
     """None without TLS, and from releases that do not report it."""
+    raft_group: str = ""
+    """A node's default for that setting; "" outside a cluster, and from earlier releases."""
 
 
 class NodeState(msgspec.Struct, frozen=True):
@@ -343,6 +345,8 @@ class ReplicatedStore(msgspec.Struct, frozen=True):
     """The nodes that are to have a copy."""
     asleep: bool = False
     """Whether it needs no leader until its next write, which wakes it."""
+    shared_stream: str = ""
+    """The stream that it shares with other stores; "" if it has its own Raft group, or sleeps."""
 
 
 class ClusterState(msgspec.Struct, frozen=True):
@@ -354,11 +358,13 @@ class ClusterState(msgspec.Struct, frozen=True):
     problem: str
     """What is wrong with all logs; "" for nothing."""
     warnings: tuple[str, ...] = ()
-    """Why it may not survive the loss of a zone, and stores with fewer copies than they ask for."""
+    """About zones, missing copies, certificates and shared streams."""
     machine: int = 2
     """The machine version that the cluster follows."""
     awake: int | None = None
     """How many of all stores are awake, without the catalog; None from earlier releases."""
+    sharing: int = 0
+    """How many of the awake stores share their Raft group."""
 
 
 class ClusterUpgrade(msgspec.Struct, frozen=True):

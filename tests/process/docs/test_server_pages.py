@@ -9,7 +9,6 @@ import subprocess
 import sys
 from datetime import UTC, datetime
 from pathlib import Path
-from types import SimpleNamespace
 
 import click
 import pytest
@@ -18,10 +17,11 @@ import pyesdb
 from pyesdb.cli import main
 from pyesdb.config.load import load
 from pyesdb.config.settings import SERVER
-from pyesdb.embedded.database import node_of
 from pyesdb.model.results import CertificateState
+from pyesdb.node.periods.census import Census
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import app
+from pyesdb.server.monitoring import metrics
 from tests.support.docs.commands import HOWTO, typed
 from tests.support.server.monitoring import get, samples
 
@@ -62,7 +62,7 @@ def test_every_metric_exists(tmp_path: Path) -> None:
         meter.unreachable = 0  # as on a node of a cluster
         meter.certificate = lambda: CertificateState(datetime(2100, 1, 1, tzinfo=UTC))
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(node_of(db), "periods", SimpleNamespace(awake=lambda: 0))
+            patch.setattr(metrics, "take_census", lambda _: Census({}, 0, 0))
             _, answer = asyncio.run(get(application, "/metrics"))
         application.close()
     assert named

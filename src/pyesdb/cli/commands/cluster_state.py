@@ -84,6 +84,7 @@ def _document(found: "ClusterState") -> ClusterStatus:
         cluster=found.name,
         machine=found.machine,
         awake=found.awake,
+        sharing=found.sharing,
         ok=whole and all(store.ok for store in stores),
         problem=found.problem,
         nodes=nodes,
@@ -95,9 +96,10 @@ def _document(found: "ClusterState") -> ClusterStatus:
 def _print(found: ClusterStatus, most: int) -> None:
     nodes, stores = found.nodes, found.stores
     awake = "" if found.awake is None else f"; {text.counted(found.awake, 'store')} awake"
+    sharing = f", {found.sharing:,} in shared Raft groups" if found.sharing else ""
     click.echo(
         f"cluster {found.cluster}: {text.counted(len(nodes), 'node')}, "
-        f"{text.counted(len(stores), 'store')}{awake}\n"
+        f"{text.counted(len(stores), 'store')}{awake}{sharing}\n"
     )
     columns = 5 if any(node.zone for node in nodes) else 4
     show.table(
@@ -111,7 +113,7 @@ def _print(found: ClusterStatus, most: int) -> None:
         (
             (
                 store.store,
-                "(asleep)" if store.asleep else store.leader,
+                _leader(store),
                 store.last,
                 store.log_bytes >> 10,
                 *_cells(store, names),
@@ -138,6 +140,12 @@ def _status(node: ClusterNode) -> str:
     if node.left is not None:
         return f"drained, has {text.counted(node.left, 'store')}" if node.left else "drained"
     return "running"
+
+
+def _leader(store: ClusterStore) -> str:
+    if store.shared_stream:
+        return f"{store.leader} (shared)".lstrip()
+    return "(asleep)" if store.asleep else store.leader
 
 
 def _cells(store: ClusterStore, names: Iterable[str]) -> list[str]:
@@ -179,7 +187,7 @@ def _problems(found: ClusterStatus, most: int) -> Iterable[str]:
         if node.problem:
             yield f"node {node.node}: {node.problem}"
     for store in found.stores[:most]:
-        if store.problem:
+        if store.problem and not store.shared_stream:  # a warning covers the whole stream
             yield f"store {store.store}: {store.problem}"
         for copy in store.copies:
             if copy.problem:

@@ -176,6 +176,7 @@ class ClusterStore(Document):
     """A store of a cluster: the entries in its log, and the copies on the running nodes.
 
     `hosts`: the nodes that are to have one. `asleep`: it has no leader until its next write.
+    `shared_stream`: the stream that it shares; "" if it has its own Raft group, or sleeps.
     """
 
     store: str
@@ -189,15 +190,17 @@ class ClusterStore(Document):
     problem: str
     hosts: list[str]
     asleep: bool
+    shared_stream: str
 
 
 class ClusterStatus(Document):
     """Whether all nodes of a cluster run and have the same stores.
 
-    `warnings`: why it may not survive the loss of a zone, and stores with fewer copies than they
-    ask for. They do not change `ok`.
+    `warnings`: about zones, missing copies, certificates and shared streams. They do not change
+    `ok`.
     `machine`: the machine version in use.
     `awake`: how many of all stores are awake, without the catalog; None from an earlier release.
+    `sharing`: how many of these share their Raft group.
     """
 
     cluster: str
@@ -208,6 +211,7 @@ class ClusterStatus(Document):
     warnings: list[str]
     machine: int
     awake: int | None
+    sharing: int
 
 
 class StreamName(Document):

@@ -7,11 +7,13 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from fnmatch import fnmatchcase
+from itertools import chain
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
 from pyesdb.cluster.admin.drain import drain, stores_left
+from pyesdb.cluster.admin.sharing_warnings import differing_defaults, held_streams, stream_problems
 from pyesdb.cluster.admin.upgrade import upgrade
 from pyesdb.cluster.certificates import certificate_problem, certificate_warnings
 from pyesdb.cluster.logs.comparison import compared
@@ -24,6 +26,7 @@ from pyesdb.cluster.upkeep.duplicates import find_duplicates
 from pyesdb.cluster.upkeep.trash import lacking
 from pyesdb.concurrency.background import in_background
 from pyesdb.embedded.database import node_of
+from pyesdb.log.sharing import is_shared
 from pyesdb.model.administration import (
     DescribeCluster,
     DescribeServer,
@@ -50,6 +53,7 @@ from pyesdb.model.results import (
     VerifyResult,
 )
 from pyesdb.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.node.periods.census import take_census
 from pyesdb.telemetry.clock import now_us
 
 if TYPE_CHECKING:
@@ -80,6 +84,7 @@ class _Seen(NamedTuple):
     """When the node answered (us)."""
     machine: int
     certificate: CertificateState | None
+    raft_group: str
 
 
 class Overview:
@@ -198,6 +203,7 @@ class Overview:
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
             changed = (before ^ self._ready()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
+        stores = tuple([_with_stream(store, periods.get(store.incarnation)) for store in stores])
         nodes = [self._node(member, seen.get(member.name)) for member in self._cluster.members]
         placement = self._replication.placement
         left = stores_left(node_of(self._database), placement, copies, logs)
@@ -220,15 +226,33 @@ class Overview:
                 lack = f"it has not copied {count:,} of the stores in the trash yet"
                 nodes[place] = msgspec.structs.replace(node, problem=node.problem or lack)
         warnings = (
+            *stream_problems(stores),
+            *self._sharing_warnings(seen, copies),
             *placement.warnings(),
             *self._short_of_nodes(),
             *certificate_warnings(certificates),
         )
         own = node_of(self._database)
-        machine, awake = own.machine(), own.periods and own.periods.awake()
+        census = take_census(own)
+        assert census is not None
+        machine, awake, sharing = own.machine(), len(census.kinds), census.sharing
         return ClusterState(
-            self._cluster.name, tuple(nodes), stores, problem, warnings, machine, awake
+            self._cluster.name, tuple(nodes), stores, problem, warnings, machine, awake, sharing
         )
+
+    def _sharing_warnings(
+        self,
+        seen: Mapping[str, _Seen | PyesdbError],
+        copies: Mapping[str, list[CopyState] | PyesdbError],
+    ) -> list[str]:
+        periods = node_of(self._database).periods
+        assert periods is not None
+        defaults = {name: node.raft_group for name, node in seen.items() if isinstance(node, _Seen)}
+        answers = [answer for answer in copies.values() if isinstance(answer, list)]
+        return [
+            *held_streams(periods.records, chain.from_iterable(answers)),
+            *differing_defaults(defaults | {self._cluster.node: periods.raft_group}),
+        ]
 
     def _sleeping(
         self, periods: Mapping[int, Period | None], logs: Mapping[int, LogSize]
@@ -330,7 +354,9 @@ class Overview:
         offset = (found.time - to_datetime(0)).total_seconds() * 1e6 - middle
         certain = max(0.0, abs(offset) - doubt) / 1e6
         ahead = certain if offset > 0 else -certain
-        seen = _Seen(found.version, ahead, ended, found.machine, found.certificate)
+        seen = _Seen(
+            found.version, ahead, ended, found.machine, found.certificate, found.raft_group
+        )
         self._seen[member.name] = seen
         return seen
 
@@ -356,3 +382,10 @@ class Overview:
         return NodeState(
             member.name, address, None, answer.version, off, problem, machine=answer.machine
         )
+
+
+def _with_stream(store: ReplicatedStore, period: Period | None) -> ReplicatedStore:
+    """Name the stream of a store's open period, if that stream is shared."""
+    if store.asleep or period is None or not is_shared(period.stream):
+        return store
+    return msgspec.structs.replace(store, shared_stream=period.stream)

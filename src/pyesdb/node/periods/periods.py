@@ -122,10 +122,6 @@ class Periods:
             having = self._unrecorded | stored
         return {incarnation: self.records.of(incarnation) for incarnation in having}
 
-    def awake(self) -> int:
-        """How many stores have an open period."""
-        return sum(log.last is None for log in self.with_streams().values())
-
     def watch(self, runtime: StoreRuntime) -> None:
         """Notify a new runtime's log whenever its record changes. Calls must not overlap."""
         runtimes = [*self._running(runtime.incarnation), runtime]

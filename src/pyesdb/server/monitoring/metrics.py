@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from pyesdb.model.monitoring import OperationFigures
 from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
+from pyesdb.node.periods.census import Census, take_census
 from pyesdb.server.monitoring.spans import record, tracer
 from pyesdb.wire.messages import package_version
 
@@ -154,14 +155,13 @@ def answer(
     from prometheus_client.exposition import choose_encoder
 
     own = database.figures(identity.sees)
-    clients = awake = budget = None
+    clients = census = budget = None
     if identity.sees_all:
         meter.forget({store.store_id for store in own})
-        clients, periods = len(meter.connected), database.node.periods
-        awake = periods and periods.awake()
+        clients, census = len(meter.connected), take_census(database.node)
         budget = database.node.opened.budget
     encode, content_type = choose_encoder(accept)
-    metrics: Any = Metrics(meter, own, str(database), clients=clients, awake=awake, budget=budget)
+    metrics: Any = Metrics(meter, own, str(database), clients=clients, census=census, budget=budget)
     return encode(metrics), content_type
 
 
@@ -175,14 +175,14 @@ class Metrics:
         base: str,
         *,
         clients: int | None,
-        awake: int | None = None,
+        census: Census | None = None,
         budget: Budget | None = None,
     ) -> None:
         """`clients` is the number of connections, or None to omit the server's own metrics.
 
-        `awake` is the number of awake stores in a cluster.
+        `census` is None outside a cluster.
         """
-        self._awake = awake
+        self._census = census
         self._budget = budget
         self._meter = meter
         self._figures = list(figures)
@@ -201,11 +201,27 @@ class Metrics:
             yield from _of_server(self._figures, self._meter, self._base, self._clients)
         if self._budget is not None:
             yield from _of_open_stores(self._budget)
-        if self._awake is not None:
-            from prometheus_client.core import GaugeMetricFamily
+        if self._census is not None:
+            yield from _of_raft_groups(shown, self._census)
 
-            about = "Stores of the cluster that are awake, and so have a Raft group."
-            yield GaugeMetricFamily("pyesdb_stores_awake", about, self._awake)
+
+def _of_raft_groups(shown: list[StoreFigures], census: Census) -> Iterator[Metric]:
+    from prometheus_client.core import GaugeMetricFamily
+
+    about = "Stores of the cluster that are awake, and so have a Raft group."
+    yield GaugeMetricFamily("pyesdb_stores_awake", about, len(census.kinds))
+    about = "Awake stores of the cluster that share their Raft group."
+    yield GaugeMetricFamily("pyesdb_stores_sharing", about, census.sharing)
+    about = "Shared streams that take new stores (listed), or wait for their deletion (retired)."
+    streams = GaugeMetricFamily("pyesdb_shared_streams", about, labels=["state"])
+    streams.add_metric(["listed"], census.listed)
+    streams.add_metric(["retired"], census.retired)
+    yield streams
+    about = "The kind of Raft group that a store has now: own, shared, or none while it sleeps."
+    kinds = GaugeMetricFamily("pyesdb_store_raft_group", about, labels=["store", "kind"])
+    for store in shown:
+        kinds.add_metric([store.store_id, census.kinds.get(store.store_id, "none")], 1)
+    yield kinds
 
 
 def _shown(figures: list[StoreFigures], meter: Meter) -> list[StoreFigures]:

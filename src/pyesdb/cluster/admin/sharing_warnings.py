@@ -1,0 +1,50 @@
+"""The warnings of the status about shared streams: one for a stream, not for each of its stores."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING
+
+from pyesdb.cluster.remedies import Remedy
+
+if TYPE_CHECKING:
+    from pyesdb.model.results import CopyState, ReplicatedStore
+    from pyesdb.node.log_records import LogRecords
+
+_NAMED_MAX = 5
+
+
+def stream_problems(stores: Iterable[ReplicatedStore]) -> Iterator[str]:
+    """Summarize the problem that all stores of a shared stream have."""
+    counts = Counter((store.shared_stream, store.problem) for store in stores)
+    for (stream, problem), count in sorted(counts.items()):
+        if stream and problem:
+            yield f"each store in shared stream {stream} ({count:,} in all): {problem}"
+
+
+def held_streams(records: LogRecords, replicas: Iterable[CopyState]) -> Iterator[str]:
+    """Name the stores whose failed replicas cannot end their periods in a retired stream."""
+    failed = {replica.incarnation: replica.store_id for replica in replicas if replica.problem}
+    for stream in sorted(records.shared_streams().difference(records.listed.streams)):
+        ids = sorted([failed[key] for key in records.stores_in(stream) if key in failed])
+        if ids:
+            names = ", ".join(ids[:_NAMED_MAX])
+            more = f" and {len(ids) - _NAMED_MAX:,} more" if len(ids) > _NAMED_MAX else ""
+            remedy = Remedy.RELEASE_STREAM.format(store="ID" if ids[1:] else ids[0])
+            yield (
+                f"failed copies of {'stores' if ids[1:] else 'store'} {names}{more} prevent the "
+                f"deletion of shared stream {stream}, so erasures in its other stores do not "
+                f"finish: {remedy}"
+            )
+
+
+def differing_defaults(defaults: Mapping[str, str]) -> Iterator[str]:
+    """Warn if the nodes' `raft_group` differs, because they would end each other's periods.
+
+    `defaults` has the value of each node; "" for a release without the setting.
+    """
+    known = {node: value for node, value in sorted(defaults.items()) if value}
+    if len(set(known.values())) > 1:
+        values = ", ".join([f"{node} has {value}" for node, value in known.items()])
+        yield f"the nodes differ in raft_group ({values}): {Remedy.SAME_RAFT_GROUP}"

@@ -1,0 +1,39 @@
+"""Counts the Raft groups of a cluster, for its status and its metrics."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from pyesdb.log.sharing import is_shared
+
+if TYPE_CHECKING:
+    from pyesdb.node.context import Context
+
+
+class Census(NamedTuple):
+    """The awake stores and the shared streams, as one node's catalog records them."""
+
+    kinds: dict[str, str]
+    """The kind of Raft group of each awake store, by id: "own" or "shared"."""
+    listed: int
+    retired: int
+    """The number of shared streams that take no new periods, and are not deleted yet."""
+
+    @property
+    def sharing(self) -> int:
+        """The number of stores whose open period is in a shared stream."""
+        return sum(kind == "shared" for kind in self.kinds.values())
+
+
+def take_census(node: Context) -> Census | None:
+    """Return None outside a cluster. Stores without a stream are not visited."""
+    if node.periods is None:
+        return None
+    kinds = {
+        node.catalog.id_of(incarnation): "shared" if is_shared(log.current.stream) else "own"
+        for incarnation, log in sorted(node.periods.with_streams().items())
+        if log.current
+    }
+    listed = node.periods.records.listed.streams
+    retired = node.periods.records.shared_streams().difference(listed)
+    return Census(kinds, len(listed), len(retired))
