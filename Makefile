@@ -71,7 +71,8 @@ export PATH := $(PATH):$(CURDIR)/$(BIN)
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-cluster nats test nodes web postgres versions slow contract-cluster stress chaos check lint format \
         types imports surface generated mutants docs coverage bench wheel encryption pythons lowest lock clean \
-        install clients ci release-check unit contract replicated soak mutants-changed cluster-appends
+        install clients ci release-check unit contract replicated soak mutants-changed cluster-appends \
+        shared-appends contract-shared
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -181,14 +182,14 @@ postgres: $(VENV)/.test ## test read models in PostgreSQL
 versions: $(VENV)/.test nats ## test compatibility with the programs, clients, servers and files of earlier releases
 	$(BIN)/python $(TESTS) -q tests/process/versions
 
-contract-cluster: $(VENV)/.test nats ## run the contract tests on three nodes (ten minutes); CONTRACT=files, SLEEPING=1
-	$(BIN)/python $(TESTS) -q --target=cluster --kind=default -m 'not stress' -k cluster $(SLEEPING:%=--sleeping) $(CONTRACT)
+contract-cluster: $(VENV)/.test nats ## run the contract tests on three nodes (ten minutes); CONTRACT=files, SLEEPING=1, SHARING=1
+	$(BIN)/python $(TESTS) -q --target=cluster --kind=default -m 'not stress' -k cluster $(SLEEPING:%=--sleeping) $(SHARING:%=--sharing) $(CONTRACT)
 
 stress: $(VENV)/.test $(VENV)/.demo ## run the stress tests; MINUTES=10; SEED=... repeats a failed run
 	$(BIN)/python -m pytest -m stress --minutes=$(MINUTES) $(SEED:%=--seed=%) --timeout 0 -s
 
-chaos: $(VENV)/.test nats ## inject single and combined faults into three nodes; MINUTES=2, NODES=5, SLEEPING=1; SEED=... repeats a run
-	$(BIN)/python -m tests.support.chaos --minutes=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(SEED:%=--seed=%) $(NODES:%=--nodes=%) $(FAULTS:%=--faults=%) $(SLEEPING:%=--sleeping)
+chaos: $(VENV)/.test nats ## inject single and combined faults into three nodes; MINUTES=2, NODES=5, SLEEPING=1, RAFT_GROUP=own|shared; SEED=... repeats a run
+	$(BIN)/python -m tests.support.chaos --minutes=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(SEED:%=--seed=%) $(NODES:%=--nodes=%) $(FAULTS:%=--faults=%) $(RAFT_GROUP:%=--raft-group=%) $(SLEEPING:%=--sleeping)
 
 bench: .venv-bench/.made ## benchmark against similar products; fails if a ratio is 20 % worse than the recorded ratio; BENCH=--quick
 	.venv-bench/bin/python -m benchmarks $(BENCH)
@@ -297,12 +298,12 @@ slow: ## run only the stages of `make check` that test with this Python
 	@$(RUN_STAGES) $(TEST_STAGES) replicated --waiting $(CLUSTER_STAGES)
 
 check: ## run every kind of test once; at most 40 minutes on 2 cores; RESUME=1 or STAGES="a b" runs a part
-	@$(RUN_STAGES) $(CHECK_STAGES) --waiting $(CLUSTER_STAGES) mutants-changed cluster-appends
+	@$(RUN_STAGES) $(CHECK_STAGES) --waiting $(CLUSTER_STAGES) mutants-changed cluster-appends shared-appends
 
 release-check: export FULL = 1
 release-check: ## as `make check`, with all mutants, Python versions, kinds of stores and long waits; takes hours
 	@$(RUN_STAGES) $(CHECK_STAGES) $(RELEASE_STAGES) --limit 7200 \
-		--waiting $(CLUSTER_STAGES) contract-cluster $(CLUSTER_STAGES:%=newest-%) $(addprefix mutants-,1 2 3 4 5 6 7 8 9 10)
+		--waiting $(CLUSTER_STAGES) contract-cluster contract-shared $(CLUSTER_STAGES:%=newest-%) $(addprefix mutants-,1 2 3 4 5 6 7 8 9 10)
 
 # Everything that several stages use, so that no two stages install it at the same time.
 install:
@@ -318,6 +319,12 @@ replicated: $(VENV)/.test
 
 cluster-appends:
 	$(MAKE) contract-cluster CONTRACT="tests/contract/test_append.py tests/contract/test_idempotence.py"
+
+shared-appends:
+	$(MAKE) contract-shared CONTRACT="tests/contract/test_append.py tests/contract/test_idempotence.py"
+
+contract-shared:
+	$(MAKE) contract-cluster SHARING=1
 
 matrix-%: $(VENV)/.test
 	$(BIN)/python $(STAGE) --target=$* $(CONTRACT)

@@ -18,3 +18,4 @@ def test_no_event_is_lost_or_doubled_when_nodes_are_killed(program: Path, tmp_pa
     faults = ["kill_node", "kill_leader", "damage_store"]
     run(tmp_path, 1, 0, said.append, faults, pause_max_s=600, tenants=3)
     assert sum("; all nodes run after" in line for line in said) == len(faults), said
+    assert "shared streams seen between faults: 0" not in said

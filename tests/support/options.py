@@ -43,6 +43,9 @@ class Options:
     sleeping: bool = _option(
         False, "let the stores of in-process nodes sleep and wake all the time", action="store_true"
     )
+    sharing: bool = _option(
+        False, "let the stores of in-process nodes share their streams", action="store_true"
+    )
     require: Sequence[str] = _repeated(OPTIONAL, "fail, and do not skip, if the machine lacks this")
     seed: str = _option("", "repeat the random choices of the run that printed this seed")
     minutes: float = _option(10.0, "how long the tests marked `stress` run (10)", type=float)

@@ -275,3 +275,38 @@ def test_a_cluster_with_sleeping_stores_is_upgraded_node_by_node(cluster: Mixed)
             4,
         ]
     cluster.check()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cluster", ["4356f45f"], indirect=True)
+def test_stores_share_streams_only_after_the_upgrade(
+    cluster: Mixed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A client appends throughout."""
+
+    def sharing() -> set[str]:
+        with pyesdb.open(cluster.url("a"), timeout=60) as db:
+            return {store.store_id for store in describe(db).stores if store.shared_stream}
+
+    today = [*cluster.wrapper("today"), "PYESDB_RAFT_GROUP=shared"]
+    monkeypatch.setattr(cluster, "wrapper", lambda _: today)
+    writer = Writer(cluster.address("abc"))
+    try:
+        for name in "abc":
+            assert run_here("store", "config", "released-a", "--url", cluster.url("a")).code == 0
+            cluster.run("today", name)
+        cluster.write("restarted")
+        assert not sharing()
+        cluster.wait_for("upgrade")
+        until(lambda: sharing() >= writer.stored.keys())
+        written = len(writer.stored["shop-0"])
+        until(lambda: len(writer.stored["shop-0"]) > written + 5)
+    finally:
+        writer.stop()
+    cluster.write("sharing")
+    cluster.check()
+    for name in cluster.members:
+        with pyesdb.open(cluster.url(name), timeout=60) as db:
+            for store_id, numbers in writer.stored.items():
+                events = db.store(store_id).read("s", consistency="linearizable")
+                assert [event.json() for event in events] == numbers

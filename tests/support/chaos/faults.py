@@ -15,7 +15,7 @@ from pyesdb import PyesdbError
 from pyesdb.sqlite import pages
 from tests.support.chaos.history import Broken
 from tests.support.chaos.load import SHARED
-from tests.support.chaos.log_damage import blocks, damage, period_of
+from tests.support.chaos.log_damage import blocks, damage, is_of_shared_stream, period_of
 from tests.support.chaos.nodes import START_S, Nodes
 from tests.support.machine.plugin import other_pythons
 
@@ -206,6 +206,15 @@ def damage_entries(nodes: Nodes, random: Random) -> str:
     return damage(nodes, name, block, partial(random.choice([flip, cut]), random=random))
 
 
+def damage_shared_stream(nodes: Nodes, random: Random) -> str:
+    """The same in a stream that stores share. The node then reads it from its first message."""
+    name = nodes.leader(SHARED[0])
+    nodes.end(name)
+    paths = blocks(nodes, name)
+    block = random.choice([path for path in paths if is_of_shared_stream(path)] or paths)
+    return damage(nodes, name, block, partial(random.choice([flip, cut]), random=random))
+
+
 def cut(path: Path, random: Random) -> str:
     """Take the end of a file, and say how much."""
     size = random.randrange(path.stat().st_size)
@@ -259,7 +268,7 @@ APART = cut_off, separate, fill_disk
 """They need a network and disks for the nodes (machines.py)."""
 KILLS = kill_node, kill_log, kill_leader, kill_follower, kill_two, kill_all, kill_copying
 RESTARTS = restart_all, change_python, shorten_logs
-DAMAGES = damage_store, damage_log, cut_log, damage_entries, delete_log
+DAMAGES = damage_store, damage_log, cut_log, damage_entries, damage_shared_stream, delete_log
 FAULTS: dict[str, Fault] = {
     fault.__name__: fault for fault in (*KILLS, pause, *RESTARTS, *DAMAGES, *APART)
 }

@@ -1,15 +1,17 @@
 """Runs a node that does all the time what others do now and then.
 
-    python hasty_node.py [shorten] [scrub=STORE] python -m pyesdb.cli serve ...
+    python hasty_node.py [share] [shorten] [scrub=STORE] python -m pyesdb.cli serve ...
 
+`share`: its stores share streams by default, and it retires a stream after some seconds.
 `shorten`: it removes entries from all logs as soon as every node has applied them.
 `scrub`: it reads the log of a store again and again, so it cannot miss a damaged replica by chance.
 """
 
+import os
 import sys
 
 from pyesdb.cli.app import main
-from pyesdb.cluster.upkeep import log_scrubbing, truncation
+from pyesdb.cluster.upkeep import log_scrubbing, rotation, truncation
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
 
 
@@ -24,7 +26,10 @@ def scrub_only(store: str) -> None:
 if __name__ == "__main__":
     serve = sys.argv.index("serve")
     for word in sys.argv[:serve]:
-        if word == "shorten":
+        if word == "share":
+            os.environ["PYESDB_RAFT_GROUP"] = "shared"
+            rotation.MESSAGES_MAX, rotation.AGE_S = 1000, 15.0
+        elif word == "shorten":
             truncation.EVERY_S, truncation.TURN_US = 0.5, 1000
             truncation.GROWN_BYTES = truncation.CATALOG_BYTES = 0
             truncation.KEPT = truncation.PAUSE_US = 0

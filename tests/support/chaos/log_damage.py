@@ -15,6 +15,7 @@ import msgspec
 
 from pyesdb.cluster.upkeep.truncation import GROWN_BYTES
 from pyesdb.log.periods import LogRecord
+from pyesdb.log.sharing import is_shared
 from pyesdb.sqlite import files
 from tests.support.chaos.history import Broken
 from tests.support.chaos.load import SHARED
@@ -31,11 +32,19 @@ def blocks(nodes: Nodes, name: str) -> list[Path]:
     return sorted(path for path in (nodes.data(name) / "log").rglob("*.blk") if path.stat().st_size)
 
 
+def is_of_shared_stream(block: Path) -> bool:
+    """Whether a file has the messages of a stream that stores share."""
+    key = block.parents[1].name.rpartition("-")[2]
+    return block.parents[2].name == "streams" and is_shared(key)
+
+
 def period_of(block: Path, folder: Path) -> tuple[str, int]:
     """The store whose log a file of a stopped node belongs to, and the entry before its period.
 
-    The store is "" for a file of Raft, a spare stream, and a period that has ended or soon will.
+    The store is "" for a file of Raft, an unused stream, and a period that has ended or soon will.
     """
+    if is_of_shared_stream(block):  # it is retired within seconds
+        return "", 0
     if block.parents[2].name != "streams" or os.environ.get("PYESDB_MAX_AWAKE_STORES") == "0":
         return "", 0
     key = block.parents[1].name.rpartition("-")[2]

@@ -21,6 +21,7 @@ from pyesdb.cluster.dev import LocalCluster, LocalNode
 from pyesdb.cluster.members import Cluster, Member, check_members
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import process_of
+from pyesdb.log.sharing import is_shared
 from pyesdb.model.administration import ListCopies, Request, VerifyCatalog
 from pyesdb.model.results import CopyState, Problem, ReplicatedStore
 from pyesdb.operations.cluster import describe
@@ -73,6 +74,8 @@ class Nodes:
         self._cluster = Wrapped(folder.resolve(), count, machines)
         self._mutex = threading.Lock()
         self._healthy: set[str] = set()
+        self.shared_streams: set[str] = set()
+        """The keys of the shared streams that `wait_for_logs` has seen."""
         self._begin = 0.0
         self._with_majority: list[tuple[float, float]] = []
 
@@ -161,7 +164,7 @@ class Nodes:
     def _incomplete_logs(self) -> list[str]:
         """The streams without a leader, or without two replicas that have everything.
 
-        A spare stream that was made while a node was down is no log, and will never be used.
+        An empty stream that was made while a node was down may never be used.
         """
         complete: dict[str, bool] = {}
         for name in self.names:
@@ -173,6 +176,8 @@ class Nodes:
                 for stream in account.get("stream_detail", []):
                     if stream["config"]["num_replicas"] < 3 and not stream["state"]["last_seq"]:
                         continue
+                    if is_shared(key := stream["name"].rpartition("-")[2]):
+                        self.shared_streams.add(key)
                     group: dict[str, Any] = stream.get("cluster") or {}
                     others: list[dict[str, Any]] = group.get("replicas") or []
                     known = complete.setdefault(stream["name"], False)

@@ -43,11 +43,19 @@ def run(
     count: int = 3,
     machines: Machines | None = None,
     tenants: int = STORES,
+    raft_group: str = "both",
 ) -> None:
-    """Raises Broken if a rule does not hold. `faults`: their names; `count`: that of the nodes."""
+    """Raises Broken if a rule does not hold. `faults`: their names; `count`: that of the nodes.
+
+    `raft_group`: "own", "shared", or "both", which gives every second store its own group.
+    """
     random = Random(seed)
     nodes = Nodes(folder, count, machines)
     load = Load(nodes.address, seed, tenants)
+    stores = *SHARED, *load.tenants.stores
+    if raft_group != "own":
+        for name in nodes.names:
+            nodes.hurry(name, "share")
     try:
         began = time.monotonic()
         if TAKE_OVER in faults:
@@ -57,9 +65,11 @@ def run(
         say(f"{count} nodes run after {time.monotonic() - began:.1f} s")
         with pyesdb.open(nodes.address()) as db:
             there = db.list_stores()
-            for store in (*SHARED, *load.tenants.stores):
+            for store in stores:
                 if store not in there:
                     db.create_store(store)
+            for store in stores[1::2] if raft_group == "both" else ():
+                db.update_store(store, raft_group="own")
         running = time.monotonic()
         load.start()
         try:
@@ -68,6 +78,7 @@ def run(
         finally:
             load.stop()
         _check(nodes, load, say)
+        say(f"shared streams seen between faults: {len(nodes.shared_streams)}")
         pause, at = longest_pause(load.acknowledged(), healthy)
         say(f"the longest pause of all writes with a healthy majority: {pause:.1f} s")
         if pause > pause_max_s:

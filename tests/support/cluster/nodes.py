@@ -115,6 +115,8 @@ class Nodes:
                 self.base / name, create=False, read_only=False, replication=replication, **given
             )
             self.databases.append(Database(backend))
+            if chosen.sharing:
+                cast("Any", backend.node).periods.raft_group = "shared"
         members = [Member(name, LOOPBACK, 0, 0) for name in self.names]
         for name, database, logs in zip(self.names, self.databases, self.replications, strict=True):
             others, peers = [one for one in members if one.name != name], cast("Any", self)
