@@ -66,10 +66,21 @@ def main() -> int:
         print(text, flush=True)
 
     options = f"MINUTES={minutes:g} NODES={count}{' SLEEPING=1' * given.sleeping}"
-    say(f"SEED={seed} {options} RAFT_GROUP={given.raft_group} FAULTS={','.join(faults)} in {folder}")
+    say(
+        f"SEED={seed} {options} RAFT_GROUP={given.raft_group} FAULTS={','.join(faults)} in {folder}"
+    )
     try:
         with nullcontext() if lacking else Machines(ascii_lowercase[:count]) as machines:
-            run(folder, seed, minutes * 60, say, faults, count=count, machines=machines, raft_group=given.raft_group)
+            run(
+                folder,
+                seed,
+                minutes * 60,
+                say,
+                faults,
+                count=count,
+                machines=machines,
+                raft_group=given.raft_group,
+            )
     except (Broken, TimeoutError) as error:
         say(f"BROKEN with SEED={seed}: {error}")
         say(f"The logs and directories of the nodes are in {folder}")
