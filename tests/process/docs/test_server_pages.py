@@ -62,7 +62,7 @@ def test_every_metric_exists(tmp_path: Path) -> None:
         meter.unreachable = 0  # as on a node of a cluster
         meter.certificate = lambda: CertificateState(datetime(2100, 1, 1, tzinfo=UTC))
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(metrics, "take_census", lambda _: Census({}, 0, 0))
+            patch.setattr(metrics, "take_census", lambda *_: Census({}, 0, 0))
             _, answer = asyncio.run(get(application, "/metrics"))
         application.close()
     assert named

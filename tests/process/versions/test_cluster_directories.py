@@ -277,7 +277,7 @@ def test_a_cluster_with_sleeping_stores_is_upgraded_node_by_node(cluster: Mixed)
     cluster.check()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("cluster", ["4356f45f"], indirect=True)
 def test_stores_share_streams_only_after_the_upgrade(
     cluster: Mixed, monkeypatch: pytest.MonkeyPatch

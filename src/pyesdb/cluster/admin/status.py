@@ -233,7 +233,7 @@ class Overview:
             *certificate_warnings(certificates),
         )
         own = node_of(self._database)
-        census = take_census(own)
+        census = take_census(own.periods, own.catalog)
         assert census is not None
         machine, awake, sharing = own.machine(), len(census.kinds), census.sharing
         return ClusterState(

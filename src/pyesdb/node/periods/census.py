@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from pyesdb.log.sharing import is_shared
 
 if TYPE_CHECKING:
-    from pyesdb.node.context import Context
+    from pyesdb.node.catalog.catalog import Catalog
+    from pyesdb.node.periods.periods import Periods
 
 
 class Census(NamedTuple):
@@ -25,15 +26,15 @@ class Census(NamedTuple):
         return sum(kind == "shared" for kind in self.kinds.values())
 
 
-def take_census(node: Context) -> Census | None:
+def take_census(periods: Periods | None, catalog: Catalog) -> Census | None:
     """Return None outside a cluster. Stores without a stream are not visited."""
-    if node.periods is None:
+    if periods is None:
         return None
     kinds = {
-        node.catalog.id_of(incarnation): "shared" if is_shared(log.current.stream) else "own"
-        for incarnation, log in sorted(node.periods.with_streams().items())
+        catalog.id_of(incarnation): "shared" if is_shared(log.current.stream) else "own"
+        for incarnation, log in sorted(periods.with_streams().items())
         if log.current
     }
-    listed = node.periods.records.listed.streams
-    retired = node.periods.records.shared_streams().difference(listed)
+    listed = periods.records.listed.streams
+    retired = periods.records.shared_streams().difference(listed)
     return Census(kinds, len(listed), len(retired))

@@ -158,7 +158,8 @@ def answer(
     clients = census = budget = None
     if identity.sees_all:
         meter.forget({store.store_id for store in own})
-        clients, census = len(meter.connected), take_census(database.node)
+        clients = len(meter.connected)
+        census = take_census(database.node.periods, database.node.catalog)
         budget = database.node.opened.budget
     encode, content_type = choose_encoder(accept)
     metrics: Any = Metrics(meter, own, str(database), clients=clients, census=census, budget=budget)
