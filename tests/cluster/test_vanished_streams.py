@@ -18,8 +18,9 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, Unavailable
 from pyesdb.cluster.admin.lost_logs import is_replaced
-from pyesdb.cluster.admin.vanished_streams import VanishedStreams, ended_record
+from pyesdb.cluster.admin.vanished_streams import VanishedStreams
 from pyesdb.cluster.join import join
+from pyesdb.cluster.logs.comparison import ended_record
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.remedies import Remedy

@@ -13,7 +13,7 @@ from pyesdb.node.copies import backup, copy, restore
 from pyesdb.node.lifecycle import listing, settings, stores, summary, tokens
 from pyesdb.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.node.recovery.system_store import verify_system
-from pyesdb.node.replicas.abandoning import abandon_stream
+from pyesdb.node.replicas.abandoning import abandon_shared_stream, abandon_stream
 from pyesdb.node.replicas.copies import list_copies
 from pyesdb.telemetry.clock import now_us
 
@@ -50,6 +50,14 @@ def _abandon_stream(context: RequestContext, request: a.AbandonStream) -> CopySt
     return abandon_stream(context.node, request)
 
 
+def _abandon_shared_stream(
+    context: RequestContext, request: a.AbandonSharedStream
+) -> dict[int, CopyState | None]:
+    if context.node.periods is None:
+        refuse_without_cluster()
+    return abandon_shared_stream(context.node, request)
+
+
 _MODULES = stores, settings, listing, tokens, summary, backup, copy, restore
 _SAMPLED: tuple[Any, ...] = m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows, m.MeasureServer
 HANDLERS: tuple[Handler[Any], ...] = (
@@ -61,4 +69,5 @@ HANDLERS: tuple[Handler[Any], ...] = (
     Handler(a.ListCopies, lambda context, request: list_copies(context.node, request)),
     Handler(a.EraseTraces, _erase_traces),
     Handler(a.AbandonStream, _abandon_stream),
+    Handler(a.AbandonSharedStream, _abandon_shared_stream),
 )

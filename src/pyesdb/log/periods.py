@@ -287,13 +287,14 @@ class PeriodLog:
                 self._closing = Batch([close], now + EXPIRES_US)
                 stream.propose(self._closing)
 
-    def last_offered(self) -> int | None:
-        """Wait for the delivery in progress, and return the last entry that the file may have.
-
-        Returns None before `start`.
-        """
+    def wait_for_delivery(self, timeout_s: float) -> bool:
+        """Wait until no delivery is in progress. Returns False if that takes too long."""
         with self._mutex:
-            self._mutex.wait_for(lambda: not self._deliverer)
+            return self._mutex.wait_for(lambda: not self._deliverer, timeout_s)
+
+    def last_offered(self) -> int | None:
+        """Return the last entry that the file may have, or is getting; None before `start`."""
+        with self._mutex:
             return self._offered if self._starts else None
 
     def advance(self) -> None:

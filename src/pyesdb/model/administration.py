@@ -444,6 +444,15 @@ class AbandonStream(Request[CopyState | None], frozen=True):
     stream: str
 
 
+class AbandonSharedStream(Request[dict[int, CopyState | None]], frozen=True):
+    """Like `AbandonStream`, for some stores of a shared stream. The answer may omit stores."""
+
+    CHANGES = False
+
+    stream: str
+    incarnations: tuple[int, ...]
+
+
 class FinishErasure(Request[bool], frozen=True):
     """Wait briefly until no node has data of the purged stores of an id. True if none has."""
 

@@ -8,6 +8,7 @@ without data (`log_generation`).
 
 Since machine version 3, only the catalog gets a new stream. Each other store is recorded as asleep
 at the chosen entry, so its next write begins a period. A sleeping store needs only its files.
+All shared streams are retired before that.
 
 All nodes must be running, because a node that is down may hold the logs or a newer replica.
 Recovery can safely be interrupted at any point. A second run leaves existing logs unchanged.
@@ -16,6 +17,7 @@ Invariants:
 - A log is created only for a store that has no log.
 - The new log begins after an entry that is synced to disk.
 - A replica with a different history never follows the new log.
+- After the catalog's log was lost, recovery succeeds only when no former shared stream exists.
 """
 
 from __future__ import annotations
@@ -23,7 +25,6 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Mapping
-from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -31,10 +32,14 @@ from msgspec.structs import replace
 from pyesdb.cluster.logs.catalog_log import DATABASE
 from pyesdb.cluster.logs.comparison import chosen
 from pyesdb.cluster.logs.presence import others_with_stores
+from pyesdb.cluster.logs.record_changes import retire_streams, write_records
 from pyesdb.cluster.peers import ask_each
+from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.embedded.database import node_of
 from pyesdb.log.periods import FIRST, LogRecord
+from pyesdb.log.sharing import is_shared
 from pyesdb.model.administration import (
+    AbandonSharedStream,
     DescribeLogs,
     ListCopies,
     ListLogServers,
@@ -46,6 +51,7 @@ from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState, LogRecovery, NewLog
 from pyesdb.node.lifecycle.handlers import Handler
+from pyesdb.node.replicas.abandoning import abandon_shared_stream
 from pyesdb.node.replicas.copies import list_copies, set_aside
 from pyesdb.telemetry.log import logger
 
@@ -56,6 +62,8 @@ if TYPE_CHECKING:
     from pyesdb.cluster.nats.connection import NatsConnection
     from pyesdb.cluster.nats.supervisor import LogServer
     from pyesdb.cluster.peers import Peers
+    from pyesdb.node.log_records import LogRecords
+
 
 PATIENCE_S = 20.0
 """How long logs must lack a majority before they count as lost. An election takes up to 8 s, and a
@@ -71,6 +79,10 @@ _ANSWER_S = 10.0
 _COPIES_S = 60.0
 """Timeout for a node to list its replicas. The node must open and sync each file."""
 _AGAIN_S = 0.5
+_RECORDED_MAX = 200
+"""How many records are sent to the catalog together."""
+_LEAVING_S = 60.0
+"""How long to wait for the former shared streams while no store leaves them."""
 REPORT_EVERY_S = 60.0
 
 _Records = tuple[LogRecord, LogRecord]
@@ -166,12 +178,31 @@ class Recovery:
                     )
                 # entries may have arrived since
                 plan, lost = self._planned(records, existing, all_anew=True)
+            elif plan.logs and self._delete_unusable():
+                plan, lost = self._plan()
             logs = [log for log in plan.logs if log.node]
             if self._has_periods:
                 return self._recover_periods(logs, lost, plan)
             for log in sorted(logs, key=_catalog_last):
                 self._begin(log)
             return plan
+
+    def _unusable(self) -> set[str]:
+        """The shared streams that have lost a message, as far as this node knows."""
+        periods = node_of(self._database).periods
+        keys = periods.records.shared_streams() if periods else ()
+        return {key for key in keys if self._replication.shared.is_unusable(key)}
+
+    def _delete_unusable(self) -> bool:
+        """Make all nodes abandon the unusable streams, and delete them. False if there is none."""
+        keys = self._unusable()
+        for key in keys:
+            request = AbandonSharedStream(key, ())
+            abandon_shared_stream(node_of(self._database), request)
+            for member in self._cluster.others:
+                self._peers.ask(member, request, _ANSWER_S)
+            self._replication.delete_stream(key)
+        return bool(keys)
 
     def _recover_periods(
         self, logs: list[NewLog], lost: Mapping[int, _Records], plan: LogRecovery
@@ -180,34 +211,46 @@ class Recovery:
         stores = [log for log in logs if log.store_id != SYSTEM]
         for log in stores:  # first, because a node ends if its catalog is replaced
             self._set_aside(log)
+        former: set[str] = set()
         for log in [log for log in logs if log.store_id == SYSTEM]:
             if self._cluster.node in (*log.late, *log.differing):  # its records are not the newest
                 (member,) = [one for one in self._cluster.others if one.name == log.node]
                 found = self._peers.database(member).administer(RecoverLogs())
                 return replace(found, all_anew=plan.all_anew)
+            former = set(filter(is_shared, self._replication.written_streams()))
             self._begin(log)
-        if stores:
-            self._wait_for_catalog()
         periods = node_of(self._database).periods
         assert periods is not None
-        answers: SimpleQueue[bool | PyesdbError] = SimpleQueue()
-        for log in stores:
-            before, asleep = lost[log.incarnation]
-            periods.records.write(log.incarnation, asleep, answers.put)
-            try:
-                is_recorded = answers.get(timeout=_COPIES_S) is True
-            except Empty:
-                is_recorded = False
-            now = periods.records.of(log.incarnation)  # `vanished_streams` may have been first
-            if not (is_recorded or is_replaced(before, now, log.entry)):
-                raise Unavailable(
-                    f"The catalog has not recorded the new log of store {log.store_id!r}. The logs "
-                    "before it are recovered. Try again."
-                )
-            logger.warning("store %s has a new log, after entry %d", log.store_id, log.entry)
-            if log.lost:
-                logger.error("store %s has lost at least %d entries", log.store_id, log.lost)
+        records = periods.records
+        if stores or former or (logs and records.listed.streams):
+            self._wait_for_catalog()
+            retire_streams(records, records.listed.streams)  # they may be lost, too
+        for start in range(0, len(stores), _RECORDED_MAX):
+            _record_asleep(records, stores[start : start + _RECORDED_MAX], lost)
+        self._delete_former(records, former)
         return plan
+
+    def _delete_former(self, records: LogRecords, former: set[str]) -> None:
+        """Delete retired streams as soon as their stores have left them. Raises Unavailable.
+
+        The catalog may have lost the traces that would lead an erasure to these streams.
+        """
+        node, before, deadline = node_of(self._database), None, 0.0
+        while former:
+            for key in unused_streams(node, former, were_recorded=True):
+                self._replication.delete_stream(key)
+                former = former - {key}
+            stores = {store for key in former for store in records.stores_in(key)}
+            if stores != before:
+                before, deadline = stores, time.monotonic() + _LEAVING_S
+            elif time.monotonic() >= deadline:
+                raise Unavailable(
+                    f"All logs are recovered, but {len(stores):,} of the stores cannot leave the "
+                    "former shared streams, where an erasure may miss data. Start all nodes, and "
+                    "follow the advice of `pyesdb cluster status`."
+                )
+            if former:
+                time.sleep(_AGAIN_S)
 
     def _wait_for_catalog(self) -> None:
         """Wait until this node has found the catalog's new log."""
@@ -289,6 +332,12 @@ class Recovery:
     def _planned(
         self, records: Mapping[int, LogRecord], existing: set[int], *, all_anew: bool
     ) -> tuple[LogRecovery, dict[int, _Records]]:
+        unusable = self._unusable()
+        existing = existing - {
+            store
+            for store, log in records.items()
+            if log.current and log.current.stream in unusable
+        }
         copies: dict[tuple[str, int], dict[str, CopyState]] = {}
         found = self._copies()
         for node, all_ in found.items():
@@ -328,6 +377,44 @@ class Recovery:
                 raise Unavailable(f"the copies of node {name} are not known: {answer}")
             found[name] = answer
         return found
+
+
+def _record_asleep(records: LogRecords, logs: list[NewLog], lost: Mapping[int, _Records]) -> None:
+    """Replace the records of lost logs. Raises Unavailable."""
+    changes = {log.incarnation: lost[log.incarnation][1] for log in logs}
+    recorded: set[int] = set()
+    while changes:
+        recorded.update(write_records(records, changes))
+        changes = {
+            store: replace(asleep, version=now.version)
+            for store, asleep in changes.items()
+            if (now := records.of(store)).version > asleep.version
+            and has_same_end(lost[store][0], now, asleep.first)
+        }
+    left: list[str] = []
+    for log in logs:
+        before, now = lost[log.incarnation][0], records.of(log.incarnation)
+        # `vanished_streams` may have been first
+        if log.incarnation in recorded or is_replaced(before, now, log.entry):
+            logger.warning("store %s has a new log, after entry %d", log.store_id, log.entry)
+            if log.lost:
+                logger.error("store %s has lost at least %d entries", log.store_id, log.lost)
+        else:
+            left.append(log.store_id)
+    if left:
+        raise Unavailable(
+            f"The catalog has not recorded the new log of store {left[0]!r}. The logs before it "
+            "are recovered. Try again."
+        )
+
+
+def has_same_end(lost: LogRecord, now: LogRecord, entry: int) -> bool:
+    """Whether a newer record still ends with the lost period, whose last entry is `entry`.
+
+    Upkeep may have dropped an older period meanwhile, or recorded that entry.
+    """
+    is_same = bool(now.periods) and now.periods[-1:] == lost.periods[-1:]
+    return is_same and now.last in (lost.last, entry)
 
 
 def is_replaced(lost: LogRecord, now: LogRecord, entry: int) -> bool:

@@ -2,6 +2,7 @@
 
 JetStream deletes a new stream if one of its servers fails to create a replica, for example because
 a disk is full. It may do so up to 5 s after the creation, when the stream is already in use.
+`lost_shared_streams` does the same for the many periods of a shared stream.
 
 Invariants:
 - The end is recorded only after every node has abandoned the stream.
@@ -14,41 +15,27 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
+from pyesdb.cluster.admin.lost_shared_streams import LostSharedStreams
 from pyesdb.cluster.admin.short_logs import ShortLogs
-from pyesdb.cluster.logs.comparison import chosen
-from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
+from pyesdb.cluster.logs.comparison import ended_record
 from pyesdb.cluster.peers import answers_of
 from pyesdb.log.contract import State
 from pyesdb.log.periods import FIRST, LogRecord, Period
+from pyesdb.log.sharing import is_shared
 from pyesdb.model.administration import AbandonStream
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
-from pyesdb.node.replicas.abandoning import abandon_stream
+from pyesdb.node.replicas.abandoning import ANSWER_US, abandon_stream
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import Replication
     from pyesdb.cluster.members import Member
     from pyesdb.cluster.peers import Peers
-    from pyesdb.model.results import CopyState
     from pyesdb.node.context import Context
 
 EVERY_S = 1.0
 _ASK_S = 5.0
-_RECORDING_US = 10_000_000
-"""How long the answers of the nodes count. A node forgets an abandoned stream when it restarts."""
 _STUCK = State.GONE, State.NO_LEADER, State.FULL, State.SHORT
-
-
-def ended_record(record: LogRecord, copies: Mapping[str, CopyState]) -> LogRecord | None:
-    """Return the record of a store that sleeps at the last entry of its replicas, by node.
-
-    Returns None if a replica may have an entry that the chosen one lacks.
-    """
-    best = chosen("", 0, copies)
-    entries = [record.periods[-1].after, *[copy.entry for copy in copies.values()]]
-    if not best.node or best.differing or best.entry < max(entries):
-        return None
-    return LogRecord(record.version, (), best.entry, bytes.fromhex(copies[best.node].chain))
 
 
 class VanishedStreams:
@@ -65,6 +52,7 @@ class VanishedStreams:
         self._peers = peers
         self._others = others
         self._short_logs = ShortLogs(node, replication)
+        self._shared = LostSharedStreams(node, replication, peers, others)
         self._missed: set[Period] = set()
         """The periods whose streams were missing in the previous round."""
         self._reported: set[Period] = set()
@@ -80,8 +68,9 @@ class VanishedStreams:
         replaced on the same thread, because they are missing for a moment.
         """
         self._short_logs.run()
+        self._shared.run()
         before, self._missed = self._missed, set()
-        logs = self._periods.with_streams() if self._periods.is_on else {}
+        logs = self._periods.needing_upkeep() if self._periods.is_on else {}
         missing = self._missing({one: log.current for one, log in logs.items() if log.current})
         if missing:  # another node may have ended the period, and deleted its stream
             self._node.system.catch_up(_ASK_S)
@@ -93,29 +82,23 @@ class VanishedStreams:
                     self._end_or_report(incarnation, record)
 
     def _missing(self, periods: Mapping[int, Period]) -> dict[int, Period]:
-        """Select the periods whose streams are missing or abandoned.
+        """Select the periods whose own streams are missing or abandoned.
 
         A first period is left to the operator, because its stream may also not be created yet.
         """
+        periods = {store: own for store, own in periods.items() if not is_shared(own.stream)}
         abandoned = {one: p for one, p in periods.items() if p.stream in self._records.abandoned}
         stuck = {one: p for one, p in periods.items() if p != FIRST and self._is_stuck(one)}
         listed = self._replication.stream_names() if stuck else []
         return abandoned | {
             one: period
             for one, period in stuck.items()
-            if period.stream not in listed and self._is_unknown(one, period)
+            if period.stream not in listed and self._replication.has_vanished(period.stream)
         }
 
     def _is_stuck(self, incarnation: int) -> bool:
         runtime = self._node.running(self._node.catalog.id_of(incarnation))
         return runtime is not None and runtime.log_state in _STUCK
-
-    def _is_unknown(self, incarnation: int, period: Period) -> bool:
-        try:
-            self._replication.facts(incarnation, period)
-        except Unavailable as error:
-            return isinstance(error, StreamError) and error.number == NO_STREAM
-        return False
 
     def _end_or_report(self, incarnation: int, record: LogRecord) -> None:
         store_id, period = self._node.catalog.id_of(incarnation), record.periods[-1]
@@ -132,7 +115,7 @@ class VanishedStreams:
 
     def _end(self, store_id: str, incarnation: int, record: LogRecord) -> None:
         """Request the record that the open period has ended. Raises Unavailable."""
-        until = self._records.now() + _RECORDING_US
+        until = self._records.now() + ANSWER_US
         request = AbandonStream(store_id, incarnation, record.periods[-1].stream)
         answers = answers_of(self._peers, self._others, request, _ASK_S)
         answers[self._replication.placement.own] = abandon_stream(self._node, request)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from pyesdb.cluster.remedies import Remedy, replacing, without_advice
+from pyesdb.log.periods import LogRecord
 from pyesdb.model.errors import Corrupt, NewerFormat, StoreFailed
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState, NewLog, NodeCopy, ReplicatedStore
@@ -182,6 +183,18 @@ def chosen(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> 
     }
     differing = [node for node, copy in readable.items() if not _leads_to(copy, newest)]
     return NewLog(store_id, incarnation, best, newest.entry, late, tuple(differing))
+
+
+def ended_record(record: LogRecord, copies: Mapping[str, CopyState]) -> LogRecord | None:
+    """Return the record of a store that sleeps at the last entry of its replicas, by node.
+
+    Returns None if a replica may have an entry that the chosen one lacks.
+    """
+    best = chosen("", 0, copies)
+    entries = [record.periods[-1].after, *[copy.entry for copy in copies.values()]]
+    if not best.node or best.differing or best.entry < max(entries):
+        return None
+    return LogRecord(record.version, (), best.entry, bytes.fromhex(copies[best.node].chain))
 
 
 def _is_damaged(copy: CopyState) -> bool:

@@ -13,6 +13,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol
 
+import msgspec
 from nats.aio.msg import Msg
 
 from pyesdb.cluster.logs.full_servers import FullServers
@@ -47,6 +48,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.concurrency.relay import Relay
 from pyesdb.log.catalog_periods import SUCCESSOR, made_after
 from pyesdb.log.contract import Log, State
+from pyesdb.log.parts import PartIndex
 from pyesdb.log.periods import FIRST, LogRecord, Period, Progress
 from pyesdb.log.sharing import is_shared
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, Unavailable
@@ -77,6 +79,8 @@ STALE_S = 10.0
 An election takes less time.
 """
 _UNRECORDED_MAX = 1000
+_READS_MAX = 12
+"""After this many empty reads, each from a random replica, no replica has further messages."""
 _ELECTED = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*"
 
 
@@ -296,6 +300,8 @@ class Replication:
         """See `node.replication.Replication`."""
         record = record or self.record_of(incarnation)
         for period in record.periods:
+            if period != record.current and self.shared.is_unusable(period.stream):
+                continue
             try:
                 return self.begins_after(incarnation, period) + 1
             except StreamError as error:
@@ -652,6 +658,23 @@ class Replication:
         """Read some messages from one replica of a stream, and return their numbers."""
         reading = self._connection.read(f"{self._prefix}-{key}", first)
         return [message.number for message in self._connection.call(reading, 4 * API_S)]
+
+    def read_parts(self, key: str) -> PartIndex:
+        """Index a shared stream, skipping its lost messages. Raises Unavailable.
+
+        After a gap, the numbers of entries are only lower bounds.
+        """
+        name, index, first = f"{self._prefix}-{key}", PartIndex(), 1
+        info = self._connection.call(ask_leader(self._connection, name), 2 * API_S)
+        last, attempts = info["state"]["last_seq"], 0
+        while first <= last and attempts < _READS_MAX:
+            attempts += 1
+            for message in self._connection.call(self._connection.read(name, first), 4 * API_S):
+                first, attempts = message.number + 1, 0
+                if message.number <= last:
+                    with suppress(msgspec.DecodeError):
+                        index.add(message.time, message.body)
+        return index
 
     def has_vanished(self, key: str) -> bool:
         """Whether JetStream denies that a stream exists. A busy server may deny a new stream."""

@@ -1,13 +1,16 @@
-"""Answers `AbandonStream`, which precedes the end of a period whose stream has vanished."""
+"""Answers the requests that precede the end of the periods in a stream that has vanished."""
 
 from __future__ import annotations
 
+import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from pyesdb.model.administration import AbandonStream, ListCopies
-from pyesdb.model.errors import RequestError, Unavailable
+from pyesdb.log.sharing import is_shared
+from pyesdb.model.administration import AbandonSharedStream, AbandonStream, ListCopies
+from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import CopyState
 from pyesdb.node.periods.periods import log_of
@@ -24,6 +27,13 @@ if TYPE_CHECKING:
     from pyesdb.node.catalog.catalog import Record
     from pyesdb.node.context import Context
 
+ANSWER_US = 10_000_000
+"""How long an answer counts. A node forgets an abandoned stream when it restarts."""
+_SYNCING_S = 2.0
+"""How long a node syncs files for one request, so that a slow disk does not void its answer."""
+_DELIVERY_S = 0.02
+"""How long to wait for a replica that is applying entries. Its file may be blocked."""
+
 
 def abandon_stream(node: Context, request: AbandonStream) -> CopyState | None:
     """Apply no further entry of a stream, and return the synced replica; None if there is none.
@@ -36,10 +46,32 @@ def abandon_stream(node: Context, request: AbandonStream) -> CopyState | None:
     if not request.stream:  # it would stand for the first periods of all stores
         raise RequestError("only a stream with a name can be abandoned")
     node.periods.records.abandoned.add(request.stream)
-    catalog = node.catalog
-    store_id = catalog.id_of(request.incarnation) or request.store_id  # it may have been recovered
-    for record in catalog.get(store_id), *catalog.trash(store_id):
-        if record is not None and record.incarnation == request.incarnation:
+    # the store may have been recovered under another id
+    store_id = node.catalog.id_of(request.incarnation) or request.store_id
+    return _state_of(node, store_id, request.incarnation)
+
+
+def abandon_shared_stream(
+    node: Context, request: AbandonSharedStream
+) -> dict[int, CopyState | None]:
+    """Like `abandon_stream`, by incarnation. It omits the stores that it cannot report on yet."""
+    assert node.periods is not None
+    if not is_shared(request.stream):
+        raise RequestError(f"{request.stream!r:.80} is not the name of a shared stream")
+    node.periods.records.abandoned.add(request.stream)
+    copies: dict[int, CopyState | None] = {}
+    deadline = time.monotonic() + _SYNCING_S
+    for incarnation in request.incarnations:
+        with suppress(PyesdbError):
+            copies[incarnation] = _state_of(node, node.catalog.id_of(incarnation), incarnation)
+        if time.monotonic() >= deadline:
+            break
+    return copies
+
+
+def _state_of(node: Context, store_id: str, incarnation: int) -> CopyState | None:
+    for record in node.catalog.get(store_id), *node.catalog.trash(store_id):
+        if record is not None and record.incarnation == incarnation:
             return _last_state(node, record)
     raise Unavailable(f"the catalog of this node does not have store {store_id!r} yet")
 
@@ -48,8 +80,9 @@ def _last_state(node: Context, record: Record) -> CopyState | None:
     wanted = ListCopies(durable=True, marks=True, removed=True, store_ids=(record.store_id,))
     runtime, last = node.running(record.store_id), None
     if runtime is not None and runtime.incarnation == record.incarnation:
+        is_idle = log_of(runtime).wait_for_delivery(_DELIVERY_S)
         last = log_of(runtime).last_offered()
-        found = running_state(node, runtime, wanted)
+        found = running_state(node, runtime, wanted) if is_idle else None
     elif is_here(node, record):
         found = resting_state(node, record, durable=True)
     else:

@@ -1,0 +1,236 @@
+"""Takes all periods out of a shared stream that has vanished, or has lost a message.
+
+A stream that has lost a message is deleted first, and then counts as vanished. Otherwise a node
+that restarts could apply its parts after their periods have ended.
+
+Invariants:
+- The stream is retired first, so no store wakes into it again.
+- It is deleted only while all nodes answer, and if each working store has a replica with at least
+  as many entries as can still be read. Otherwise an operator accepts the loss (`lost_logs`).
+- A period leaves its record only after every node has abandoned the stream, and one node has
+  synced the period's last entry.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from itertools import chain
+from typing import TYPE_CHECKING, TypeVar
+
+from msgspec.structs import replace
+
+from pyesdb.cluster.logs.comparison import chosen, ended_record
+from pyesdb.cluster.logs.record_changes import retire_streams, write_records
+from pyesdb.cluster.peers import answers_of
+from pyesdb.log.contract import State
+from pyesdb.model.administration import AbandonSharedStream, ListCopies, Request
+from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
+from pyesdb.model.limits import POSITION_MAX
+from pyesdb.node.replicas.abandoning import ANSWER_US, abandon_shared_stream
+from pyesdb.node.replicas.copies import list_copies
+from pyesdb.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.cluster.members import Member
+    from pyesdb.cluster.peers import Peers
+    from pyesdb.log.parts import PartIndex
+    from pyesdb.log.periods import LogRecord
+    from pyesdb.model.results import CopyState
+    from pyesdb.node.context import Context
+
+T = TypeVar("T")
+STORES_MAX = 200
+"""How many stores one request covers."""
+TURN_ROUNDS = 3
+"""How many rounds without progress each node grants to the node before it."""
+LEADERLESS_ROUNDS = 20
+"""After this many rounds without a leader, a stream takes no further stores."""
+_ASK_S = 5.0
+
+
+def without_stream(
+    record: LogRecord, key: str, copies: Mapping[str, CopyState]
+) -> LogRecord | None:
+    """Return a record that begins after its last period in a lost stream.
+
+    `copies` are the synced replicas, by node. Returns None unless one of them has all of that
+    period. The other replicas are then copied, because the record lacks their next entry.
+    """
+    place = max(place for place, period in enumerate(record.periods) if period.stream == key)
+    if record.periods[place] == record.current:
+        return ended_record(record, copies)
+    rest, best = replace(record, periods=record.periods[place + 1 :]), chosen("", 0, copies)
+    return rest if best.node and best.entry >= rest.first else None
+
+
+class LostSharedStreams:
+    """Finds such streams without visiting their stores. `others` are the other nodes."""
+
+    def __init__(
+        self, node: Context, replication: Replication, peers: Peers, others: Sequence[Member]
+    ) -> None:
+        assert node.periods is not None
+        self._node = node
+        self._records = node.periods.records
+        self._replication = replication
+        self._peers = peers
+        self._others = others
+        self._leaderless: Counter[str] = Counter()
+        """For how many rounds each listed stream has had no leader."""
+        self._losses: dict[str, _Loss] = {}
+        """The streams that were lost in the previous round."""
+
+    def run(self) -> None:
+        """Take the next steps for the streams that are lost for the second time.
+
+        Raises PyesdbError if the catalog or the log servers do not answer.
+        """
+        before, self._losses = self._losses, {}
+        vanished, is_unusable = self._vanished(), self._replication.shared.is_unusable
+        lost = [
+            key
+            for key in self._records.shared_streams()
+            if key in vanished or key in self._records.abandoned or is_unusable(key)
+        ]
+        self._losses = {key: before.get(key) or _Loss() for key in lost}
+        due = sorted(before.keys() & lost)
+        if due:  # this node's catalog may still name a stream that was deleted as planned
+            self._node.system.catch_up(_ASK_S)
+        retire_streams(self._records, [*due, *self._long_leaderless()])
+        for key in filter(self._is_my_turn, due):
+            try:
+                if key not in vanished:
+                    self._delete(key)
+                self._end_periods(key)
+            except DatabaseClosed:
+                raise
+            except PyesdbError as error:
+                self._report(key, error)
+
+    def _vanished(self) -> set[str]:
+        logs, abandoned = self._replication, self._records.abandoned
+        suspects = {
+            key
+            for key in self._records.shared_streams()
+            if key in abandoned
+            or logs.shared.is_unusable(key)
+            or logs.shared.standing(key).state is not State.OPEN
+        }
+        existing = logs.stream_names() if suspects else []
+        return set(filter(logs.has_vanished, suspects.difference(existing)))
+
+    def _long_leaderless(self) -> list[str]:
+        """Select the listed streams whose servers are down, although the catalog's log works."""
+        listed = self._records.listed.streams if self._node.system.log_state is State.OPEN else ()
+        standing = self._replication.shared.standing
+        keys = [key for key in listed if standing(key).state is State.NO_LEADER]
+        self._leaderless = Counter({key: self._leaderless[key] + 1 for key in keys})
+        return [key for key in keys if self._leaderless[key] >= LEADERLESS_ROUNDS]
+
+    def _is_my_turn(self, key: str) -> bool:
+        """Nodes take turns, because each attempt makes all nodes sync the files of all stores."""
+        loss, stores = self._losses[key], self._records.count_stores(key)
+        loss.idle_rounds = loss.idle_rounds + 1 if stores == loss.stores else 0
+        loss.stores, placement = stores, self._replication.placement
+        return stores > 0 and loss.idle_rounds >= TURN_ROUNDS * placement.nodes.index(placement.own)
+
+    def _report(self, key: str, obstacle: PyesdbError) -> None:
+        if self._losses[key].obstacle != str(obstacle):
+            self._losses[key].obstacle = str(obstacle)
+            logger.error("the shared stream %s is lost, and stores wait for it: %s", key, obstacle)
+
+    def _ask_others(self, request: Request[T]) -> dict[str, T]:
+        """Return the answers of all other nodes. Raises Unavailable."""
+        answers = answers_of(self._peers, self._others, request, _ASK_S)
+        if silent := [member.name for member in self._others if member.name not in answers]:
+            raise Unavailable(f"they resume when {' and '.join(silent)} can report on its copies")
+        return answers
+
+    def _groups(self, key: str) -> list[list[int]]:
+        """Split the stores of a stream into requests. `upkeep.sleeping` removes erased stores."""
+        stores = set(self._records.stores_in(key))
+        kept = sorted(stores.difference(self._node.catalog.erased_among(stores)))
+        return [kept[start : start + STORES_MAX] for start in range(0, len(kept), STORES_MAX)]
+
+    def _delete(self, key: str) -> None:
+        """Delete a stream, unless that would lose entries. Raises Unavailable.
+
+        A node that is down may have the lost message. After a power cut of all nodes, the other
+        messages may have acknowledged entries that no file has.
+        """
+        loss = self._losses[key]
+        if loss.parts is None:
+            loss.parts = self._replication.read_parts(key)
+        for stores in self._groups(key):
+            request = ListCopies(store_ids=tuple(map(self._node.catalog.id_of, stores)))
+            replicas: dict[int, list[CopyState]] = {}
+            for copy in chain(
+                list_copies(self._node, request), *self._ask_others(request).values()
+            ):
+                replicas.setdefault(copy.incarnation, []).append(copy)
+            for store, copies in replicas.items():
+                is_stuck = all(copy.problem for copy in copies)  # it must not hold up the others
+                last = self._last_readable(store, key, loss.parts)
+                if not is_stuck and all(copy.entry < last for copy in copies):
+                    raise Unavailable(
+                        f"it has entries that no copy of store {copies[0].store_id} has. If that "
+                        "lasts, `pyesdb cluster recover` accepts their loss"
+                    )
+        self._replication.delete_stream(key)
+        self._records.abandoned.add(key)
+        logger.error("the shared stream %s had lost a message. Check the disks of the nodes", key)
+
+    def _last_readable(self, store: int, key: str, parts: PartIndex) -> int:
+        """Return an entry that a store's log has reached, judging by the readable parts."""
+        record = self._records.of(store)
+        ends = record.ended()
+        entries = [
+            min(parts.last_entry((store, period.after)), ends.get(period, POSITION_MAX))
+            for period in record.periods
+            if period.stream == key
+        ]
+        return max(entries, default=0)
+
+    def _end_periods(self, key: str) -> None:
+        """Take a vanished stream out of its stores' records. Raises Unavailable if none left it."""
+        groups = self._groups(key)
+        if count := sum(self._end_group(key, stores) for stores in groups):
+            logger.warning("the shared stream %s is lost, so %d of its stores left it", key, count)
+        elif groups and groups == self._groups(key):
+            raise Unavailable(
+                f"the copies of store {self._node.catalog.id_of(groups[0][0])} differ, or cannot "
+                "be read. If that lasts, run `pyesdb cluster status`"
+            )
+
+    def _end_group(self, key: str, stores: list[int]) -> int:
+        """Replace the records of the stores on which all nodes report; returns their number."""
+        records = {store: self._records.of(store) for store in stores}
+        stores = [
+            store
+            for store in stores
+            if any(period.stream == key for period in records[store].periods)
+        ]
+        until, request = self._records.now() + ANSWER_US, AbandonSharedStream(key, tuple(stores))
+        answers = self._ask_others(request)
+        answers[self._replication.placement.own] = abandon_shared_stream(self._node, request)
+        changes: dict[int, LogRecord] = {}
+        for store in set(stores).intersection(*answers.values()):
+            copies = {name: copy for name, answer in answers.items() if (copy := answer.get(store))}
+            if (record := without_stream(records[store], key, copies)) is not None:
+                changes[store] = record
+        return len(write_records(self._records, changes, until))
+
+
+class _Loss:
+    """What a node remembers of a lost stream between two rounds."""
+
+    def __init__(self) -> None:
+        self.stores = 0
+        self.idle_rounds = 0
+        """For how many rounds the number of its stores has not changed."""
+        self.parts: PartIndex | None = None
+        """The messages that could still be read."""
+        self.obstacle = ""
+        """The error that was last logged."""
