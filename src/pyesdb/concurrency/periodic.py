@@ -106,6 +106,12 @@ class PeriodicTasks:
             with self._mutex:
                 self._wait_for([self._tasks.pop(name)], STOP_S)
 
+    def run_soon(self, name: str) -> None:
+        """End the current pause of a task."""
+        with self._mutex:
+            self._tasks[name].due = time.monotonic()
+            self._changed.notify_all()
+
     def run(self, name: str) -> None:
         """Run a task now, on this thread."""
         self._tasks[name].run()

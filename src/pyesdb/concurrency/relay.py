@@ -22,6 +22,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, TypeVarTuple
 
+from pyesdb.concurrency.shrinking_pool import run_for
 from pyesdb.telemetry.log import logger
 
 T = TypeVar("T")
@@ -105,15 +106,7 @@ class Relay:
     def call(self, function: Callable[[*Ts], T], *args: *Ts) -> Future[T]:
         """Like `submit`, for a job whose result or error is needed."""
         future: Future[T] = Future()
-
-        def run() -> None:
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result(function(*args))
-                except Exception as error:  # noqa: BLE001  (the caller gets it)
-                    future.set_exception(error)
-
-        self.submit(run)
+        self.submit(run_for, future, partial(function, *args))
         return future
 
     def hold(self, function: Callable[[list[T]], None], items: list[T]) -> bool:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import contextmanager
 from fnmatch import fnmatchcase
 from itertools import chain
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -24,7 +23,6 @@ from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep.checks import CLOCK_S
 from pyesdb.cluster.upkeep.duplicates import find_duplicates
 from pyesdb.cluster.upkeep.trash import lacking
-from pyesdb.concurrency.background import in_background
 from pyesdb.embedded.database import node_of
 from pyesdb.log.sharing import is_shared
 from pyesdb.model.administration import (
@@ -99,18 +97,16 @@ class Overview:
         self._database = database
         self._began = now_us()
         self._seen: dict[str, _Seen] = {}
-        self._stopped = threading.Event()
         self.own_certificate: Callable[[], CertificateState | None] = lambda: None
         """Returns the state of the certificate that this node's server uses."""
 
-    def running(self) -> AbstractContextManager[None]:
+    @contextmanager
+    def running(self) -> Generator[None]:
         """Poll the other nodes, for the duration of a block."""
-        return in_background(self._run, "pyesdb-overview", self._stopped)
-
-    def _run(self) -> None:
-        while not self._stopped.is_set():
-            ask_each(self._cluster.others, self._see, ASK_S)
-            self._stopped.wait(WATCH_S)
+        tasks, others = node_of(self._database).duties, self._cluster.others
+        with tasks.running("overview", lambda: ask_each(others, self._see, ASK_S), WATCH_S):
+            tasks.run_soon("overview")
+            yield
 
     def handlers(self) -> tuple[Handler[Any], ...]:
         """The requests about the cluster."""

@@ -10,11 +10,11 @@ import asyncio
 import threading
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING
 
+from pyesdb.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.model.console_records import RECORDS_SINCE
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError
@@ -57,7 +57,7 @@ class Refusals:
         self._node = node
         self._mutex = threading.Lock()
         self._clients: dict[str, _Client] = {}
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="pyesdb-refusals")
+        self._thread = ShrinkingPool(1, "pyesdb-refusals")
 
     def add(self, loop: asyncio.AbstractEventLoop, name: str, host: str, reason: str) -> None:
         """Count a refusal. `name` is the name of the client's token, or `model.access.UNKNOWN`."""

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection
-from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, TypedDict, Unpack
 from urllib.parse import urlsplit
 
+from pyesdb.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, all_rights, digest_of
 from pyesdb.model.errors import AccessDenied, Unauthenticated, Unavailable
 from pyesdb.server.access.barriers import SharedBarriers
@@ -60,7 +60,7 @@ class Tokens:
         self._in_clear = access.get("cluster_in_clear", False)
         self._open = access.get("open_to_all", False) and _may_open(node)
         self._names = access.get("names")
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="pyesdb-access")
+        self._thread = ShrinkingPool(1, "pyesdb-access")
         """Separate from the query pool, so that slow queries do not delay new connections."""
         self._known: dict[bytes, TokenRecord] = {}
         self._reading = asyncio.Lock()

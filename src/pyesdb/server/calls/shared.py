@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
+from pyesdb.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.config.validation import validate
 from pyesdb.model import administration as a
 from pyesdb.model import limits
@@ -82,7 +82,7 @@ class Shared:
     def __init__(self, database: EmbeddedDatabase, options: ServiceOptions) -> None:
         self.database = database
         self.options = options
-        self.pool = ThreadPoolExecutor(THREADS, thread_name_prefix="pyesdb-query")
+        self.pool = ShrinkingPool(THREADS, "pyesdb-query")
         self.shares = Shares(self.pool, options.connections_max)
         self.refusals = Refusals(database.node)
         self.paths = Paths(database.node)
