@@ -43,6 +43,38 @@ def nothing(*_: Any, **__: Any) -> None:
     pass
 
 
+def new_runtime(path: Path, incarnation: int, entries: Any, log: Any) -> StoreRuntime:
+    files.create(path, {"database": "lab", "store": "shop", "incarnation": incarnation})
+    applier = Applier(path, "os")
+    applier.deliver_together(entries)
+    applier.close()
+    stubs: Any = SimpleNamespace(check=nothing, run=run_here)
+    return StoreRuntime(
+        store_id="shop",
+        incarnation=incarnation,
+        path=path,
+        config=settings.effective(path, "shop", {}, {}, {}),
+        control=None,
+        lock=None,
+        copy_check=stubs,
+        shared=False,
+        read_only=False,
+        pool=stubs,
+        on_moved=lambda _: Internal("moved"),
+        on_open=nothing,
+        on_wait=nothing,
+        log=log,
+    )
+
+
+def end_runtime(runtime: StoreRuntime) -> None:
+    queue: Any = runtime.queue
+    queue.log.close()
+    queue._closed = DatabaseClosed()
+    runtime.applier.close()
+    runtime.readers.close(DatabaseClosed())
+
+
 class SimulatedNode:
     """A node, as `node.context.Context` and as the `Replication` of its `Periods`."""
 
@@ -68,7 +100,7 @@ class SimulatedNode:
         folder.mkdir()
         self.calls: list[Call] = []
         log, entries = self.cluster.catalog.member(), self.cluster.catalog.entries
-        self.system = self._runtime(folder / "catalog.db", 0, entries[:catalog_entry], log)
+        self.system = new_runtime(folder / "catalog.db", 0, entries[:catalog_entry], log)
         this: Any = self
         self.periods = Periods(self.system, this.catalog, this, self._configure)
         self.periods.awake_max = 0
@@ -76,7 +108,7 @@ class SimulatedNode:
         source: Any = self.periods.source()
         source.later = lambda _, function: self.cluster.timers.append(function)
         entries = self.cluster.entries[:store_entry]
-        self.store = self._runtime(folder / "store.db", STORE, entries, PeriodLog(source))
+        self.store = new_runtime(folder / "store.db", STORE, entries, PeriodLog(source))
         source.attach(self.store)
         this.store.queue._on_applied = self.cluster.note
         self.periods.records.refresh()
@@ -86,29 +118,6 @@ class SimulatedNode:
         self.system.follow()
         self.store.follow()
 
-    def _runtime(self, path: Path, incarnation: int, entries: Any, log: Any) -> StoreRuntime:
-        files.create(path, {"database": "lab", "store": "shop", "incarnation": incarnation})
-        applier = Applier(path, "os")
-        applier.deliver_together(entries)
-        applier.close()
-        stubs: Any = SimpleNamespace(check=nothing, run=run_here)
-        return StoreRuntime(
-            store_id="shop",
-            incarnation=incarnation,
-            path=path,
-            config=settings.effective(path, "shop", {}, {}, {}),
-            control=None,
-            lock=None,
-            copy_check=stubs,
-            shared=False,
-            read_only=False,
-            pool=stubs,
-            on_moved=lambda _: Internal("moved"),
-            on_open=nothing,
-            on_wait=nothing,
-            log=log,
-        )
-
     def _configure(self, runtime: StoreRuntime) -> None:
         known = [one for one in self.cluster.revisions if one.entry < self.system.applier.newest]
         if known:
@@ -117,11 +126,7 @@ class SimulatedNode:
     def end(self) -> None:
         """End the process. Its calls get no answer."""
         for runtime in self.store, self.system:
-            queue: Any = runtime.queue
-            queue.log.close()
-            queue._closed = DatabaseClosed()
-            runtime.applier.close()
-            runtime.readers.close(DatabaseClosed())
+            end_runtime(runtime)
 
     def restart(self, catalog_entry: int, store_entry: int) -> None:
         self.end()

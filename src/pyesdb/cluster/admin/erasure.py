@@ -10,13 +10,13 @@ Invariant: data is reported as erased only if every node of the cluster has conf
 from __future__ import annotations
 
 import os
-import threading
 import time
 from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import TYPE_CHECKING
 
+from pyesdb.cluster.logs.record_changes import retire_streams
 from pyesdb.cluster.nats import leftovers
 from pyesdb.cluster.peers import answers_of, ask_each
 from pyesdb.cluster.upkeep.catalog_periods import CatalogPeriods
@@ -135,16 +135,10 @@ class Erasure:
         """Retire shared streams, and wait while their stores leave. Raises Unavailable."""
         records = self._periods.records
 
-        def retire() -> bool:
-            answered = threading.Event()
-            records.retire(streams, lambda _: answered.set())
-            answered.wait(WAIT_S)
-            return streams.isdisjoint(records.listed.streams)
-
         def count() -> int:
             return sum(map(records.count_stores, streams))
 
-        _wait(retire, "the catalog has not retired a shared stream")
+        retire_streams(records, streams)
         while left := count():
             try:
                 _wait(lambda left=left: self._node.check() or count() < left, "")

@@ -1,0 +1,270 @@
+"""Seeded schedules of stores that share streams, while streams retire and nodes lose power."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pyesdb.cluster.upkeep import rotation, sleeping
+from pyesdb.cluster.upkeep.unused_streams import unused_streams
+from pyesdb.log import sharing
+from pyesdb.log.periods import LogRecord
+from pyesdb.log.sharing import SharedList, is_shared, replicas_of
+from pyesdb.model import commands as c
+from pyesdb.model.errors import NewerFormat, OutcomeUnknown, PyesdbError
+from pyesdb.model.outcomes import Appended
+from pyesdb.model.versions import ANY
+from pyesdb.node.periods.periods import log_of
+from tests.support.options import chosen
+from tests.support.replicated.members import FAULTS, Call
+from tests.support.replicated.periods import nothing
+from tests.support.replicated.rotations import STORES, SharingCluster, SharingNode
+
+SEED = int(chosen.seed or 0)
+SCHEDULES = 9
+_numbers = count(1)
+
+
+@pytest.fixture(autouse=True)
+def simulated(monkeypatch: pytest.MonkeyPatch, unrecorded: None) -> None:
+    for name in "TURN_S", "EMPTY_S", "IDLE_S", "SURVEY_S", "CLOSE_AGAIN_S":
+        monkeypatch.setattr(sleeping, name, 0.0)
+    monkeypatch.setattr(sleeping, "list_copies", SharingNode.copies)
+    monkeypatch.setattr(rotation, "STALLED_S", 3600.0)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[SharingCluster]:
+    with closing(SharingCluster(tmp_path, 1, FAULTS[0])) as simulation:
+        yield simulation
+
+
+def append() -> c.AppendEvents:
+    identity = next(_numbers).to_bytes(16)
+    event = ("T", identity, None, None, b"{}", b"", ())
+    return c.append_events(identity, [c.stream_append("s", ANY, [event])])
+
+
+def write(cluster: SharingCluster, *stores: int) -> list[str]:
+    """Append to one store after the other; returns the streams of their periods."""
+    node = cluster.nodes[0]
+    for store in stores:
+        call = node.post(store, append())
+        cluster.settle()
+        assert isinstance(call.answer, Appended)
+    return [node.records.of(store).periods[-1].stream for store in stores]
+
+
+def read(node: SharingNode, store: int) -> None:
+    """Begin a linearizable read. It must see every entry that any node has applied before."""
+    call, least = Call(node.stores[store].queue.barrier()), len(node.cluster.entries[store])
+    answered = call.posted.on_done
+
+    def on_done(posted: Any) -> None:
+        if posted.error is None and node.entries()[store] < least:
+            node.cluster.violations.append("a read is stale")
+        answered(posted)
+
+    call.posted.on_done = on_done
+    node.calls.append(call)
+    node.stores[store].post(call.posted)
+
+
+def sweep(node: Any) -> None:
+    """Delete the unused streams that have messages, as an erasure does."""
+    written = [key for key, stream in node.cluster.streams.items() if stream.entries]
+    for key in unused_streams(node, written, were_recorded=True):
+        node.delete_stream(key)
+
+
+def act(cluster: SharingCluster, appends: list[tuple[int, Call]]) -> None:
+    random = cluster.random
+    node, store = random.choice(cluster.nodes), random.choice(STORES)
+    match random.randrange(30):
+        case 0 | 1 | 2 | 3 | 4 | 5 | 6:
+            appends.append((store, node.post(store, append())))
+        case 7 | 8 | 9:
+            read(node, store)
+        case 10:  # a power cut
+            kept = {s: random.choice((node.synced[s], last)) for s, last in node.entries().items()}
+            node.restart(random.randint(1, node.system.applier.newest), kept)
+        case 11:
+            cluster.away = random.choice(("", "", node.name))
+        case 12:
+            cluster.raft_groups = {store: random.choice(("own", "shared"))}
+            cluster.changes += 1
+        case 13 | 14:
+            node.records.retire(node.records.listed.streams[:1], nothing)
+        case 15 | 16 | 17:
+            log_of(node.stores[store]).end_period()
+        case 18 | 19:
+            sweep(node)
+        case 20:
+            cluster.copy_if_behind()
+        case _:
+            node.upkeep()
+
+
+def run(folder: Path, seed: int) -> int:
+    """Run one schedule; returns how many streams it has retired."""
+    appends: list[tuple[int, Call]] = []
+    with closing(SharingCluster(folder, seed, FAULTS[seed % len(FAULTS)])) as cluster:
+        for _ in range(200):
+            act(cluster, appends)
+            for _ in range(cluster.random.choice((0, 1, 3, 10, 40, 100))):
+                cluster.step()
+        cluster.away, cluster.raft_groups = "", {}
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(rotation, "AGE_S", 0.0)
+            cluster.upkeep_until(lambda: not cluster.named)
+        sweep(cluster.nodes[0])
+        check(cluster, appends)
+        return len(cluster.retired)
+
+
+def check(cluster: SharingCluster, appends: list[tuple[int, Call]]) -> None:
+    assert not any(stream.entries for stream in cluster.streams.values())
+    lengths = {store: len(entries) for store, entries in cluster.entries.items()}
+    assert [node.entries() for node in cluster.nodes] == [lengths] * 3
+    assert all(len(call.answers) == 1 for node in cluster.nodes for call in node.calls)
+    for store, runtime in cluster.nodes[0].stores.items():
+        rows = runtime.peek(lambda r: list(r.connection.execute("SELECT id, position FROM event")))
+        stored = dict(rows)
+        calls = {call.command.id: call.answer for target, call in appends if target == store}
+        assert len(stored) == len(rows)
+        assert stored.keys() <= calls.keys()
+        for identity, answer in calls.items():
+            if isinstance(answer, Appended):
+                assert stored[identity] == answer.results[0][3]
+            elif isinstance(answer, PyesdbError) and not isinstance(answer, OutcomeUnknown):
+                assert identity not in stored
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "part", [0, *(pytest.param(part, marks=pytest.mark.release) for part in range(1, 10))]
+)
+@pytest.mark.parametrize("waiting", [0, 200], ids=["majority", "all"])
+def test_no_schedule_breaks_an_invariant(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, waiting: int, part: int
+) -> None:
+    monkeypatch.setattr(sleeping, "WAITING_MAX", waiting)
+    monkeypatch.setattr(sharing, "PERIODS_MAX", 2)
+    monkeypatch.setattr(rotation, "MESSAGES_MAX", 20)
+    retired = 0
+    for seed in range(SEED + part * SCHEDULES, SEED + (part + 1) * SCHEDULES):
+        try:
+            retired += run(tmp_path, seed)
+        except BaseException as error:
+            error.add_note(f"schedule {seed}")
+            raise
+    assert retired > 2 * SCHEDULES
+
+
+@pytest.mark.parametrize(
+    ("stores", "awake_max", "shares"), [(200, 0, False), (201, 200, True), (300, 300, False)]
+)
+def test_only_auto_depends_on_the_size_of_the_cluster(
+    cluster: SharingCluster, stores: int, awake_max: int, shares: bool
+) -> None:
+    cluster.count, cluster.raft_groups = stores, {2: "own", 3: "shared"}
+    cluster.nodes[0].periods.awake_max = awake_max
+    assert list(map(is_shared, write(cluster, *STORES))) == [shares, False, True]
+
+
+def test_nothing_is_shared_before_the_upgrade(tmp_path: Path) -> None:
+    with closing(SharingCluster(tmp_path, 1, FAULTS[0], machine=3)) as cluster:
+        assert not cluster.nodes[0].periods.shares(1)
+        assert not is_shared(write(cluster, 1)[0])
+        answers: list[Any] = []
+        cluster.nodes[0].records.write_list(SharedList(), answers.append)
+        assert [type(answer) for answer in answers] == [NewerFormat]
+
+
+def test_a_store_leaves_a_stream_of_the_wrong_kind_or_replica_count(
+    cluster: SharingCluster,
+) -> None:
+    first, records = write(cluster, *STORES)[0], cluster.nodes[0].records
+    assert cluster.nodes[0].periods.needing_upkeep() == {}
+    cluster.raft_groups, cluster.replicas, cluster.count = {1: "own", 2: "shared"}, {2: 5}, 3
+    cluster.upkeep_until(lambda: records.stores_in(first) == {3})
+    own, larger, same = write(cluster, *STORES)
+    assert (is_shared(own), replicas_of(larger), same) == (False, 5, first)
+    cluster.raft_groups = {1: "shared"}
+    cluster.upkeep_until(lambda: own not in cluster.streams)
+    assert write(cluster, 1) == [first]
+
+
+def test_old_streams_retire_one_at_a_time(
+    cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sharing, "PERIODS_MAX", 1)
+    keys = write(cluster, *STORES)
+    monkeypatch.setattr(rotation, "AGE_S", 0.0)
+    for node in cluster.nodes:
+        node.sleeping.rotation.run()
+        cluster.settle()
+    assert cluster.retired == {keys[0]}
+    monkeypatch.setattr(rotation, "STALLED_S", 0.0)  # as if its store were stuck
+    cluster.nodes[0].sleeping.rotation.run()
+    cluster.settle()
+    assert cluster.retired == set(keys[:2])
+    cluster.upkeep_until(lambda: not cluster.streams)
+
+
+def test_a_stuck_store_keeps_a_stream_but_no_neighbour(
+    cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sleeping, "CLOSED_MAX", 1)
+    monkeypatch.setattr(sleeping, "CLOSE_AGAIN_S", 3600.0)
+    key, node = write(cluster, *STORES)[0], cluster.nodes[0]
+    stuck = min(STORES, key=node.sleeping._rank)
+    log_of(node.stores[stuck]).close()
+    node.records.retire([key], nothing)
+    for _ in range(8):
+        cluster.settle()
+        node.upkeep()
+    assert node.records.stores_in(key) == {stuck}
+    assert key not in write(cluster, *set(STORES) - {stuck})
+
+
+def test_a_trace_survives_a_new_record_until_nothing_names_its_stream(
+    cluster: SharingCluster,
+) -> None:
+    """A purge and a recovery write records without periods."""
+    key, records = write(cluster, 1, 2)[0], cluster.nodes[0].records
+    cluster.raft_groups = {1: "own"}
+    cluster.upkeep_until(lambda: records.stores_in(key) == {2})
+    records.write(1, LogRecord(records.of(1).version, (), 2), nothing)
+    cluster.settle()
+    assert records.traced(1) == {key}
+    records.retire([key], nothing)
+    cluster.upkeep_until(lambda: not cluster.streams)
+    write(cluster, 1)
+    assert records.of(1).traces == ()
+
+
+def test_a_stream_in_doubt_is_not_offered_to_a_later_list(cluster: SharingCluster) -> None:
+    """Its node gets an error, although the stream was listed. Another node then retires it."""
+    first, second, _ = cluster.nodes
+    records, late = first.records, list[Any]()
+    write_list = records.write_list
+
+    def lose_answer(listed: SharedList, on_done: Any, until: int) -> None:
+        del records.write_list
+        write_list(listed, lambda _: late.append(on_done), until)
+
+    records.write_list = lose_answer
+    call = first.post(1, append())
+    cluster.settle()
+    second.records.retire(cluster.listed, nothing)
+    cluster.settle()
+    late.pop()(OutcomeUnknown("the catalog did not answer"))
+    cluster.settle()
+    assert isinstance(call.answer, Appended)
+    assert len(cluster.listed | cluster.retired) == 2
