@@ -7,6 +7,7 @@ belongs to that incarnation, and rejects a store that is created later under the
 from typing import Generic, TypeVar
 
 from pyesdb.api.backend import RunningStore
+from pyesdb.model.error_text import advice, message_of
 from pyesdb.model.errors import HistoryChanged, PyesdbError, StoreRemoved
 from pyesdb.model.results import StoreInfo
 
@@ -52,13 +53,13 @@ class Binding(Generic[S]):
 
     def _replaced(self) -> StoreRemoved:
         return StoreRemoved(
-            f"store {self.store_id!r} was removed, and another store has its id now: get a new "
-            "handle with store()"
+            f"store {self.store_id!r} was removed, and another store has its id now"
+            + advice(": get a new handle with store()", "new_handle")
         )
 
     def error(self, error: PyesdbError) -> PyesdbError:
         """Translate a lookup's error: "not found" becomes StoreRemoved if the handle was bound."""
         if self._incarnation is not None and error.code == "store_not_found":
             self._check_history()
-            return StoreRemoved(str(error))
+            return StoreRemoved(message_of(error))
         return error

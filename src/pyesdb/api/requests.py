@@ -18,6 +18,7 @@ from pyesdb.model.checks import (
     check_optional_int,
 )
 from pyesdb.model.durations import seconds, to_datetime, to_us
+from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import DeadlineExceeded, HistoryChanged, InvalidConfig, RequestError
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
@@ -82,7 +83,9 @@ def stream_metadata(
         changes["max_age"] = age
     if max_count is not UNCHANGED:
         if max_count is not None and (type(max_count) is not int or not 0 < max_count < 1 << 63):
-            raise InvalidConfig(f"max_count must be an int of at least 1, not {max_count!r:.60}")
+            raise InvalidConfig(
+                "max_count must be " + AN_INT + f" of at least 1, not {max_count!r:.60}"
+            )
         changes["max_count"] = max_count
     if custom is not UNCHANGED:
         changes["custom"] = None if custom is None else _custom(custom)

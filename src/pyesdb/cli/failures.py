@@ -7,7 +7,6 @@ Invariants:
 
 import json
 import os
-import re
 import shutil
 import sys
 import textwrap
@@ -22,6 +21,7 @@ from pyesdb.cli import exits
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import text as people
 from pyesdb.model.access import masked
+from pyesdb.model.error_text import message_of
 
 NEXT: dict[str, str] = {
     "NoTarget": "use --data DIRECTORY or --url ADDRESS, or set PYESDB_DATA_DIR",
@@ -42,10 +42,14 @@ NEXT: dict[str, str] = {
 """What to type next, by the name of the error. Used where the command line can say more than the
 error itself. Names instead of classes, so that no room is imported for them."""
 
-_PYTHON = re.compile(r"\w\(|\w=|\bpass\b|command_id")
-"""Matches advice for Python programs: a call, an argument."""
-_RECOVER = " (recover_store)"
-"""The end of a message about a store in the trash."""
+TERMS = {
+    "update_store": ": `pyesdb store update` changes the settings of an existing store",
+    "max_stores": ". Remove a store with `pyesdb store remove`, or raise max_stores",
+    "save_template": ": `pyesdb store template save` creates one",
+    "give_key": ": provide the keys with --config or PYESDB_CONFIG",
+    "recreate_stream": "; an append without --expected recreates it",
+}
+"""The text of advice codes, for the errors that are not in `NEXT`."""
 
 
 def report(error: pyesdb.PyesdbError, *, as_json: bool, store_id: str = "") -> int:
@@ -66,25 +70,9 @@ def report(error: pyesdb.PyesdbError, *, as_json: bool, store_id: str = "") -> i
         }
         click.echo(json.dumps(described), err=True)
         return code
-    message = str(error) if not advice or _is_invalid_export(error) else _event_only(str(error))
+    message = message_of(error).render(TERMS)
     _print_error(type(error).__name__, f"{store_id}: {message}" if store_id else message, advice)
     return code
-
-
-def _is_invalid_export(error: pyesdb.PyesdbError) -> bool:
-    """Whether the error is about a file. Its advice for Python (pandas) fits the file's author."""
-    return any(kind.__name__ == "InvalidExport" for kind in type(error).__mro__)
-
-
-def _event_only(message: str) -> str:
-    """Remove the advice after the last colon if it is for Python programs.
-
-    A colon inside a quoted name does not count: the text after it has an odd number of quotes.
-    """
-    message = message.removesuffix(_RECOVER)
-    happened, colon, advice = message.rpartition(": ")
-    quoted = advice.count("'") % 2 or advice.count('"') % 2
-    return happened if colon and not quoted and _PYTHON.search(advice) else message
 
 
 def report_system(error: OSError, *, as_json: bool) -> int:
@@ -132,7 +120,7 @@ def _wrapped(text: str) -> str:
 
 
 def _next(error: pyesdb.PyesdbError) -> str:
-    if str(error).endswith(_RECOVER):
+    if message_of(error).get("recover_store"):
         return "`pyesdb store recover` brings it back, `pyesdb store list` shows the stores"
     names = (kind.__name__ for kind in type(error).__mro__)
     return next((NEXT[name] for name in names if name in NEXT), "")

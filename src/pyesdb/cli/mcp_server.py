@@ -20,6 +20,7 @@ from pyesdb.cli.output.show import base64_of, fields
 from pyesdb.model import browsing as b
 from pyesdb.model.access import masked
 from pyesdb.model.encoding import is_json
+from pyesdb.model.error_text import message_of
 from pyesdb.model.filters import filter_selector
 from pyesdb.model.json_text import escape_separators
 from pyesdb.model.queries import Query
@@ -80,6 +81,13 @@ def mcp_server(db: pyesdb.Database) -> MCPServer[Any]:
     return server
 
 
+TERMS = {
+    "create_store": ": list_stores shows the existing stores",
+    "missing_ok": ": list_streams shows the existing streams",
+}
+"""The text of the advice codes that an assistant can follow with these tools."""
+
+
 def _with_tool_errors(tool: Callable[..., str]) -> Callable[..., str]:
     """Show the library's errors to the assistant. The SDK hides the text of other exceptions."""
 
@@ -88,7 +96,8 @@ def _with_tool_errors(tool: Callable[..., str]) -> Callable[..., str]:
         try:
             return escape_separators(tool(**arguments).encode()).decode()
         except pyesdb.PyesdbError as error:
-            raise ToolError(f"{error.code}: {masked(str(error)):.2000}") from None
+            text = masked(message_of(error).render(TERMS))
+            raise ToolError(f"{error.code}: {text:.2000}") from None
 
     return call
 

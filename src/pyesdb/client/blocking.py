@@ -28,8 +28,8 @@ from pyesdb.model.errors import HistoryChanged, PyesdbError, Unavailable
 from pyesdb.model.mutexes import new_lock
 from pyesdb.telemetry.log import logger
 from pyesdb.telemetry.tracing import traceparent
-from pyesdb.wire import codec
 from pyesdb.wire import messages as m
+from pyesdb.wire.errors import decode_error
 from pyesdb.wire.frames import binary
 
 if TYPE_CHECKING:
@@ -160,7 +160,7 @@ class BlockingConnection:
                         if not message.more:
                             return Value(b"".join(parts), message.applied)
                     case m.Failed():
-                        error = codec.decode_error(message.code, message.message, message.fields)
+                        error = decode_error(message)
                         again = type(error) is Unavailable and error.retry_after is not None
                         if again and not message.n:  # the server answers this call before it stops
                             continue

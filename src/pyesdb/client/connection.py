@@ -20,8 +20,8 @@ from pyesdb.concurrency.signals import Signal
 from pyesdb.concurrency.weak import alive
 from pyesdb.model.errors import AccessDenied, HistoryChanged, PyesdbError
 from pyesdb.model.mutexes import new_lock, new_rlock
-from pyesdb.wire import codec
 from pyesdb.wire import messages as m
+from pyesdb.wire.errors import decode_error
 
 if TYPE_CHECKING:
     import asyncio
@@ -298,7 +298,7 @@ class RemoteConnection:
             return
         if message.ended is not None:
             ended = message.ended
-            known.end(codec.decode_error(ended.code, ended.message, ended.fields))
+            known.end(decode_error(ended))
             return
         if message.reset:
             known.changes.groups.reset()

@@ -24,6 +24,7 @@ import msgspec
 
 from pyesdb.client.moving import Moving
 from pyesdb.client.reconnecting import MakeReconnector, Reconnector
+from pyesdb.model.error_text import advice
 from pyesdb.model.errors import (
     ConnectionLost,
     DatabaseClosed,
@@ -38,8 +39,8 @@ from pyesdb.model.mutexes import new_lock
 from pyesdb.model.process import fork_mark
 from pyesdb.telemetry.log import logger
 from pyesdb.telemetry.tracing import traceparent
-from pyesdb.wire import codec
 from pyesdb.wire import messages as m
+from pyesdb.wire.errors import decode_error
 
 if TYPE_CHECKING:
     from pyesdb.client.address import Address
@@ -435,7 +436,7 @@ class Link:
         self._send_waiting()
 
     def _failed(self, message: m.Failed) -> None:
-        error = codec.decode_error(message.code, message.message, message.fields)
+        error = decode_error(message)
         again = type(error) is Unavailable and error.retry_after is not None
         if not message.n:
             if not again:
@@ -519,7 +520,7 @@ def _not_sent(call: PendingCall, reconnector: Reconnector) -> PyesdbError:
         )
     return DeadlineExceeded(
         "the deadline passed while the call waited for other calls, so nothing was stored. Try "
-        "again, or pass a longer timeout="
+        "again" + advice(", or pass a longer timeout=", "longer_timeout")
     )
 
 
@@ -527,13 +528,19 @@ def _unknown(sent: OutgoingCall, why: str) -> OutcomeUnknown:
     command_id = UUID(bytes=sent.id[:16])  # the id of a keyed request is longer
     if sent.kind == "request":
         return OutcomeUnknown(
-            f"it is unknown whether the request was carried out ({why}). Check with list_stores() "
-            "or audit(), and repeat the call if it had no effect",
+            f"it is unknown whether the request was carried out ({why})"
+            + advice(
+                ". Check with list_stores() or audit(), and repeat the call if it had no effect",
+                "check_outcome",
+            ),
             command_id=command_id,
         )
     return OutcomeUnknown(
-        f"it is unknown whether the command was stored ({why}). Repeat the call with "
-        f"command_id={command_id}, or check store.outcome(command_id)",
+        f"it is unknown whether the command was stored ({why})"
+        + advice(
+            f". Repeat the call with command_id={command_id}, or check store.outcome(command_id)",
+            "check_outcome",
+        ),
         command_id=command_id,
         unanswered=True,
     )

@@ -17,8 +17,8 @@ from pyesdb.client.handshake import Dialer, Place
 from pyesdb.concurrency.threads import start_thread
 from pyesdb.model.errors import ConnectionLost, DatabaseClosed, PyesdbError
 from pyesdb.telemetry.log import logger
-from pyesdb.wire import codec
 from pyesdb.wire import messages as m
+from pyesdb.wire.errors import decode_error
 
 if TYPE_CHECKING:
     from pyesdb.client.address import Address
@@ -164,7 +164,7 @@ class Reconnector:
             received = await socket.recv(decode=False)
         first, *later = m.from_server(received)
         if isinstance(first, m.Failed):
-            raise codec.decode_error(first.code, first.message, first.fields)
+            raise decode_error(first)
         if not isinstance(first, m.Welcome):
             raise ConnectionLost(f"{name} is not a PyESDB server. Check the address")
         return next((one for one in reversed(later) if isinstance(one, m.Welcome)), first)

@@ -11,7 +11,6 @@ import re
 from enum import StrEnum
 
 from pyesdb.model.names import SYSTEM
-from pyesdb.sqlite.advice import FOR_REPLICA
 
 
 class Remedy(StrEnum):
@@ -93,9 +92,8 @@ def replacing(store_id: str, node: str) -> str:
 
 
 def without_advice(error: str) -> str:
-    """Remove the advice from a replica's error message, because the status has its own.
+    """Remove the advice that nodes of earlier releases send with the problem of a replica.
 
-    Nodes of earlier releases advise a restore, which would discard the newer events on all nodes.
+    They advise a restore, which would discard the newer events on all nodes.
     """
-    error = error.removesuffix(f": {FOR_REPLICA}")
     return re.sub(r": (restore|put its own file back|upgrade pyesdb)\b.*", "", error)

@@ -101,7 +101,8 @@ class KeySource:
         where = self._where.removeprefix(_FILE)
         if where == self._where:
             return ()
-        return str(self._given), where, os.path.dirname(where.partition("{store}")[0])
+        folder = os.path.dirname(where.partition("{store}")[0])
+        return str(self._given), where, folder, self._where, _FILE + folder
 
     def misses(self, store_id: str) -> bool:
         """Whether a store may be unencrypted by mistake.

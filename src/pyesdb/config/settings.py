@@ -13,6 +13,7 @@ from pyesdb.config.mistyped_addresses import looks_like_an_address
 from pyesdb.model import limits
 from pyesdb.model.config import Origin, StoreConfig
 from pyesdb.model.durations import seconds, timeout_s
+from pyesdb.model.error_text import A_STR, message_of
 from pyesdb.model.errors import InvalidConfig, PyesdbError
 from pyesdb.model.names import check_tags
 from pyesdb.model.subscriptions import int_setting
@@ -118,7 +119,7 @@ def _paths(value: object) -> list[str]:
 
 def _text(value: object) -> str:
     if not isinstance(value, str) or len(value) > 4096:
-        raise InvalidConfig("description must be a str of at most 4096 characters")
+        raise InvalidConfig("description must be " + A_STR + " of at most 4096 characters")
     try:
         value.encode()
     except UnicodeEncodeError:
@@ -130,7 +131,7 @@ def _labels(value: object) -> list[str]:
     try:
         return list(check_tags(value))
     except PyesdbError as error:
-        raise InvalidConfig(str(error)) from None
+        raise InvalidConfig(message_of(error)) from None
 
 
 TABLE = (

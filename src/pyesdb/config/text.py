@@ -11,6 +11,7 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 from pyesdb.model.config import ServerSettings
 from pyesdb.model.durations import Duration
+from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import InvalidConfig
 
 Kind = Literal["duration", "size", "int", "list", "text"]
@@ -113,7 +114,7 @@ def parse(name: str, text: str) -> Any:
             return size(text, name)
         case "int":
             if not _INT.fullmatch(text.strip()):
-                raise InvalidConfig(f"{name} must be an int, not {text!r:.60}")
+                raise InvalidConfig(f"{name} must be " + AN_INT + f", not {text!r:.60}")
             return int(text)
         case "list":
             return _list(name, text)

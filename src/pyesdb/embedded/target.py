@@ -14,6 +14,7 @@ from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import BY_NAME, CLUSTER_SINCE, checked
 from pyesdb.model.access import masked
 from pyesdb.model.checks import check_bool
+from pyesdb.model.error_text import advice
 from pyesdb.model.errors import InvalidTarget, NoTarget, RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.node import file_systems
@@ -33,7 +34,8 @@ def parse(target: str | PathLike[str] | None) -> str:
         target = os.environ.get("PYESDB_URL") or os.environ.get("PYESDB_DATA_DIR")
         if not target:
             raise NoTarget(
-                "no target was given: pass a directory, or set PYESDB_URL or PYESDB_DATA_DIR"
+                "no target was given"
+                + advice(": pass a directory, or set PYESDB_URL or PYESDB_DATA_DIR", "give_target")
             )
     if isinstance(target, PathLike):
         target = os.fspath(target)

@@ -9,6 +9,7 @@ from pyesdb.machine import tidy
 from pyesdb.machine.state import MACHINE_VERSION, REVISIONS_SINCE, Settings
 from pyesdb.machine.transaction import Tx, newer_machine
 from pyesdb.model.commands import Adopt, Configure, RaiseMachine, Seal
+from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import NewerFormat
 from pyesdb.model.outcomes import Done
 
@@ -41,7 +42,7 @@ def _known(settings: Mapping[str, Any]) -> Settings:
     try:
         return msgspec.convert(settings, Settings)
     except msgspec.ValidationError as error:
-        raise NewerFormat(f"settings of a later release: {error}: upgrade pyesdb") from None
+        raise NewerFormat(f"settings of a later release: {error}" + UPGRADE) from None
 
 
 def _rows(revision: int, settings: Settings, *, frozen: bool) -> dict[str, int | bytes]:

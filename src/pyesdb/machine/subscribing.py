@@ -9,6 +9,7 @@ from pyesdb.machine.refusals import refuse
 from pyesdb.machine.subscriptions import DUE, WAITING, Kept, Subscription, decode_clauses, named
 from pyesdb.machine.transaction import Tx
 from pyesdb.model import commands as c
+from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import NewerFormat
 from pyesdb.model.outcomes import Done, Refused
 from pyesdb.model.subscriptions import Rules
@@ -21,7 +22,7 @@ def _checked(settings: dict[str, Any]) -> Rules | Refused:
     try:
         rules = msgspec.convert(settings, Rules)
     except msgspec.ValidationError as error:
-        raise NewerFormat(f"settings of a subscription: {error}: upgrade pyesdb") from None
+        raise NewerFormat(f"settings of a subscription: {error}" + UPGRADE) from None
     if rules.order == "none" and rules.on_poison == "park_stream":
         return refuse("invalid_config")
     return rules

@@ -5,6 +5,7 @@ from typing import Any, Protocol
 from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.checks import check_int
+from pyesdb.model.error_text import THE_CALL, named
 from pyesdb.model.errors import (
     LimitExceeded,
     RequestError,
@@ -90,7 +91,8 @@ def target_of(stream: object, expected: object) -> tuple[str, int]:
     if stream is not None:
         return check_target(stream), code
     if code != ANY:
-        raise RequestError("events without a stream (stream=None) accept only expected=ANY")
+        rule = named("only_any", "(stream=None) accept only expected=ANY")
+        raise RequestError("events without a stream " + rule)
     return EVENTS, code
 
 
@@ -111,7 +113,9 @@ def part_of(stream: object, events: object, expected: object) -> c.StreamAppend:
 def over(what: str, setting: str, limit: int, value: int) -> LimitExceeded:
     """The error of a call that is too large."""
     return LimitExceeded(
-        f"{what}: {value:,} is more than {setting} = {limit:,}; split the call; nothing was stored",
+        f"{what}: {value:,} is more than {setting} = {limit:,}; split "
+        + THE_CALL
+        + "; nothing was stored",
         limit=limit,
         value=value,
         setting=setting,

@@ -3,6 +3,7 @@
 from typing import Any
 from uuid import UUID
 
+from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.versions import Cursor
@@ -14,11 +15,15 @@ _PLACES = {"after", "before", "as_of", "at_least"}
 def check_int(value: object, what: str, *, least: int = 0, most: int | None = None) -> int:
     """Check an int from `least` to `most` (a bool is not an int here)."""
     if most is not None and (type(value) is not int or not least <= value <= most):
-        raise RequestError(f"{what} must be an int from {least} to {most:,}, not {value!r:.60}")
+        raise RequestError(
+            f"{what} must be " + AN_INT + f" from {least} to {most:,}, not {value!r:.60}"
+        )
     if type(value) is not int or not least <= value < POSITION_MAX:
         place = what in _PLACES and isinstance(value, Cursor)
         hint = ": pass its .position" if place else ""
-        raise RequestError(f"{what} must be an int of at least {least}, not {value!r:.60}{hint}")
+        raise RequestError(
+            f"{what} must be " + AN_INT + f" of at least {least}, not {value!r:.60}{hint}"
+        )
     return value
 
 

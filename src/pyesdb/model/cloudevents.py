@@ -21,6 +21,7 @@ from uuid import NAMESPACE_URL, UUID, uuid5
 import msgspec
 
 from pyesdb.model import encoding
+from pyesdb.model.error_text import named
 from pyesdb.model.errors import InvalidEvent
 
 KEPT = "cloudevent"
@@ -44,7 +45,9 @@ def parse(source: Mapping[str, Any] | bytes) -> dict[str, Any]:
         if isinstance(found, dict):
             exact = bytes(encoding.decode_as(source, _Exact, "the CloudEvent").data)
     if not isinstance(found, Mapping):
-        raise InvalidEvent("a CloudEvent must be a mapping, or its JSON as bytes")
+        raise InvalidEvent(
+            "a CloudEvent must be " + named("object", "a mapping, or its JSON as bytes")
+        )
     event: dict[str, Any] = dict(cast("Mapping[str, Any]", found))
     if event.get("specversion") != "1.0":
         raise InvalidEvent(f"CloudEvents 1.0 expected, found {event.get('specversion')!r:.40}")

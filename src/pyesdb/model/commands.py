@@ -18,6 +18,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from pyesdb.model import limits
+from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import NewerFormat
 from pyesdb.model.events import Record
 from pyesdb.model.refusals import over_limit
@@ -408,9 +409,7 @@ def decode_entry(data: bytes) -> Entry:
     try:
         return _entry_decoder.decode(data)
     except msgspec.ValidationError as error:
-        raise NewerFormat(
-            f"this entry was written by a newer release: {error}: upgrade pyesdb"
-        ) from None
+        raise NewerFormat(f"this entry was written by a newer release: {error}" + UPGRADE) from None
 
 
 def defers(command: Command) -> bool:

@@ -3,11 +3,13 @@
 from datetime import UTC, datetime, timedelta
 
 from pyesdb.model import limits
+from pyesdb.model.error_text import advice, named
 from pyesdb.model.errors import InvalidConfig, RequestError
 
 Duration = float | timedelta
 SECONDS_MAX = 10**10
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_DURATION = named("duration", "seconds or a timedelta")
 _US = timedelta(microseconds=1)
 _YEAR_S = 366 * 86_400
 _LONGEST_S = 1e9
@@ -23,7 +25,8 @@ def to_us(moment: object, what: str = "time") -> int:
     if not isinstance(moment, datetime):
         raise RequestError(f"{what} must be a datetime, not {type(moment).__name__}")
     if moment.tzinfo is None or moment.utcoffset() is None:
-        raise RequestError(f"{what} must have a time zone: datetime.now(UTC), not datetime.now()")
+        example = advice(": datetime.now(UTC), not datetime.now()", "time_zone")
+        raise RequestError(f"{what} must have a time zone" + example)
     us = (moment - _EPOCH) // _US
     if not _FIRST <= us <= LAST_US:
         raise RequestError(
@@ -51,7 +54,7 @@ def seconds(value: object, what: str) -> float:
     if isinstance(value, timedelta):
         value = value.total_seconds()
     if isinstance(value, bool) or not isinstance(value, (int, float)):
-        raise InvalidConfig(f"{what} must be seconds or a timedelta, not {value!r:.60}")
+        raise InvalidConfig(f"{what} must be " + _DURATION + f", not {value!r:.60}")
     if not 0 < value < SECONDS_MAX:
         bound = f"less than {SECONDS_MAX:,}" if value > 0 else "more than 0"
         raise InvalidConfig(f"{what} must be {bound} seconds, not {value!r:.60}")
@@ -75,7 +78,7 @@ def delay_us(value: object) -> int:
         return 0
     found = value.total_seconds() if isinstance(value, timedelta) else value
     if isinstance(found, bool) or not isinstance(found, (int, float)):
-        raise RequestError(f"delay must be seconds or a timedelta, not {value!r:.60}")
+        raise RequestError("delay must be " + _DURATION + f", not {value!r:.60}")
     if not 0 <= found <= _YEAR_S:
         raise RequestError(
             f"delay must be from 0 seconds to a year, not {value!r:.60}: it is in seconds, not "

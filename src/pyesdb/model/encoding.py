@@ -13,6 +13,7 @@ import msgspec
 
 from pyesdb.model import limits
 from pyesdb.model.all_fields import with_omitted_fields
+from pyesdb.model.error_text import A_STR, advice
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.json_keys import check_keys
 from pyesdb.model.json_text import explain_malformed
@@ -21,6 +22,7 @@ from pyesdb.model.refusals import over_limit
 
 JSON = "application/json"
 OCTETS = "application/octet-stream"
+_SEE_BYTES = advice("; its bytes are in .data", "see_bytes")
 
 
 def _hook(value: Any) -> Any:
@@ -148,7 +150,7 @@ def _check_json(data: bytes, content_type: str, what: str) -> None:
 def check_content_type(content_type: object) -> None:
     """Check a content type. Raises InvalidEvent."""
     if not isinstance(content_type, str):
-        raise InvalidEvent(f"content_type must be a str, not {type(content_type).__name__}")
+        raise InvalidEvent("content_type must be " + A_STR + f", not {type(content_type).__name__}")
     size = len(content_type.encode("utf-8", "replace"))
     if not content_type.isprintable() or not 0 < size <= limits.CONTENT_TYPE_BYTES_MAX:
         raise InvalidEvent(
@@ -204,7 +206,7 @@ def decode_json(data: bytes, what: str, of: object = None) -> Any:
         return _decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         what = what if of is None else f"{what} of {of!r}"
-        raise InvalidEvent(f"{what} is not JSON: {error}; its bytes are in .data") from error
+        raise InvalidEvent(f"{what} is not JSON: {error}" + _SEE_BYTES) from error
 
 
 def decode_exactly(data: bytes, what: str) -> Any:
@@ -215,7 +217,7 @@ def decode_exactly(data: bytes, what: str) -> Any:
     try:
         return _exact_decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise InvalidEvent(f"{what} is not JSON: {error}; its bytes are in .data") from error
+        raise InvalidEvent(f"{what} is not JSON: {error}" + _SEE_BYTES) from error
 
 
 def unless_equal(data: bytes, decoded: Any) -> bytes:

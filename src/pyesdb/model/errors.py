@@ -11,6 +11,7 @@
       Fault                         something is broken
 
 The text of an error says what happened and what to do next. Its fields have the same facts, typed.
+No code may match that text: see `error_text`.
 """
 
 import re

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from pyesdb.model import cloudevents, encoding, limits
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.encoding import JSON
+from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import InvalidEvent, LimitExceeded, RequestError
 from pyesdb.model.event_classes import listed, not_an_event
 from pyesdb.model.ids import derived_uuid, uuid7_bytes
@@ -45,7 +46,7 @@ def _event_time(value: object) -> int:
     try:
         return to_us(value)
     except RequestError as error:
-        raise InvalidEvent(str(error)) from None
+        raise InvalidEvent(message_of(error)) from None
 
 
 Store = tuple[str, str]

@@ -6,6 +6,7 @@ from functools import lru_cache
 from typing import Any, cast
 
 from pyesdb.model import limits
+from pyesdb.model.error_text import A_STR, advice
 from pyesdb.model.errors import (
     InvalidConfig,
     InvalidEvent,
@@ -51,7 +52,7 @@ def check_stream(name: object) -> str:
     """A stream name to read from; raises InvalidStreamName."""
     if type(name) is not str:
         if not isinstance(name, str):
-            raise InvalidStreamName(f"stream name must be a str, not {type(name).__name__}")
+            raise InvalidStreamName("stream name must be " + A_STR + f", not {type(name).__name__}")
         name = str(name)
     return valid_stream(name)
 
@@ -60,8 +61,9 @@ def check_target(name: object) -> str:
     """Check a stream name for writing: it must not start with `$`. Raises InvalidStreamName."""
     name = check_stream(name)
     if name[0] == "$":
-        hint = ": use stream=None for events without a stream" if name == EVENTS else ""
-        raise InvalidStreamName(f"stream names that start with $ are reserved: {name!r}{hint}")
+        text = f"stream names that start with $ are reserved: {name!r}"
+        hint = advice(": use stream=None for events without a stream", "without_stream")
+        raise InvalidStreamName(text + hint if name == EVENTS else text)
     return name
 
 
@@ -75,7 +77,7 @@ def _check_type(name: str) -> str:
 def check_type(name: object) -> str:
     """An event type; raises InvalidEvent."""
     if not isinstance(name, str):
-        raise InvalidEvent(f"event type must be a str, not {type(name).__name__}")
+        raise InvalidEvent("event type must be " + A_STR + f", not {type(name).__name__}")
     return _check_type(name)
 
 

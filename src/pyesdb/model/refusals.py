@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from uuid import UUID
 
+from pyesdb.model.error_text import THE_CALL, advice, literal, named
 from pyesdb.model.errors import LimitExceeded, NewerFormat
 from pyesdb.model.versions import expected_of, version_of
 
@@ -18,14 +19,14 @@ _LIMITS = {
         "an event's bytes",
         "keep large content elsewhere and store a reference",
     ),
-    "max_append_events": ("events in one append", "split the call"),
-    "max_append_bytes": ("bytes in one append", "split the call"),
+    "max_append_events": ("events in one append", "split " + THE_CALL),
+    "max_append_bytes": ("bytes in one append", "split " + THE_CALL),
     "max_events": ("events of the store", "scavenge, or raise the limit"),
     "max_bytes": ("bytes of the store", "scavenge, or raise the limit"),
     "max_streams": ("streams of the store", "raise it"),
     "condition_scan": (
         "index rows that the condition examines",
-        "pass after=, or select by a rarer tag",
+        named("after", "pass after=") + ", or select by a rarer tag",
     ),
     "claim_events": ("events of one claim", "pass fewer events at a time"),
     "selector_bytes": (
@@ -33,7 +34,7 @@ _LIMITS = {
         "select by fewer or shorter names",
     ),
     "subscription_custom": ("bytes of a subscription's custom metadata", "store less in it"),
-    "command_bytes": ("bytes of the call with all names", "split the call"),
+    "command_bytes": ("bytes of " + THE_CALL + " with all names", "split " + THE_CALL),
 }
 """For each limit: what is counted, and what to do."""
 
@@ -42,16 +43,14 @@ NAMES = ("stream", "source", "name", "event_id")
 
 _ERASED = (
     "this call was refused before, and the reason was erased since then: read again, then call "
-    "with a new command_id"
+    "with a new " + named("command_id", "command_id")
 )
 
 
 def _limit(f: Fields) -> str:
-    what, advice = _LIMITS[f["setting"]]
-    return (
-        f"{what}: {f['value']:,} is more than {f['setting']} = {f['limit']:,}; {advice}; nothing "
-        "was stored"
-    )
+    what, remedy = _LIMITS[f["setting"]]
+    excess = f": {f['value']:,} is more than {f['setting']} = {f['limit']:,}; "
+    return what + excess + remedy + "; nothing was stored"
 
 
 def _mismatch(f: Fields) -> str:
@@ -83,24 +82,29 @@ def _request(f: Fields) -> str:
 def _subscription_exists(f: Fields) -> str:
     if f.get("exclusive"):
         return f"subscription {f['name']!r} exists already: it was not changed; use another name"
-    return (
-        f"subscription {f['name']!r} exists with another selector or other settings: "
-        "exist_ok=True keeps it unchanged, update_subscription() changes its settings"
+    return f"subscription {f['name']!r} exists with another selector or other settings" + advice(
+        ": exist_ok=True keeps it unchanged, update_subscription() changes its settings",
+        "update_subscription",
     )
 
 
 _TEXTS: dict[str, Callable[[Fields], str]] = {
     "wrong_expected_version": lambda f: (
-        f"stream {f['stream']!r} is at {version_of(f['actual'])!r}, not at "
-        f"{expected_of(f['expected'])!r}: read it and decide again"
+        f"stream {f['stream']!r} is at "
+        + literal(version_of(f["actual"]))
+        + ", not at "
+        + literal(expected_of(f["expected"]))
+        + ": read it and decide again"
     ),
     "wrong_expected_revision": lambda f: (
         f"the metadata of stream {f['stream']!r} is at revision {f['actual_revision']}, not at "
-        f"{f['expected_revision']}: nothing was changed; read stream_info() and decide again"
+        f"{f['expected_revision']}: nothing was changed"
+        + advice("; read stream_info() and decide again", "read_metadata")
     ),
     "stream_not_found": lambda f: f"there is no stream {f['stream']!r}",
     "stream_deleted": lambda f: (
-        f"stream {f['stream']!r} was deleted; an append with ANY recreates it"
+        f"stream {f['stream']!r} was deleted"
+        + advice("; an append with ANY recreates it", "recreate_stream")
     ),
     "stream_tombstoned": lambda f: f"stream {f['stream']!r} was tombstoned: use another name",
     "limit_exceeded": _limit,
@@ -117,7 +121,10 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
         "the command arrived more than 120 s after it was created: nothing was stored; try again"
     ),
     "store_removed": lambda _: "the store was removed",
-    "store_frozen": lambda _: "the store is frozen: it is read-only until you call thaw_store()",
+    "store_frozen": lambda _: (
+        "the store is frozen"
+        + advice(": it is read-only until you call thaw_store()", "thaw_store")
+    ),
     "request_error": _request,
     "snapshot_conflict": lambda f: (
         f"there is another snapshot of {f['stream']!r} by {f['source']!r} at version "

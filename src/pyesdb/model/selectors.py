@@ -14,6 +14,7 @@ import msgspec
 
 from pyesdb.model import limits
 from pyesdb.model.encoding import payload_key, payload_value
+from pyesdb.model.error_text import A_STR, message_of
 from pyesdb.model.errors import InvalidEvent, InvalidSelector, PyesdbError
 from pyesdb.model.names import check_stream, check_tags, check_type
 
@@ -132,7 +133,7 @@ def _named(names: Iterable[object], check: Callable[[object], str], what: str) -
     except InvalidSelector:
         raise
     except PyesdbError as error:
-        raise InvalidSelector(str(error)) from None
+        raise InvalidSelector(message_of(error)) from None
     except TypeError:
         raise InvalidSelector(f"{what} names must be strings") from None
     if not found:
@@ -144,7 +145,7 @@ def _tags(tags: object) -> tuple[str, ...]:
     try:
         return tuple(sorted(check_tags(tags)))
     except InvalidEvent as error:
-        raise InvalidSelector(str(error)) from None
+        raise InvalidSelector(message_of(error)) from None
 
 
 def _pattern(pattern: object) -> tuple[str, ...]:
@@ -152,7 +153,7 @@ def _pattern(pattern: object) -> tuple[str, ...]:
         return ()
     if not isinstance(pattern, str) or not pattern or len(pattern) > limits.STREAM_NAME_BYTES_MAX:
         raise InvalidSelector(
-            f"a pattern must be a str of 1-{limits.STREAM_NAME_BYTES_MAX} characters, "
+            "a pattern must be " + A_STR + f" of 1-{limits.STREAM_NAME_BYTES_MAX} characters, "
             f"not {pattern!r:.60}"
         )
     return (re.sub(r"\*+", "*", pattern),)

@@ -10,6 +10,7 @@ from msgspec.structs import astuple
 
 from pyesdb.model import limits
 from pyesdb.model.durations import Duration, seconds
+from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.selectors import Selector
@@ -149,7 +150,9 @@ def _window(value: object) -> int:
 def int_setting(value: object, name: str, least: int, most: int) -> int:
     """Check a setting that is an int within bounds. Raises InvalidConfig."""
     if type(value) is not int or not least <= value <= most:
-        raise InvalidConfig(f"{name} must be an int from {least} to {most:,}, not {value!r:.60}")
+        raise InvalidConfig(
+            f"{name} must be " + AN_INT + f" from {least} to {most:,}, not {value!r:.60}"
+        )
     return value
 
 

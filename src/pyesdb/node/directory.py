@@ -18,6 +18,7 @@ from uuid import uuid4
 
 import msgspec
 
+from pyesdb.model.error_text import UPGRADE, advice
 from pyesdb.model.errors import (
     AccessDenied,
     Corrupt,
@@ -126,12 +127,14 @@ def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
         if found is None:
             if not create:
                 raise DatabaseNotFound(
-                    f"there is no pyesdb database in {base}: check the path, or open with "
-                    "create=True"
+                    f"there is no pyesdb database in {base}"
+                    + advice(": check the path, or open with create=True", "create_database")
                 )
             found = _make(base, Marker(FORMAT, str(uuid4())))
     except PermissionError as error:
-        raise AccessDenied(f"{base} cannot be used: {error}; check its owner and mode") from error
+        raise AccessDenied(
+            f"{base} cannot be used: {error}" + advice("; check its owner and mode")
+        ) from error
     except (NotADirectoryError, FileExistsError) as error:
         raise InvalidTarget(f"{base} is not a directory. Specify a directory") from error
     except OSError as error:
@@ -185,16 +188,19 @@ def known(base: Path) -> Marker | None:
         content = _marker_bytes(base)  # another process may have created the database meanwhile
     if content is None:
         raise NotADatabase(
-            f"{base} holds other files and no pyesdb database: choose an empty directory"
+            f"{base} holds other files and no pyesdb database"
+            + advice(": choose an empty directory")
         )
     try:
         found = msgspec.json.decode(content, type=Marker)
     except msgspec.MsgspecError as error:
-        raise Corrupt(f"{base / MARKER} is damaged ({error}): restore it from a backup") from error
+        raise Corrupt(
+            f"{base / MARKER} is damaged ({error})" + advice(": restore it from a backup")
+        ) from error
     if found.format > FORMAT and found.format != CLUSTERED:
         raise NewerFormat(
             f"{base} has format {found.format} ({MARKER}), but this pyesdb supports format "
-            f"{FORMAT}: upgrade pyesdb"
+            f"{FORMAT}" + UPGRADE
         )
     return found
 

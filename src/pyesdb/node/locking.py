@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from pyesdb.concurrency.threads import start_thread
+from pyesdb.model.error_text import process
 from pyesdb.model.errors import Unavailable
 from pyesdb.node.context import Context
 from pyesdb.sqlite.locks import LockFile, command_of
@@ -107,6 +108,6 @@ def _timeout(lock: LockFile) -> Unavailable:
     if pid is None:
         return Unavailable("The store is busy. Try again.")
     return Unavailable(
-        f"Process {pid} ({command_of(pid)}) holds the lock of the store. Wait for that process or "
-        "stop it, then try again."
+        "Process " + process(pid, command_of(pid)) + " holds the lock of the store. Wait for that "
+        "process or stop it, then try again."
     )

@@ -390,7 +390,7 @@ class Node(Context):
         """The fault that any process found in a store's file; "" for none."""
         found = self._runtimes.get(record.store_id)
         if found and found.incarnation == record.incarnation and (failure := found.current_failure):
-            return failure
+            return str(failure)
         path = self.layout.file(record.store_id)
         return damage.recorded(path) or self.keys.locked(record.store_id, path)
 
@@ -439,7 +439,7 @@ class Node(Context):
         if record:
             return StoreFailed(
                 f"store {runtime.store_id!r}: {runtime.path} is missing or was replaced, or does "
-                f"not belong to the database of {MARKER}: "
+                f"not belong to the database of {MARKER}"
                 + advice_for(runtime.path, "put its own file back, or restore it from a backup")
             )
         error = StoreRemoved(f"store {runtime.store_id!r} was removed")

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
+from pyesdb.model.error_text import Message, message_of
 from pyesdb.model.system_entries import is_system_entry
 from pyesdb.opening import is_address
 from pyesdb.operations.catalog import verify_catalog
@@ -21,7 +22,6 @@ from pyesdb.operations.keys import check_keys
 
 WAL_LARGE = 256 << 20
 NEARLY = 0.9
-_KEYLESS = "no key was given"
 _OURS = {"pyesdb.json", "stores", "locks", "trash", "drafts", "swap"}
 _DEVICE = re.compile(r"(con|prn|aux|nul|com|lpt)[-_]?[0-9]*\Z")
 _LIMITS = {"max_events": "events", "max_bytes": "bytes", "max_streams": "streams"}
@@ -82,13 +82,12 @@ def _findings(
             "the stores were not checked: run doctor again when the database is free",
         )
     except pyesdb.PyesdbError as error:
-        yield _problem("database", f"it cannot be opened: {error}")
+        yield _problem("database", "it cannot be opened: " + message_of(error))
 
 
-def _problem(area: str, text: str) -> Finding:
-    """Convert an error into a problem. Its advice comes after the last colon."""
-    what, colon, advice = text.rpartition(": ")
-    return Finding(area, "problem", what, advice) if colon else Finding(area, "problem", text, text)
+def _problem(area: str, message: str) -> Finding:
+    what, advice = message_of(message).split_advice()
+    return Finding(area, "problem", what, advice or "correct this, then run doctor again")
 
 
 def _foreign(base: Path) -> Iterator[Finding]:
@@ -198,14 +197,17 @@ def _spellings(stores: Iterable[str]) -> Iterator[Finding]:
 def _store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Finding]:
     """Check whether one store can be opened, and how close it is to its limits."""
     store_id = info.store_id
-    if info.status in (pyesdb.StoreStatus.RUNNING, pyesdb.StoreStatus.FROZEN):
+    has_failed = info.status is pyesdb.StoreStatus.FAILED
+    if has_failed or info.status in (pyesdb.StoreStatus.RUNNING, pyesdb.StoreStatus.FROZEN):
         try:
             stats = db.store_stats(store_id)
         except (pyesdb.Ended, pyesdb.NotFound):
             return  # removed meanwhile
         except pyesdb.PyesdbError as error:
-            yield _not_opened(store_id, str(error))
+            yield _not_opened(store_id, message_of(error))
             return
+        if has_failed:  # in a part of the file that was not read now
+            yield _not_opened(store_id, message_of(info.reason))
         for setting, counter in _LIMITS.items():
             limit, value = getattr(info.config, setting), getattr(stats, counter)
             if limit is not None and value >= limit * NEARLY:
@@ -214,20 +216,18 @@ def _store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Finding]:
                     f"{store_id} has {value:,} {counter} of {setting}={limit:,}",
                     "scavenge or raise the limit (update_store) before appends raise LimitExceeded",
                 )  # fmt: skip
-    elif info.status is pyesdb.StoreStatus.FAILED:
-        yield _not_opened(store_id, info.reason)
     else:
         yield Finding("stores", "hint", f"{store_id} is {info.status}: {info.reason}", "run again")
 
 
-def _not_opened(store_id: str, reason: str) -> Finding:
+def _not_opened(store_id: str, reason: Message) -> Finding:
     """A store that cannot be opened. A missing key may be intended, so it is only a hint."""
-    if _KEYLESS in reason:
-        what = f"{store_id} is encrypted and was not checked: {_KEYLESS} for it"
+    if reason.get("give_key"):
+        what = f"{store_id} is encrypted and was not checked: no key was given for it"
         return Finding(
             "stores", "hint", what, "provide the keys with config=, --config or PYESDB_CONFIG"
         )
-    return _problem("stores", f"{store_id}: {reason}")
+    return _problem("stores", f"{store_id}: " + reason)
 
 
 def _log(base: Path, store_id: str) -> list[Finding]:

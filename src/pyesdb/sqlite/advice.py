@@ -7,6 +7,8 @@ newer events on all nodes, and only the cluster's status can compare the replica
 import os
 from pathlib import Path
 
+from pyesdb.model.error_text import Message, advice
+
 NODE_FILE = "cluster.json"
 """Only the directory of a cluster node has this file."""
 FOR_REPLICA = (
@@ -14,7 +16,12 @@ FOR_REPLICA = (
 )
 
 
-def advice_for(path: Path | str, standalone: str) -> str:
+def advice_for(path: Path | str, standalone: str) -> Message:
+    """Return `remedy_for` as the end of an error's message."""
+    return advice(f": {remedy_for(path, standalone)}")
+
+
+def remedy_for(path: Path | str, standalone: str) -> str:
     """Return `standalone`, unless `path` is a store's file in the directory of a cluster node."""
     stores = Path(path).parent.parent
     is_replica = stores.name in ("stores", "trash") and os.path.exists(stores.parent / NODE_FILE)

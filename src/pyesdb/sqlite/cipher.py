@@ -26,6 +26,7 @@ from urllib.parse import quote
 import apsw
 import msgspec
 
+from pyesdb.model.error_text import UPGRADE, advice
 from pyesdb.model.errors import AccessDenied, Corrupt, Fault, NewerFormat, PyesdbError
 from pyesdb.model.keys import Key
 from pyesdb.sqlite.connection import Connection
@@ -85,11 +86,13 @@ def read_check(path: Path) -> KeyCheck | None:
     try:
         found = msgspec.json.decode(content, type=KeyCheck)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise Corrupt(f"{place} is damaged ({error}): restore it from a backup") from error
+        raise Corrupt(
+            f"{place} is damaged ({error})" + advice(": restore it from a backup")
+        ) from error
     if found.format > CHECK_FORMAT or found.cipher != CIPHER:
         raise NewerFormat(
             f"{place} has format {found.format} ({found.cipher}), but this pyesdb supports "
-            f"format {CHECK_FORMAT} ({CIPHER}): upgrade pyesdb"
+            f"format {CHECK_FORMAT} ({CIPHER})" + UPGRADE
         )
     return found
 
@@ -116,7 +119,8 @@ def require(path: Path | None = None) -> None:
         what = "encrypted stores" if path is None else f"{path} is encrypted: such stores"
         raise AccessDenied(
             f"{what} need apsw with SQLite3 Multiple Ciphers, and the apsw of this Python "
-            f"({apsw.apsw_version()}) does not include it: run `{remedy()}`, then start again"
+            f"({apsw.apsw_version()}) does not include it"
+            + advice(f": run `{remedy()}`, then start again")
         )
 
 
@@ -130,12 +134,16 @@ def key_for(check: KeyCheck, keys: Keys | None, path: Path) -> Key:
     what = f"{path} is encrypted"
     if not offered:
         raise AccessDenied(
-            f"{what}, and no key was given for it: open the database with "
-            'config={"encryption": {...}}; without its key it cannot be read'
+            f"{what}, and no key was given for it"
+            + advice(
+                ': open the database with config={"encryption": {...}}; without its key it cannot '
+                "be read",
+                "give_key",
+            )
         )
     raise AccessDenied(
-        f"{what}, and the key that was given is the wrong key (the file is not damaged): use the "
-        "key that it was encrypted with"
+        f"{what}, and the key that was given is the wrong key (the file is not damaged)"
+        + advice(": use the key that it was encrypted with")
     )
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import apsw
 
+from pyesdb.model.error_text import advice
 from pyesdb.model.errors import (
     AccessDenied,
     Corrupt,
@@ -69,11 +70,11 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
             what, remedy = _FULL[full]
             return DiskFull(f"{what} at {path}: nothing was stored; {remedy}")
         case apsw.CorruptError() | apsw.NotADBError():
-            advice = advice_for(path, "restore a backup of this store")
-            return Corrupt(f"{path} is damaged ({error}): {advice}")
+            restore = advice_for(path, "restore a backup of this store")
+            return Corrupt(f"{path} is damaged ({error})" + restore)
         case apsw.IOError() if getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_DATA:
-            advice = advice_for(path, "restore a backup")
-            return Corrupt(f"{path}: a page does not match its checksum: {advice}")
+            restore = advice_for(path, "restore a backup")
+            return Corrupt(f"{path}: a page does not match its checksum" + restore)
         case apsw.ReadOnlyError() if index_is_not_ready(error):
             return Unavailable(
                 f"{path} is being opened for writing by another process: try again. If the error "
@@ -82,7 +83,7 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
         case apsw.ReadOnlyError() | apsw.PermissionsError() | apsw.AuthError() | PermissionError():
             return AccessDenied(f"{path} cannot be written: check its owner and mode ({error})")
         case apsw.CantOpenError() if other := _out_of_reach(path):
-            return AccessDenied(f"{other} cannot be opened: check its owner and mode")
+            return AccessDenied(f"{other} cannot be opened" + advice(": check its owner and mode"))
         case OSError(errno=30):
             return AccessDenied(f"{path} is on a read-only file system: open with read_only=True")
         case apsw.BusyError() | apsw.LockedError():

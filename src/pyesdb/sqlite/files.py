@@ -20,6 +20,7 @@ from urllib.parse import quote
 import apsw
 import apsw.sqlite_extra
 
+from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import (
     AccessDenied,
     Corrupt,
@@ -278,10 +279,10 @@ def check_format(connection: Connection, path: Path) -> None:
         return
     if isinstance(found, int) and found > FORMAT:
         raise NewerFormat(
-            f"{path} has format {found}, but this pyesdb supports format {FORMAT}: upgrade pyesdb"
+            f"{path} has format {found}, but this pyesdb supports format {FORMAT}" + UPGRADE
         )
     advice = advice_for(path, "restore a backup")
-    raise Corrupt(f"{path} is not a pyesdb store (format {found}): {advice}")
+    raise Corrupt(f"{path} is not a pyesdb store (format {found})" + advice)
 
 
 def _require_checksums(connection: Connection, path: Path) -> None:
@@ -289,7 +290,7 @@ def _require_checksums(connection: Connection, path: Path) -> None:
     if connection.execute("PRAGMA checksum_verification").get != "1":
         raise Corrupt(
             f"{path} has no page checksums, because its header is damaged or another program has "
-            f"rebuilt it: {advice_for(path, 'restore a backup')}"
+            "rebuilt it" + advice_for(path, "restore a backup")
         )
 
 

@@ -98,7 +98,7 @@ def _check(path: Path, log: Path, end_of_log: Callable[[], int]) -> None:
         end = end_of_log()
         if seen == (_header(log), end):  # the log was not written or restarted meanwhile
             raise Corrupt(
-                f"{path}-wal is damaged in frame {end + 1}, and commits follow it: "
+                f"{path}-wal is damaged in frame {end + 1}, and commits follow it"
                 + advice_for(path, "restore a backup of this store")
             )
 

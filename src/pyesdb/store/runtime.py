@@ -14,6 +14,7 @@ from pyesdb.concurrency.changes import Changes, notify_consumers
 from pyesdb.log.contract import Log, State
 from pyesdb.model.commands import Close, Command, Entry, Expire, Scavenge, Tidy, with_digest
 from pyesdb.model.config import StoreConfig
+from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import (
     Corrupt,
     LeaderUnavailable,
@@ -260,7 +261,7 @@ class StoreRuntime:
         if self.damaged or not self._shares_log:
             return self.failure
         problem = self.problem
-        return str(problem) if isinstance(problem, _OF_THE_FILE) else ""
+        return message_of(problem) if isinstance(problem, _OF_THE_FILE) else ""
 
     @property
     def log_state(self) -> State:
@@ -347,14 +348,14 @@ class StoreRuntime:
     def _set_failure(self, error: PyesdbError) -> None:
         """Remember an error of the file. Damage is logged once, and reported to other processes."""
         if self.failure != str(error):
-            self.failure = str(error)
+            self.failure = message_of(error)
             if self._shares_log:  # what follows may be seen on another node only
                 self.changes.notify_all()
             if isinstance(error, Corrupt):
                 self.damaged = True
                 logger.error("%s", self.failure)
                 if not self.readers.read_only:
-                    damage.record(self.path, self.failure)
+                    damage.record(self.path, str(error))
         self.on_failure(self)
 
     def give_up_copy(self, why: str) -> None:

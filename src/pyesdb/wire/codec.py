@@ -7,13 +7,11 @@ Events make up most of the traffic, so they are rows without field names, or col
 adds what all events of a store have in common (`Origin`).
 """
 
-import re
 from collections.abc import Callable
 from datetime import datetime
 from functools import cache
 from operator import itemgetter
 from typing import Any, TypeVar, Union, cast, get_args, get_origin
-from uuid import UUID
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -23,12 +21,13 @@ from pyesdb.model import administration as a
 from pyesdb.model import browsing, monitoring
 from pyesdb.model import queries as q
 from pyesdb.model.commands import Command
-from pyesdb.model.errors import NewerFormat, PyesdbError, RequestError, error_for
+from pyesdb.model.errors import RequestError
 from pyesdb.model.events import Origin, RecordedEvent
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.wire.columns import events_of
+from pyesdb.wire.errors import mark_unknown
 
 T = TypeVar("T")
 Query = q.Query[Any]
@@ -114,7 +113,7 @@ def _decode(decoder: msgspec.msgpack.Decoder[T], data: bytes, what: str) -> T:
     try:
         return decoder.decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise RequestError(f"malformed {what}: {error}") from None
+        raise RequestError(f"malformed {what}: " + mark_unknown(str(error), what)) from None
 
 
 def encode_command(command: Command) -> bytes:
@@ -279,51 +278,3 @@ def following_of(page: bytes) -> q.ReadState | None:
 
 
 # -- errors
-
-
-def encode_fields(error: PyesdbError) -> dict[str, Any]:
-    """Encode the fields of an error as msgpack values, each with the name of its type."""
-    found: dict[str, Any] = {}
-    for name, value in error.__dict__.items():
-        if isinstance(value, StreamState):
-            found[name] = "state", value.value
-        elif isinstance(value, UUID):
-            found[name] = "uuid", value.bytes
-        elif isinstance(value, (str, int, float, bytes, type(None))):
-            found[name] = "plain", value
-    return found
-
-
-_UNKNOWN_CALL = re.compile(
-    r"(?:this is no|malformed) \w+: Invalid value '(\w+)' - at `\$\.(?:type|command)`"
-)
-"""How a server refuses a call that a later release has added. The wording has changed once."""
-_UNKNOWN_ARGUMENT = re.compile(
-    r"(?:this is no|malformed) command: Object contains unknown field `\w+`"
-    r"|an append must name each of its streams once"
-)
-"""How a server refuses a command that only a later release accepts."""
-
-
-def decode_error(code: str, message: str, fields: dict[str, Any]) -> PyesdbError:
-    """Rebuild an error of another process, with the same class and fields."""
-    if code == RequestError.code and (unknown := _UNKNOWN_CALL.fullmatch(message)):
-        return NewerFormat(
-            f"The server, or the node that has the store, is too old for the call {unknown[1]}. "
-            "Nothing was changed. Upgrade pyesdb there."
-        )
-    if code == RequestError.code and _UNKNOWN_ARGUMENT.fullmatch(message):
-        return NewerFormat(
-            "The server, or the node that has the store, is too old for the arguments of this call "
-            f"({message}). Nothing was changed. Upgrade pyesdb there."
-        )
-    found: dict[str, Any] = {}
-    for name, (kind, value) in fields.items():
-        match kind:
-            case "state":
-                found[name] = StreamState(value)
-            case "uuid":
-                found[name] = UUID(bytes=value)
-            case _:
-                found[name] = value
-    return error_for(code, message, found)

@@ -14,6 +14,7 @@ from typing import Any, Literal
 import msgspec
 
 from pyesdb.model.access import Right
+from pyesdb.model.error_text import Part
 
 PROTOCOL = 1
 """Incremented when a peer with the previous version could misunderstand a message."""
@@ -180,7 +181,9 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, tag="failed"):
     code: str
     message: str
     fields: dict[str, Any] = {}
-    """See `codec.encode_fields`."""
+    """See `errors.encode_error`."""
+    parts: tuple[Part, ...] = ()
+    """The message with its marks. Empty only if an earlier release has sent it."""
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, tag="progress"):

@@ -27,6 +27,7 @@ import msgspec
 from pyesdb.model.commands import Condition, append_events, stream_append
 from pyesdb.model.console_records import SESSION_PREFIX, Logouts
 from pyesdb.model.durations import to_datetime, to_us
+from pyesdb.model.error_text import advice, from_record, message_of, private
 from pyesdb.model.errors import Corrupt, OutcomeUnknown, StoreNotFound, WrongExpectedVersion
 from pyesdb.model.events import NewEvent, RecordedEvent, new_events
 from pyesdb.model.ids import uuid7_bytes
@@ -122,22 +123,20 @@ class Record(msgspec.Struct, frozen=True):
 
     def gone(self) -> str:
         """Why the store does not exist, as the text of an error."""
+        store = f"store {self.store_id!r}"
         if self.in_trash:
             until = to_datetime(self.trash_until).isoformat(timespec="seconds")
-            return (
-                f"store {self.store_id!r} was removed; its data is in the trash until {until} "
-                "(recover_store)"
-            )
+            text = f"{store} was removed; its data is in the trash until {until}"
+            return text + advice(" (recover_store)", "recover_store")
         if self.last == CREATE_FAILED:
-            return f"store {self.store_id!r} could not be created: {self.reason}"
+            return f"{store} could not be created: " + from_record(self.reason)
         if self.last == LEFT:
-            return f"store {self.store_id!r} was removed, and recovered as {self.reason!r}"
+            new_id = private(f"as {self.reason!r}", "under another id", store=self.reason)
+            return f"{store} was removed, and recovered " + new_id
+        create = advice(": create_store() creates a new one", "recreate_store")
         if self.kept_by_cluster:
-            return (
-                f"store {self.store_id!r} was removed permanently, but may not be erased from "
-                "all nodes: create_store() creates a new one"
-            )
-        return f"store {self.store_id!r} was removed and erased: create_store() creates a new one"
+            return f"{store} was removed permanently, but may not be erased from all nodes" + create
+        return f"{store} was removed and erased" + create
 
 
 class Template(msgspec.Struct, frozen=True):
@@ -401,10 +400,8 @@ def missing(store_id: str, record: Record | None) -> StoreNotFound:
     """The error for a store that does not exist."""
     if record is not None:
         return StoreNotFound(record.gone())
-    return StoreNotFound(
-        f"there is no store {store_id!r}: create_store({store_id!r}) creates it, list_stores() "
-        "shows the existing stores"
-    )
+    create = f": create_store({store_id!r}) creates it, list_stores() shows the existing stores"
+    return StoreNotFound(f"there is no store {store_id!r}" + advice(create, "create_store"))
 
 
 def append_to_catalog(
@@ -456,8 +453,12 @@ def append_together(
             outcome = system.submit(command, 15.0)
     except OutcomeUnknown as error:  # callers have no command id to repeat the append with
         raise OutcomeUnknown(
-            f"it is unknown whether the catalog recorded {changes[0][2]} of {changes[0][0]!r}: "
-            "repair the disk, check with list_stores() or audit(), and call again if it did not",
+            f"it is unknown whether the catalog recorded {changes[0][2]} of {changes[0][0]!r}"
+            + advice(
+                ": repair the disk, check with list_stores() or audit(), and call again if it did "
+                "not",
+                "check_outcome",
+            ),
             command_id=error.command_id,
         ) from error
     return outcome.results[0][3] if isinstance(outcome, Appended) else 0
@@ -469,8 +470,8 @@ def readable() -> Generator[None]:
     try:
         yield
     except Corrupt as error:
-        what = str(error).partition(": restore")[0]
-        raise Corrupt(f"the catalog is damaged ({what}): {REBUILD}") from error
+        what, _ = message_of(error).split_advice()
+        raise Corrupt(f"the catalog is damaged ({what})" + advice(f": {REBUILD}")) from error
 
 
 def _event(change: Change) -> NewEvent:

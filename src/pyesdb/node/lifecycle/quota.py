@@ -7,6 +7,7 @@ condition that no store was added after that position (a DCB append condition, a
 from collections.abc import Sequence
 
 from pyesdb.model.commands import Condition
+from pyesdb.model.error_text import advice
 from pyesdb.model.errors import ConditionFailed, LimitExceeded
 from pyesdb.model.selectors import Clause
 from pyesdb.node.catalog.catalog import CREATED, RECOVERED, Catalog, Change, append_together
@@ -39,7 +40,11 @@ def _room(catalog: Catalog, store_id: str, max_stores: int) -> Condition:
     if count >= max_stores:
         raise LimitExceeded(
             f"store {store_id!r} cannot be added: {count} stores exist, and max_stores is "
-            f"{max_stores}. Remove a store with remove_store(), or open with a higher max_stores",
+            f"{max_stores}"
+            + advice(
+                ". Remove a store with remove_store(), or open with a higher max_stores",
+                "max_stores",
+            ),
             limit=max_stores,
             value=count + 1,
             setting="max_stores",

@@ -11,6 +11,7 @@ from typing import Any
 from pyesdb.config import settings as table
 from pyesdb.model import administration as a
 from pyesdb.model.config import StoreConfig
+from pyesdb.model.error_text import advice
 from pyesdb.model.errors import (
     InvalidConfig,
     RequestError,
@@ -197,7 +198,8 @@ def check_template(node: Node, name: str | None) -> None:
     names = sorted(template.name for template in node.catalog.templates())
     if name not in names:
         raise InvalidConfig(
-            f"there is no template {name!r:.80}: save_template() creates one"
+            f"there is no template {name!r:.80}"
+            + advice(": save_template() creates one", "save_template")
             + (f", the templates are {', '.join(names)}" if names else "")
         )
 

@@ -9,6 +9,7 @@ from typing import Any
 from pyesdb.config import settings as table
 from pyesdb.machine.state import FIRST_VERSION_RECORDED_SINCE
 from pyesdb.model import administration as a
+from pyesdb.model.error_text import advice, literal, message_of
 from pyesdb.model.errors import (
     AccessDenied,
     InvalidConfig,
@@ -191,7 +192,8 @@ def _existing(
 ) -> None:
     if not exist_ok:
         raise StoreAlreadyExists(
-            f"store {record.store_id!r} exists: open it with store(), or pass exist_ok=True"
+            f"store {record.store_id!r} exists"
+            + advice(": open it with store(), or pass exist_ok=True", "exist_ok")
         )
     if template not in (None, record.template):
         raise InvalidConfig(
@@ -202,8 +204,12 @@ def _existing(
         found = getattr(config, name)
         if found != table.as_tuple(value):
             raise InvalidConfig(
-                f"store {record.store_id!r} exists with {name}={found!r}, not {value!r}: use "
-                "update_store to change the settings of an existing store"
+                f"store {record.store_id!r} exists with {name}="
+                + literal(found)
+                + f", not {value!r}"
+                + advice(
+                    ": use update_store to change the settings of an existing store", "update_store"
+                )
             )
     if not record.ready:
         _finish_creation(node, record.store_id, record.incarnation)
@@ -237,7 +243,7 @@ def _check_created(node: Node, store_id: str, incarnation: int) -> None:
     if record is not None and record.incarnation != incarnation:
         return
     if record is None or record.last in (c.CREATED, c.CREATE_FAILED):
-        raise StoreFailed(c.missing(store_id, record).args[0])
+        raise StoreFailed(message_of(c.missing(store_id, record)))
 
 
 def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
@@ -391,7 +397,8 @@ def _id_taken(target: str, default: str) -> StoreAlreadyExists:
     if target == default:
         return taken(target, default)
     return StoreAlreadyExists(
-        f"store {target!r} exists: use recover_store(as_=...) to recover the store under another id"
+        f"store {target!r} exists"
+        + advice(": use recover_store(as_=...) to recover the store under another id", "recover_as")
     )
 
 

@@ -27,6 +27,7 @@ from pathlib import Path
 
 from pyesdb.machine.control import first_rows
 from pyesdb.model.commands import Seal, required
+from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import (
     Corrupt,
     PyesdbError,
@@ -291,7 +292,9 @@ def _given_up_on_error(draft: Path, folder: Path) -> Generator[None]:
         elif isinstance(error, FAILURES) and not isinstance(error, PyesdbError):
             shown = translate(error, folder)
         if isinstance(shown, PyesdbError):
-            shown.args = (str(shown).replace(str(draft), str(folder)),)
+            shown.args = (
+                message_of(shown).map(lambda part: part.replace(str(draft), str(folder))),
+            )
         if shown is not error:
             raise shown from error
         raise
@@ -473,5 +476,5 @@ def check_present(node: Context, record: c.Record) -> None:
     if not there:
         advice = "restore it from a backup (the file of an existing store is never recreated)"
         raise StoreFailed(
-            f"store {record.store_id!r}: {path} is missing: {advice_for(path, advice)}"
+            f"store {record.store_id!r}: {path} is missing" + advice_for(path, advice)
         )

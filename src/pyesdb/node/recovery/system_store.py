@@ -10,6 +10,7 @@ from pathlib import Path
 
 import msgspec
 
+from pyesdb.model.error_text import advice
 from pyesdb.model.errors import Corrupt, StoreFailed
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import VerifyResult
@@ -46,7 +47,7 @@ def lost(path: Path) -> StoreFailed:
     """The error for a catalog that is missing or belongs to another database."""
     return StoreFailed(
         f"the catalog, {path}, is missing or was replaced, or {MARKER} belongs to another "
-        f"database: put the original file back, or {REBUILD}"
+        "database" + advice(f": put the original file back, or {REBUILD}")
     )
 
 

@@ -21,8 +21,10 @@ from pyesdb.log.sharing import is_shared
 from pyesdb.machine.forgetting import CLEAN
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.commands import Seal, required
+from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import (
     Corrupt,
+    Fault,
     NewerFormat,
     OutcomeUnknown,
     PyesdbError,
@@ -412,7 +414,7 @@ def _removed_copies(node: Context, store_id: str | None, *, durable: bool) -> li
         try:
             found.append(_cached_state(node, record, path, durable=durable))
         except PyesdbError as error:
-            found.append(CopyState(record.store_id, record.incarnation, 0, "", str(error)))
+            found.append(CopyState(record.store_id, record.incarnation, 0, "", _problem(error)))
     return [copy for copy in found if copy is not None]
 
 
@@ -452,14 +454,19 @@ def running_state(node: Context, runtime: StoreRuntime, wanted: ListCopies) -> C
         return _unreadable(runtime.store_id, runtime.incarnation, error)
     names = runtime.store_id, runtime.incarnation
     kept = _is_kept(node, runtime.incarnation)
-    problem = runtime.current_failure
+    problem, _ = message_of(runtime.current_failure).split_advice()
     cause = _cause(runtime) if problem else ""
     closed = runtime.applier.end.entry if runtime is node.system else 0
     return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause, closed)
 
 
+def _problem(error: PyesdbError) -> str:
+    """The text of an error. For a fault, the cluster's status has advice of its own."""
+    return message_of(error).split_advice()[0] if isinstance(error, Fault) else str(error)
+
+
 def _unreadable(store_id: str, incarnation: int, error: PyesdbError) -> CopyState:
-    return CopyState(store_id, incarnation, 0, "", str(error), cause=error.code)
+    return CopyState(store_id, incarnation, 0, "", _problem(error), cause=error.code)
 
 
 def _cause(runtime: StoreRuntime) -> str:

@@ -1,7 +1,8 @@
-"""Removes the server's paths from errors and answers, for clients that are not administrators.
+"""Removes paths and private values from errors and answers, unless the client is an administrator.
 
-The library's messages name files and processes, because a local user can act on them. A remote
-client cannot access them, and does not need to know where the files are.
+The library's messages name files, processes and other stores, because a local user can act on them.
+Paths are recognized by their directories, since the errors of the system and of SQLite have them
+too. Any other private value is marked where its error is raised.
 """
 
 from __future__ import annotations
@@ -9,12 +10,14 @@ from __future__ import annotations
 import os
 import re
 import sys
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.json import encode
 from msgspec.structs import replace
 
 from pyesdb.model.config import StoreConfig
+from pyesdb.model.error_text import Message, Part, from_record, message_of
 from pyesdb.model.errors import PyesdbError, error_for
 from pyesdb.model.queries import Page
 from pyesdb.model.results import StoreInfo, VerifyResult
@@ -27,8 +30,6 @@ if TYPE_CHECKING:
 
 _REST = r"(?:/[^\s'\",:;()`]*)?(?![\w/])"
 _STORE = re.compile(r"/stores/([a-z][a-z0-9_-]*)(?:/|$)")
-_PROCESS = re.compile(r"(?<=\d) \(.*\) (?=hold|ha(?:s|ve) )")
-"""Matches the command line of a process that blocks a store."""
 _OTHER = "a file of the server"
 _LOGGED_MAX = 1000
 
@@ -44,34 +45,39 @@ class Paths:
     def _pattern(self) -> re.Pattern[str]:
         places = {self._base, sys.prefix, *self._keys.places()}
         longest_first = sorted(places - {"", "/"}, key=len, reverse=True)
-        return re.compile(f"(?:the file )?({'|'.join(map(re.escape, longest_first))}){_REST}")
+        return re.compile(f"({'|'.join(map(re.escape, longest_first))}){_REST}")
 
     def text(self, text: str, identity: Identity | None) -> str:
-        """Remove the paths from a message. `identity` is None for an unauthenticated client."""
+        """Clean a recorded reason. `identity` is None for an unauthenticated client."""
+        return text and str(self._message(from_record(text), identity))
 
+    def _message(self, message: Message, identity: Identity | None) -> Message:
+        public = Message(_public(part, identity) for part in message.parts)
+        return public.map(lambda text: self._without_paths(text, identity))
+
+    def _without_paths(self, text: str, identity: Identity | None) -> str:
         def named(found: re.Match[str]) -> str:
-            place = found[0].removeprefix("the file ")
-            store = _STORE.match(place, len(self._base)) if found[1] == self._base else None
+            store = _STORE.match(found[0], len(self._base)) if found[1] == self._base else None
             if store is None or identity is None or not identity.sees(store[1]):
                 return _OTHER
             return f"the file of store {store[1]!r}"
 
-        if "/" not in text and "(" not in text:
+        if "/" not in text:
             return text
         if sys.executable:
             text = text.replace(sys.executable, os.path.basename(sys.executable))
-        return _PROCESS.sub(" ", self._pattern().sub(named, text))
+        return self._pattern().sub(named, text)
 
     def error(self, error: BaseException, identity: Identity | None) -> BaseException:
-        """Return the error with the server's paths removed."""
+        """Return the error without the server's paths and without private values."""
         if _may_know(identity) or not isinstance(error, PyesdbError):
             return error
-        text = self.text(str(error), identity)
+        text = self._message(_without_quotes(error, identity), identity)
         if text == str(error):
             return error
         self._log(str(error))
         fields = {
-            name: self.text(value, identity) if isinstance(value, str) else value
+            name: self._without_paths(value, identity) if isinstance(value, str) else value
             for name, value in error.__dict__.items()
         }
         return error_for(error.code, text, fields)
@@ -101,9 +107,9 @@ class Paths:
                 problems = [
                     replace(
                         problem,
-                        where=self.text(problem.where, identity),
-                        what=self.text(problem.what, identity),
-                        advice=self.text(problem.advice, identity),
+                        where=self._without_paths(problem.where, identity),
+                        what=self._without_paths(problem.what, identity),
+                        advice=self._without_paths(problem.advice, identity),
                     )
                     for problem in answer.problems
                 ]
@@ -126,6 +132,22 @@ class Paths:
         if isinstance(data.get("reason"), str):
             data["reason"] = self.text(data["reason"], identity)
         return replace(event, data=encode(data))
+
+
+def _public(part: Part, identity: Identity | None) -> Part:
+    if part.public is None or (part.store and identity is not None and identity.sees(part.store)):
+        return part
+    return Part(part.public)
+
+
+def _without_quotes(error: BaseException, identity: Identity | None) -> Message:
+    """Hide the private values of an error's causes, in case it quotes them without their marks."""
+    message, causes = message_of(error), [error]
+    while (cause := causes[-1].__cause__ or causes[-1].__context__) and cause not in causes:
+        causes.append(cause)
+        for part in message_of(cause).parts:
+            message = message.map(methodcaller("replace", part.text, _public(part, identity).text))
+    return message
 
 
 def _may_know(identity: Identity | None) -> bool:

@@ -18,6 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from pyesdb.model import errors as e
+from pyesdb.model.error_text import advice
 from pyesdb.server.calls import visible
 from pyesdb.server.calls.loop import StandbyLoop
 from pyesdb.server.calls.shares import SMALL_BYTES, Work
@@ -358,8 +359,9 @@ def halted() -> e.StoreStarting:
 def too_late() -> e.DeadlineExceeded:
     """Return the error for a call whose deadline passed before its work began."""
     return e.DeadlineExceeded(
-        "The deadline passed while the call waited for its turn, so nothing was stored. Try again, "
-        "or use a longer timeout=."
+        "The deadline passed while the call waited for its turn, so nothing was stored. Try again"
+        + advice(", or use a longer timeout=", "longer_timeout")
+        + "."
     )
 
 

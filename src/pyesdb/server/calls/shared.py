@@ -11,6 +11,7 @@ from pyesdb.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.config.validation import validate
 from pyesdb.model import administration as a
 from pyesdb.model import limits
+from pyesdb.model.error_text import advice, message_of
 from pyesdb.model.errors import StoreNotFound, StoreRemoved
 from pyesdb.model.monitoring import MeasureServer
 from pyesdb.model.names import SYSTEM
@@ -182,11 +183,11 @@ class Shared:
         except StoreNotFound as error:
             if incarnation is None:
                 raise
-            raise StoreRemoved(str(error)) from None
+            raise StoreRemoved(message_of(error)) from None
         if incarnation is not None and found.incarnation != incarnation:
             raise StoreRemoved(
-                f"Store {store_id!r} was removed, and another store has its id now. Get a new "
-                "handle with store()."
+                f"Store {store_id!r} was removed, and another store has its id now"
+                + advice(". Get a new handle with store().", "new_handle")
             )
         return found
 

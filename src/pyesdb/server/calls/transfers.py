@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from pyesdb.concurrency.timer import timer
 from pyesdb.model import administration as a
+from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError, Unavailable, error_for
 from pyesdb.node.copies.backup import find_in_trash, write_backup, write_trash_backup
 from pyesdb.node.recovery import drafts
@@ -343,7 +344,7 @@ class Transfers:
 
 def _copy_of(error: PyesdbError) -> PyesdbError:
     """Copy an error without its traceback, which would keep a part of the file in memory."""
-    return error_for(error.code, str(error), error.__dict__)
+    return error_for(error.code, message_of(error), error.__dict__)
 
 
 def _given_up() -> Unavailable:
@@ -358,5 +359,5 @@ def _named(path: Path, name: str) -> Generator[None]:
     except PyesdbError as error:
         if str(path) not in str(error):
             raise
-        text = str(error).replace(str(path), name)
+        text = message_of(error).map(lambda part: part.replace(str(path), name))
         raise error_for(error.code, text, error.__dict__) from error

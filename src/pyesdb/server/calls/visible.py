@@ -5,7 +5,6 @@ A hidden store is skipped before anything is read from it, so the response time 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -17,7 +16,7 @@ from pyesdb.model import monitoring as m
 from pyesdb.model.access import RIGHTS
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.console_records import ACTION_PREFIX
-from pyesdb.model.errors import LimitExceeded, PyesdbError, StoreNotFound, StoreRemoved
+from pyesdb.model.errors import LimitExceeded
 from pyesdb.node.catalog.catalog import PREFIX
 from pyesdb.node.lifecycle import listing
 from pyesdb.server.access.templates import check_template, hidden_templates
@@ -33,7 +32,6 @@ if TYPE_CHECKING:
 
 DEFAULT = "default"
 """The default store that is reported to a client that may not see the server's default store."""
-_RECOVERED_AS = re.compile(r"recovered as '([^']*)'")
 _OTHER_ID = ("as", "from")
 """The fields of StoreRecovered that hold the store's new id and its former id."""
 
@@ -114,8 +112,8 @@ def _without_others(event: RecordedEvent, identity: Identity) -> RecordedEvent:
 
 
 def without_others(error: BaseException, identity: Identity) -> BaseException:
-    """Remove from an error the ids and the count of the stores that the client may not see."""
-    if "admin" in identity.rights or not isinstance(error, PyesdbError):
+    """Remove from an error the count of the stores that the client may not see."""
+    if "admin" in identity.rights:
         return error
     if isinstance(error, LimitExceeded) and error.setting == "max_stores":
         return LimitExceeded(
@@ -124,8 +122,4 @@ def without_others(error: BaseException, identity: Identity) -> BaseException:
             value=error.limit + 1,
             setting="max_stores",
         )
-    if isinstance(error, (StoreNotFound, StoreRemoved)):
-        other = _RECOVERED_AS.search(str(error))
-        if other is not None and not identity.sees(other[1]):
-            return type(error)(str(error).replace(other[0], "recovered under another id"))
     return error

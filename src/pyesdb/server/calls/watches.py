@@ -17,8 +17,8 @@ from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.model import limits
 from pyesdb.model.errors import Ended, PyesdbError, RequestError, StoreRemoved
 from pyesdb.server.calls.call import ERRORS_OF_ONE_NODE, ClientCall, ClientState, Reply
-from pyesdb.wire import codec
 from pyesdb.wire import messages as m
+from pyesdb.wire.errors import encode_error
 
 if TYPE_CHECKING:
     from pyesdb.client.store import RemoteStore
@@ -168,7 +168,7 @@ class _Restarted:
     def error(self, call: ClientCall, error: PyesdbError) -> None:
         sent = call.sent
         if isinstance(error, Ended):
-            failed = m.Failed(sent.n, error.code, str(error), codec.encode_fields(error))
+            failed = encode_error(sent.n, error)
             self.changed(lambda: m.Changed(sent.store, sent.incarnation or 0, 0, ended=failed))
         else:
             call.client.loop.call_later(RETRY_S, self._watches.watch_again, sent, self.original)
@@ -262,7 +262,7 @@ class Watcher:
     def wait_until_left(self, end: float) -> None:
         """Do nothing, because a watcher holds no events."""
 
-    def report(self, shown: Callable[[BaseException], BaseException]) -> m.Changed:
+    def report(self, shown: Callable[[BaseException], PyesdbError]) -> m.Changed:
         """On the event loop: register for the next change, then return the store's position.
 
         `shown(error)` filters an error for the client.
@@ -276,6 +276,6 @@ class Watcher:
             for waiter in woken:
                 waiter.signal.add(waiter)
         subscriptions = tuple(w.subscription for w in woken if w.subscription is not None)
-        failed = None if ended is None else m.Failed(0, ended.code, str(shown(ended)))
+        failed = None if ended is None else encode_error(0, shown(ended))
         position = store.changes.head.position
         return m.Changed(store.store_id, store.incarnation, position, subscriptions, failed, reset)

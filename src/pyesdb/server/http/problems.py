@@ -1,6 +1,5 @@
 """Converts errors into statuses and problem documents (RFC 9457)."""
 
-import re
 from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
@@ -8,6 +7,7 @@ from msgspec import UNSET, UnsetType
 
 from pyesdb.model import errors as e
 from pyesdb.model.access import masked
+from pyesdb.model.error_text import message_of
 from pyesdb.model.states import StreamState
 from pyesdb.server.http import decoding
 from pyesdb.server.http.fields import doc
@@ -105,46 +105,40 @@ def _status(error: e.PyesdbError) -> int:
     return vars(error).get("http_status") or usual_status(type(error))
 
 
-_PHRASES = {
-    r"create_store\('[^']*'\) creates it, list_stores\(\)": "PUT creates it, GET /stores",
-    r"create_store\(\) creates": "PUT creates",
-    r" \(recover_store\)": " (POST /trash/{store}/recover)",
-    r"open it with store\(\), or pass exist_ok=True": "choose another id",
-    r"exist_ok=True keeps it unchanged, update_subscription\(\)": "PATCH",
-    r"save_subscription\(\)": "PUT",
-    r"save_template\(\)": "PUT /template",
-    r"with remove_store\(\), or open with": "with DELETE, or start the server with",
-    r"use recover_store\(as_=\.\.\.\)": "add the parameter `as`",
-    r"with delete_snapshot\(\)": "with DELETE",
-    r"call reset_subscription\(\)": "reset the subscription",
-    r"=None\b": "=null",
-    r"longer timeout=": "longer `timeout`",
-    r"use update_store": "use PATCH",
-    r"call thaw_store\(\)": "POST /stores/{store}/thaw",
-    r"get a new handle with store\(\)": "repeat the request",
-    r"list_stores\(\) or audit\(\)": "GET /stores or GET /audit",
-    r"pass missing_ok=True": "add missing_ok=true",
-    r"use stream=None for": 'use "stream": null in POST /stores/{store}/events for',
-    r"\(stream=None\) accept only expected=ANY": "accept no expected version",
-    r"read stream_info\(\)": "GET the stream",
-    r"an append with ANY": "an append without an expected version",
-    r"pass after=,": "give the condition an `after`,",
-    r"a new command_id": "a new Idempotency-Key",
-    r"StreamState\.NO_STREAM": "no_stream",
-    r"StreamState\.EXISTS": "exists",
-    r"; its bytes are in \.data": "",
-    r": datetime\.now\(UTC\), not datetime\.now\(\)": ", as in 2030-01-31T12:00:00Z",
-    r"seconds or a timedelta": "seconds",
-    r"a mapping, or its JSON as bytes": "a JSON object",
-    r"\ban int\b": "an integer",
-    r"\ba str\b": "a string",
-    r"\bthe call\b": "the request",
+TERMS = {
+    "create_store": ": PUT creates it, GET /stores shows the existing stores",
+    "recreate_store": ": PUT creates a new one",
+    "recover_store": " (POST /trash/{store}/recover)",
+    "recover_as": ": add the parameter `as` to recover the store under another id",
+    "exist_ok": ": choose another id",
+    "update_store": ": use PATCH to change the settings of an existing store",
+    "thaw_store": ": it is read-only until you POST /stores/{store}/thaw",
+    "max_stores": ". Remove a store with DELETE, or start the server with a higher max_stores",
+    "give_key": ": start the server with its key",
+    "new_handle": ": repeat the request",
+    "save_template": ": PUT /template creates one",
+    "save_subscription": ": check the name, or create it with PUT",
+    "update_subscription": ": PATCH changes its settings",
+    "longer_timeout": ", or use a longer `timeout`",
+    "missing_ok": ": check the name, or add missing_ok=true",
+    "without_stream": (
+        ': use "stream": null in POST /stores/{store}/events for events without a stream'
+    ),
+    "read_metadata": "; GET the stream and decide again",
+    "recreate_stream": "; an append without an expected version recreates it",
+    "time_zone": ", as in 2030-01-31T12:00:00Z",
+    "only_any": "accept no expected version",
+    "after": "give the condition an `after`",
+    "command_id": "Idempotency-Key",
+    "duration": "seconds",
+    "object": "a JSON object",
+    "int": "an integer",
+    "str": "a string",
+    "call": "the request",
+    repr(None): "null",
+    **{repr(state): state.value for state in StreamState},
 }
-"""The library's advice for Python programs, and its translation."""
-_QUOTED = r"""(?<!\w)(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
-"""A name that a message quotes. It is never translated."""
-_TRANSLATED = re.compile("|".join([*(f"({phrase})" for phrase in _PHRASES), _QUOTED]))
-_TRANSLATIONS = list(_PHRASES.values())
+"""The text of each advice code and named value in the terms of the HTTP API."""
 
 
 def _detail(error: e.PyesdbError, key: str | None) -> str:
@@ -160,10 +154,7 @@ def _detail(error: e.PyesdbError, key: str | None) -> str:
             "This Idempotency-Key, or this source and id of a CloudEvent, was already used for "
             "another request. Nothing was stored. Use a new one."
         )
-    text = _TRANSLATED.sub(
-        lambda found: _TRANSLATIONS[found.lastindex - 1] if found.lastindex else found[0],
-        masked(str(error)),
-    )
+    text = masked(message_of(error).render(TERMS))
     if isinstance(error, e.Unauthenticated):
         return f"{text.rstrip('.')}. Send a token in the header Authorization: Bearer TOKEN"
     return text

@@ -13,6 +13,7 @@ from google.protobuf.message import DecodeError
 
 from pyesdb.model import errors as e
 from pyesdb.model.access import masked
+from pyesdb.model.error_text import message_of
 from pyesdb.server.kurrent import messages as m
 from pyesdb.telemetry.log import logger
 
@@ -21,6 +22,11 @@ if TYPE_CHECKING:
 
 SIZE_SETTINGS = "max_event_bytes", "max_append_bytes", "max_append_events", "command_bytes"
 """The limits that a smaller append would not exceed."""
+TERMS = {
+    "thaw_store": ": it is read-only until you run `pyesdb store thaw`",
+    "longer_timeout": ", or use a longer deadline",
+}
+"""The text of the advice codes that apply to clients of this protocol."""
 
 
 class Code(IntEnum):
@@ -71,7 +77,7 @@ def failure_of(error: BaseException) -> Failure:
     if isinstance(error, Failure):
         return error
     if isinstance(error, e.PyesdbError):
-        return _failure_of_store(error, masked(str(error)))
+        return _failure_of_store(error, masked(message_of(error).render(TERMS)))
     if isinstance(error, DecodeError):
         return Failure(Code.INVALID_ARGUMENT, "The request is not a valid message of this method.")
     logger.error("a call of a KurrentDB client failed", exc_info=error)

@@ -14,6 +14,7 @@ from pyesdb.model import limits
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
+from pyesdb.wire.errors import encode_error
 
 if TYPE_CHECKING:
     from pyesdb.model.errors import PyesdbError
@@ -180,4 +181,4 @@ class Sender:
 
 def failure(n: int, error: PyesdbError) -> bytes:
     """Encode the error of call `n`, or of the whole connection if `n` is 0."""
-    return m.encode(m.Failed(n, error.code, str(error), codec.encode_fields(error)))
+    return m.encode(encode_error(n, error))

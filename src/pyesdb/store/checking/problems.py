@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from pyesdb.model.results import Problem
-from pyesdb.sqlite.advice import advice_for
+from pyesdb.sqlite.advice import remedy_for
 
 KEPT = 25
 """Problems of one kind that are listed. Further ones are only counted."""
@@ -63,7 +63,7 @@ class Findings:
         count = self._counts[kind] = self._counts.get(kind, 0) + 1
         if count <= KEPT:
             if advice in (RESTORE, COPY, COUNTERS, IDENTITY):  # these would replace the store
-                advice = advice_for(self.path, advice)
+                advice = remedy_for(self.path, advice)
             self._advice[kind] = advice
             where = f"{self.path}: {place}" if place else str(self.path)
             self._problems.append(Problem(where, what, advice))

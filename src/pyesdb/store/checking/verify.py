@@ -47,7 +47,7 @@ def verify_file(
     Raises StoreFailed if there is no file, NewerFormat, and AccessDenied. The result has all else.
     """
     if not path.exists():
-        raise StoreFailed(f"{path} is missing: {advice_for(path, 'restore it from a backup')}")
+        raise StoreFailed(f"{path} is missing" + advice_for(path, "restore it from a backup"))
     try:
         repaired(path)
         reader = _open_checked(path, keys)

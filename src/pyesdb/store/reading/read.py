@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from pyesdb.machine.state import ACTIVE, DELETED
 from pyesdb.model import queries as q
 from pyesdb.model.encoding import decode_json
+from pyesdb.model.error_text import advice
 from pyesdb.model.errors import (
     InvalidEvent,
     PyesdbError,
@@ -508,7 +509,8 @@ def missing(stream: str, state: int | None) -> PyesdbError:
     """The error of a stream that cannot be read; `state` None: it does not exist."""
     if state is None:
         return StreamNotFound(
-            f"there is no stream {stream!r}: check the name, or pass missing_ok=True"
+            f"there is no stream {stream!r}"
+            + advice(": check the name, or pass missing_ok=True", "missing_ok")
         )
     if state == DELETED:
         return StreamDeleted(f"stream {stream!r} was deleted; an append recreates it")

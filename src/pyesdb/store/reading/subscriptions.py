@@ -9,6 +9,7 @@ from pyesdb.machine.subscriptions import decode_clauses, decode_rules
 from pyesdb.model import queries as q
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.encoding import decode_json
+from pyesdb.model.error_text import advice
 from pyesdb.model.errors import SubscriptionNotFound
 from pyesdb.model.selectors import Selector
 from pyesdb.model.subscriptions import Kept, SubscriptionInfo, SubscriptionSettings
@@ -21,8 +22,8 @@ def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
     rows = reader.all("subscription", name)
     if not rows:
         raise SubscriptionNotFound(
-            f"there is no subscription {name!r:.300}: check the name, or create it with "
-            "save_subscription()"
+            f"there is no subscription {name!r:.300}"
+            + advice(": check the name, or create it with save_subscription()", "save_subscription")
         )
     number, clauses, settings, cursor = rows[0]
     select = Selector(decode_clauses(clauses))

@@ -27,6 +27,7 @@ from pyesdb.log.contract import State
 from pyesdb.machine.state import MACHINE_VERSION
 from pyesdb.model import limits
 from pyesdb.model.commands import Barrier, Command, Entry, with_digest
+from pyesdb.model.error_text import advice, process
 from pyesdb.model.errors import DeadlineExceeded, Internal, PyesdbError
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.mutexes import new_lock
@@ -160,8 +161,10 @@ class WaitingCalls:
         """The error of a call that was still queued at its deadline; names what blocked it."""
         why = self.lock_holder() or why
         return DeadlineExceeded(
-            f"the deadline passed while the call was queued{why and f' ({why})'}; nothing was "
-            "stored: try again, or use a longer timeout="
+            "the deadline passed while the call was queued"
+            + (why and " (" + why + ")")
+            + "; nothing was stored: try again"
+            + advice(", or use a longer timeout=", "longer_timeout")
         )
 
     def barrier(self) -> Command:
@@ -399,10 +402,8 @@ class WriteQueue(WaitingCalls):
         """The other process that holds the store's lock file, as text; "" if there is none."""
         with suppress(OSError, PyesdbError):  # the lock file is closed, so no process blocks us
             if (pid := self._lock.holder()) is not None:
-                return (
-                    f"process {pid} ({command_of(pid)}) holds the store's lock: resume or stop "
-                    "that process"
-                )
+                holder = "process " + process(pid, command_of(pid))
+                return holder + " holds the store's lock: resume or stop that process"
         return ""
 
     # -- leading

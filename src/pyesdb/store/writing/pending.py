@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from pyesdb.concurrency.relay import gather
 from pyesdb.model.commands import Command, command_id_of, weight
+from pyesdb.model.error_text import advice
 from pyesdb.model.errors import OutcomeUnknown
 from pyesdb.model.outcomes import Outcome
 
@@ -152,8 +153,11 @@ def outcome_unknown(
     """The error of a command that was proposed and not answered."""
     id_ = command_id_of(call.command)
     return OutcomeUnknown(
-        f"it is unknown whether the command was stored ({why}): call again with command_id={id_}, "
-        "or check store.outcome(command_id)",
+        f"it is unknown whether the command was stored ({why})"
+        + advice(
+            f": call again with command_id={id_}, or check store.outcome(command_id)",
+            "check_outcome",
+        ),
         command_id=id_,
     )
 

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import msgspec
 
 from pyesdb.model import administration as a
+from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import InvalidConfig, NotFound
 from pyesdb.model.names import check_template_name
 from pyesdb.server.http import paging
@@ -64,4 +65,4 @@ async def delete_template(request: Request, query: OfTemplate) -> None:
     try:
         await request.administer(a.RemoveTemplate(name))
     except InvalidConfig as error:  # the name is valid, so the template is missing
-        raise NotFound(str(error)) from None
+        raise NotFound(message_of(error)) from None

@@ -1,0 +1,122 @@
+"""The text of an error, with marks for its advice, its named values and its private values.
+
+    StreamNotFound(f"no stream {stream!r}" + advice(": pass missing_ok=True", "missing_ok"))
+
+Interfaces act on the marks, never on the wording. `+` keeps the marks, and an f-string drops them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Self
+
+import msgspec
+
+
+class Part(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A piece of a message, as Python shows it. Fields and names belong to the wire protocol."""
+
+    text: str
+    name: str = ""
+    """The name of a value, or the code of advice."""
+    is_advice: bool = False
+    public: str | None = None
+    """For a private value: the text that replaces it."""
+    store: str = ""
+    """A client that sees this store may know the private value. If "", only administrators may."""
+
+
+class Message(str):
+    """A whole message that knows its parts. Apply `str` before you encode it."""
+
+    __slots__ = ("parts",)
+    parts: tuple[Part, ...]
+
+    def __new__(cls, parts: Iterable[Part]) -> Self:
+        """Join parts."""
+        parts = tuple(parts)
+        message = super().__new__(cls, "".join([part.text for part in parts]))
+        message.parts = parts
+        return message
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Message, (self.parts,)
+
+    def __add__(self, other: str) -> Message:  # pyright: ignore[reportIncompatibleMethodOverride]
+        return Message(self.parts + _parts(other))
+
+    def __radd__(self, other: str) -> Message:
+        return Message(_parts(other) + self.parts)
+
+    def get(self, name: str) -> str:
+        """Return the text of a named value or of an advice code; "" if there is none."""
+        return next((part.text for part in self.parts if part.name == name), "")
+
+    def map(self, change: Callable[[str], str]) -> Message:
+        """Change the text of each part, and keep the marks."""
+        return Message(msgspec.structs.replace(part, text=change(part.text)) for part in self.parts)
+
+    def render(self, terms: Mapping[str, str]) -> str:
+        """Return the text in an interface's terms. Advice for Python that has none is omitted."""
+        return "".join(
+            terms.get(part.name, "" if part.is_advice and part.name else part.text)
+            for part in self.parts
+        )
+
+    def split_advice(self) -> tuple[str, str]:
+        """Return what happened, and what to do."""
+        what = "".join(part.text for part in self.parts if not part.is_advice)
+        return what, "".join(part.text for part in self.parts if part.is_advice).lstrip(":;,. ")
+
+
+def _parts(text: str) -> tuple[Part, ...]:
+    return text.parts if isinstance(text, Message) else (Part(text),)
+
+
+def message_of(error: BaseException | str) -> Message:
+    """Return `str(error)` with its marks."""
+    text = error.args[0] if isinstance(error, BaseException) and error.args else error
+    return text if isinstance(text, Message) else Message([Part(str(error))])
+
+
+def advice(text: str, code: str = "") -> Message:
+    """Mark what to do, including the punctuation before it. Advice for Python needs a code."""
+    return Message([Part(text, code, is_advice=True)])
+
+
+def named(name: str, text: str) -> Message:
+    """Mark a value that an interface may read, or write differently."""
+    return Message([Part(text, name)])
+
+
+def literal(value: object) -> Message:
+    """Return the `repr` of a value, which is also its name."""
+    return named(repr(value), repr(value))
+
+
+def private(text: str, public: str = "", *, store: str = "") -> Message:
+    """Mark a value that a server hides from tenants. See `Part`."""
+    return Message([Part(text, public=public, store=store)])
+
+
+def process(pid: int, command: str) -> str:
+    """Name a process. Its command line is private."""
+    return str(pid) + private(f" ({command})")
+
+
+def from_record(text: str) -> Message:
+    """Mark a text that was stored without marks: all that has the form of `process` is private."""
+    match = re.search(r"\d( \(.*\))", text)
+    return mark_group(match, private(match[1])) if match else message_of(text)
+
+
+def mark_group(match: re.Match[str], marked: Message) -> Message:
+    """Return the text of a match, with `marked` in place of its first group."""
+    return message_of(match.string[: match.start(1)] + marked + match.string[match.end(1) :])
+
+
+AN_INT = named("int", "an int")
+A_STR = named("str", "a str")
+THE_CALL = named("call", "the call")
+UPGRADE = advice(": upgrade pyesdb")

@@ -1,0 +1,71 @@
+"""Converts an error into a `Failed` message, and back."""
+
+import re
+from typing import Any
+from uuid import UUID
+
+from pyesdb.model.error_text import Message, advice, mark_group, message_of, named, private
+from pyesdb.model.errors import NewerFormat, PyesdbError, error_for
+from pyesdb.model.states import StreamState
+from pyesdb.wire.messages import Failed
+
+_UNKNOWN_CALL = r"Invalid value '(\w+)' - at `\$\.(?:type|command)`"
+_UNKNOWN_FIELD = r"Object contains unknown field `\w+`"
+"""How msgspec refuses a call or a field that a later release has added."""
+_TOO_OLD = (
+    "The server, or the node that has the store, is too old for {}. Nothing was changed. Upgrade "
+    "pyesdb there."
+)
+
+
+def encode_error(n: int, error: PyesdbError) -> Failed:
+    """Describe the error of call `n`. Each field is sent with the name of its type."""
+    fields: dict[str, Any] = {}
+    for name, value in vars(error).items():
+        if isinstance(value, StreamState):
+            fields[name] = "state", value.value
+        elif isinstance(value, UUID):
+            fields[name] = "uuid", value.bytes
+        elif isinstance(value, (str, int, float, bytes, type(None))):
+            fields[name] = "plain", value
+    return Failed(n, error.code, str(error), fields, message_of(error).parts)
+
+
+def decode_error(failed: Failed) -> PyesdbError:
+    """Rebuild an error of another process, with the same class, fields and marks."""
+    message = Message(failed.parts) if failed.parts else _from_earlier_release(failed.message)
+    if call := message.get("unknown_call"):
+        return NewerFormat(_TOO_OLD.format(f"the call {call}"))
+    if message.get("unknown_argument"):
+        return NewerFormat(_TOO_OLD.format(f"the arguments of this call ({message})"))
+    fields = {
+        name: StreamState(raw) if kind == "state" else UUID(bytes=raw) if kind == "uuid" else raw
+        for name, (kind, raw) in failed.fields.items()
+    }
+    return error_for(failed.code, message, fields)
+
+
+def mark_unknown(reason: str, what: str) -> Message:
+    """Mark what a later release has added in msgspec's reason for not decoding `what`."""
+    if match := re.fullmatch(_UNKNOWN_CALL, reason):
+        return mark_group(match, named("unknown_call", match[1]))
+    if what == "command" and re.fullmatch(_UNKNOWN_FIELD, reason):
+        return named("unknown_argument", reason)
+    return message_of(reason)
+
+
+def _from_earlier_release(text: str) -> Message:
+    """Add the marks that the releases up to 4356f45f do not send. Their wording cannot change."""
+    if match := re.search(r"recovered (as '([^']*)')$", text):
+        return mark_group(match, private(match[1], "under another id", store=match[2]))
+    if match := re.search(r"\d( \(.*\)) (?:hold|has |have )", text):
+        return mark_group(match, private(match[1]))
+    if match := re.search(r"( \(recover_store\))$", text):
+        return mark_group(match, advice(match[1], "recover_store"))
+    if match := re.search(r"no key was given for it(: .*)", text):
+        return mark_group(match, advice(match[1], "give_key"))
+    if match := re.fullmatch(r"((?:this is no|malformed) (\w+): )(.*)", text):
+        return message_of(match[1]) + mark_unknown(match[3], match[2])
+    if text == "an append must name each of its streams once":
+        return named("unknown_argument", text)
+    return message_of(text)

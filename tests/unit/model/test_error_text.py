@@ -1,0 +1,65 @@
+"""An error keeps its marks between processes, and each interface renders them."""
+
+import copy
+import pickle
+
+import msgspec
+import pytest
+
+import pyesdb
+from pyesdb.cli import failures
+from pyesdb.model.error_text import advice, literal, message_of, private
+from pyesdb.server.http.problems import problem_of
+from pyesdb.server.kurrent.status import failure_of
+from pyesdb.wire import codec
+from pyesdb.wire.errors import decode_error, encode_error
+from pyesdb.wire.messages import Failed
+
+
+def send(error: pyesdb.PyesdbError) -> pyesdb.PyesdbError:
+    data = msgspec.msgpack.encode(encode_error(1, error))
+    return decode_error(msgspec.msgpack.decode(data, type=Failed))
+
+
+@pytest.mark.parametrize("kind", [pyesdb.StoreFailed, pyesdb.AccessDenied, pyesdb.DeadlineExceeded])
+def test_marks_survive_pickling_and_the_wire(kind: type[pyesdb.PyesdbError]) -> None:
+    error = kind("a " + private("b", "c", store="d") + advice(": e", "f"), retry_after=1.0)
+    for other in (pickle.loads(pickle.dumps(error)), copy.deepcopy(error), send(error)):
+        assert (type(other), type(str(other)), str(other)) == (kind, str, "a b: e")
+        assert message_of(other).parts == message_of(error).parts
+        assert vars(other) == {"retry_after": 1.0}
+
+
+def test_each_interface_gives_its_own_advice(capsys: pytest.CaptureFixture[str]) -> None:
+    error = pyesdb.StoreFrozen(literal(None) + advice(": any words", "thaw_store"))
+    assert problem_of(error).detail == "null: it is read-only until you POST /stores/{store}/thaw"
+    assert failure_of(error).text == "None: it is read-only until you run `pyesdb store thaw`"
+    failures.report(error, as_json=False)
+    assert capsys.readouterr().err.startswith("StoreFrozen: None. Next: `pyesdb store thaw`")
+
+
+def test_only_advice_for_python_is_omitted() -> None:
+    message = "a: f(x)" + advice(": wait") + advice(", or call g()", "unknown")
+    assert message.render({}) == "a: f(x): wait"
+    assert message.split_advice() == ("a: f(x)", "wait, or call g()")
+
+
+def test_a_later_client_learns_that_the_server_is_too_old() -> None:
+    with pytest.raises(pyesdb.RequestError) as caught:
+        codec.decode_query(msgspec.msgpack.encode({"type": "Later"}))
+    error = send(pyesdb.RequestError(message_of(caught.value).map(str.upper)))
+    assert isinstance(error, pyesdb.NewerFormat)
+    assert "LATER" in str(error)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "this is no request: Invalid value 'Later' - at `$.type`",
+        "malformed command: Object contains unknown field `later`",
+        "an append must name each of its streams once",
+    ],
+)
+def test_only_the_wording_of_earlier_releases_is_read(text: str) -> None:
+    assert isinstance(decode_error(Failed(1, "request_error", text)), pyesdb.NewerFormat)
+    assert type(send(pyesdb.RequestError(text))) is pyesdb.RequestError

@@ -1,0 +1,138 @@
+"""A tenant learns nothing of other tenants or of the server, however errors are worded."""
+
+import re
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from types import SimpleNamespace
+from typing import Any
+
+import apsw
+import pytest
+
+import pyesdb
+from pyesdb import operations
+from pyesdb.model.error_text import message_of
+from pyesdb.node import locking
+from pyesdb.node.lifecycle import listing
+from pyesdb.node.recovery import reconcile
+from pyesdb.sqlite.errors import translate
+from pyesdb.store.writing import group_commit
+from pyesdb.wire import messages
+from pyesdb.wire.errors import decode_error
+from tests.support.server.tools import Serving
+
+pytestmark = pytest.mark.slow
+
+MINE, OTHER = "tenant-7", "tenant-8"
+HELD_LOCK: Any = SimpleNamespace(holder=lambda: 12)
+Check = Callable[[Callable[[Any], object]], None]
+
+
+@pytest.fixture(autouse=True)
+def reworded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Replace every word of every error. Only ids, numbers and paths remain."""
+    create = pyesdb.PyesdbError.__init__
+
+    def create_reworded(error: Any, message: str = "", **fields: Any) -> None:
+        text = message_of(message).map(lambda part: re.sub(r"(?<!\S)[^\s\d/]+(?!\S)", "~", part))
+        create(error, text, **fields)
+
+    monkeypatch.setattr(pyesdb.PyesdbError, "__init__", create_reworded)
+    for module in (locking, group_commit):
+        monkeypatch.setattr(module, "command_of", lambda _: f"python3 export --store {OTHER}")
+
+
+@pytest.fixture
+def clients(database: Any, server: Serving) -> Iterator[tuple[Any, Any]]:
+    database.create_store(MINE)
+    tenant = operations.add_token(database, "tenant", stores=[f"{MINE}*"], may=["manage"])
+    admin = operations.add_token(database, "admin", stores=["*"], may=["admin"])
+    with pyesdb.open(server.url(tenant)) as first, pyesdb.open(server.url(admin)) as second:
+        yield first, second
+
+
+@pytest.fixture
+def check_hidden(clients: tuple[Any, Any], monkeypatch: pytest.MonkeyPatch) -> Check:
+    """Check that the bytes that answer a call name the other tenant to the administrator only."""
+    frames: list[bytes] = []
+    decode = messages.from_server
+    monkeypatch.setattr(
+        messages, "from_server", lambda data: frames.append(bytes(data)) or decode(data)
+    )
+
+    def check(call: Callable[[Any], object]) -> None:
+        for db, may_know in zip(clients, (False, True), strict=True):
+            frames.clear()
+            with suppress(pyesdb.PyesdbError):
+                call(db)
+            assert b"~ ~" in b"".join(frames)
+            assert (OTHER.encode() in b"".join(frames)) == may_know
+
+    return check
+
+
+def raising(error: BaseException) -> Callable[..., None]:
+    def fail(*_: object) -> None:
+        raise error
+
+    return fail
+
+
+def test_the_new_id_of_a_recovered_store(database: Any, clients: Any, check_hidden: Check) -> None:
+    handles = {db: db.store(MINE) for db in clients}
+    for store in handles.values():
+        store.stats()
+    database.remove_store(MINE)
+    database.recover_store(MINE, as_=OTHER)
+    check_hidden(lambda db: handles[db].stats())
+    check_hidden(lambda db: db.get_store_status(MINE))
+    check_hidden(lambda db: db.copy_store(MINE, f"{MINE}b"))
+    check_hidden(lambda db: db.remove_store(MINE))
+
+
+def test_a_tenant_learns_a_new_id_of_its_own(clients: Any) -> None:
+    tenant, _ = clients
+    tenant.remove_store(MINE)
+    tenant.recover_store(MINE, as_=f"{MINE}b")
+    with pytest.raises(pyesdb.StoreNotFound, match=f"{MINE}b"):
+        tenant.get_store_status(MINE)
+
+
+def test_files_and_command_lines(
+    database: Any, check_hidden: Check, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = database._backend.node
+    queue = node.runtime(MINE).queue
+    with monkeypatch.context() as patch:
+        patch.setattr(type(queue._lock), "holder", lambda _: 12)
+        late = queue.deadline_exceeded()
+    quoting = pyesdb.StoreFailed(f"it has failed: {late}")
+    quoting.__context__ = late
+    damaged = translate(apsw.CorruptError(), node.layout.file(OTHER))
+    for error in (late, quoting, damaged, locking._timeout(HELD_LOCK)):
+        monkeypatch.setattr(listing, "existing", raising(error))
+        check_hidden(lambda db: db.get_store_status(MINE))
+
+
+def test_the_recorded_reason_of_a_failed_creation(
+    database: Any, check_hidden: Check, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(reconcile, "reconcile", raising(locking._timeout(HELD_LOCK)))
+        with pytest.raises(pyesdb.Unavailable):
+            database.create_store(f"{MINE}b")
+    check_hidden(lambda db: db.get_store_status(f"{MINE}b"))
+    check_hidden(lambda db: list(db.audit()))
+
+
+def test_errors_from_nodes_of_earlier_releases(
+    check_hidden: Check, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for code, text in {
+        "store_not_found": f"store {MINE!r} was removed, and recovered as {OTHER!r}",
+        "unavailable": f"Process 12 (export {OTHER}) holds the lock of the store. Wait for it",
+        "deadline_exceeded": f"it was queued (process 12 (f({OTHER})) holds the store's lock)",
+    }.items():
+        error = decode_error(messages.Failed(1, code, text))
+        monkeypatch.setattr(listing, "existing", raising(error))
+        check_hidden(lambda db: db.get_store_status(MINE))
