@@ -6,12 +6,13 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from inspect import isasyncgen, iscoroutine
 from random import random
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 from uuid import UUID
+
+import msgspec
 
 from pyesdb.api.typed import Types
 from pyesdb.deciders.decider import Decider
-from pyesdb.deciders.handling import Order, Propose, Result, part_of
 from pyesdb.model.appends import Append
 from pyesdb.model.checks import check_optional_int, check_uuid
 from pyesdb.model.config import StoreConfig
@@ -21,12 +22,29 @@ from pyesdb.model.event_ids import used
 from pyesdb.model.events import NewEvent, Store, with_id
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.names import EVENTS, check_target
-from pyesdb.model.results import AppendManyResult, StreamInfo
+from pyesdb.model.results import AppendManyResult, AppendResult, StreamInfo
 from pyesdb.model.selectors import AppendCondition, Selector, select
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.types.resolved import derived_id
 
 S = TypeVar("S")
+Result = AppendResult | AppendManyResult
+
+
+class Order(msgspec.Struct, Generic[S]):
+    """One call of `handle`, with checked arguments."""
+
+    decider: Decider[S]
+    target: str | Selector
+    decide: Callable[[S], Any]
+    retries: int | None
+    """How often to retry after a conflict; None: until the deadline."""
+    snapshot_every: int | None
+    command_id: UUID
+    repeated: bool
+    """Whether the caller gave the command id: it may be a repeated call."""
+    types: Types | None = None
+    """The registered event types. They determine what `evolve` gets, and so the state."""
 
 
 def order_of(
@@ -62,10 +80,7 @@ def load_order_of(decider: Decider[S], target: str | Selector, types: Types | No
 
 
 def decided(decide: Callable[[S], Any], state: S) -> Any:
-    """Call `decide`, and convert a StopIteration into a RuntimeError, as generators do.
-
-    A StopIteration would otherwise end the steps of `handle`.
-    """
+    """Call `decide`, and convert a StopIteration into a RuntimeError that names it."""
     try:
         return decide(state)
     except StopIteration as error:
@@ -138,12 +153,12 @@ class Deadline:
 
 
 def proposal(
-    order: Order[Any], step: Propose, place: Store, deadline: Deadline
+    order: Order[Any], events: list[Any], at: StreamVersion, place: Store, deadline: Deadline
 ) -> tuple[str, list[Any], dict[str, Any]]:
     """Return the method name, arguments and keyword arguments that append a decision."""
-    at, stream = step.at, order.target
-    appends = _with_new_ids(order, [one for one in step.events if isinstance(one, Append)], place)
-    plain = [item for item in step.events if not isinstance(item, Append)]
+    stream = order.target
+    appends = _with_new_ids(order, [one for one in events if isinstance(one, Append)], place)
+    plain = [item for item in events if not isinstance(item, Append)]
     plain = _others(order, plain, stream if isinstance(stream, str) else None, place)
     more: dict[str, Any] = {"command_id": order.command_id, "timeout": deadline.left}
     expected: Any = at
@@ -214,6 +229,12 @@ def cut(info: StreamInfo, config: StoreConfig) -> bool:
     """Return True if the stream has reached its `max_count`, so that retention hides events."""
     most = config.max_count if info.max_count is None else info.max_count
     return most is not None and info.count >= most
+
+
+def part_of(result: Result, stream: str) -> AppendResult | None:
+    """The result of an append for one stream."""
+    parts = (result,) if isinstance(result, AppendResult) else result.results
+    return next((part for part in parts if part.stream == stream), None)
 
 
 def stored_span(order: Order[Any], result: Result) -> dict[str, Any] | None:

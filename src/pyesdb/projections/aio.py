@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import Any, TypeVar
 
 import pyesdb
-from pyesdb.projections.blocking import at_once, finish
+from pyesdb.concurrency.blocking import at_once, finish
 from pyesdb.projections.checkpoint import History
 from pyesdb.projections.declared import Declared
 from pyesdb.projections.projector import Feed, OnProgress, Work

@@ -9,8 +9,8 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 import pyesdb
+from pyesdb.concurrency.blocking import settled
 from pyesdb.projections import locks, postgres, sqlite
-from pyesdb.projections.blocking import settled
 from pyesdb.projections.readmodel import IN_USE, POSTGRES, SQLITE, Dialect, chain
 from pyesdb.projections.store_files import refuse_store_file
 

@@ -18,8 +18,8 @@ from datetime import timedelta
 from typing import Any, Protocol, TypeVar
 
 import pyesdb
+from pyesdb.concurrency.blocking import at_once
 from pyesdb.projections import inherited
-from pyesdb.projections.blocking import at_once
 from pyesdb.projections.checkpoint import Checkpoint, History, Mark
 from pyesdb.projections.declared import GENERATOR, Declared, Hook
 from pyesdb.projections.errors import handler_failed

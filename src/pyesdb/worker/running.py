@@ -12,6 +12,7 @@ from math import inf
 from typing import Any
 
 from pyesdb.api.backend import WatchedDatabase
+from pyesdb.concurrency.blocking import settled
 from pyesdb.concurrency.signals import AsyncWaiter, SyncWaiter
 from pyesdb.model.administration import ChangedStores
 from pyesdb.model.errors import (
@@ -27,7 +28,6 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.results import StoreReport
-from pyesdb.projections.blocking import settled
 from pyesdb.telemetry.log import logger
 from pyesdb.worker.declared import Declaration
 from pyesdb.worker.schedule import Job, Schedule, Tenant

@@ -1,7 +1,7 @@
 """One turn of a job: a consumer or a projector works on one store for a limited time.
 
 Written once as coroutines. With a synchronous database they block instead of waiting; see
-`projections.blocking`.
+`concurrency.blocking`.
 """
 
 import inspect
@@ -11,6 +11,7 @@ from functools import partial
 from math import inf
 from typing import Any
 
+from pyesdb.concurrency.blocking import entered, left, settled
 from pyesdb.model import queries as q
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import (
@@ -20,7 +21,6 @@ from pyesdb.model.errors import (
     SubscriptionNotFound,
 )
 from pyesdb.model.subscriptions import DeliveredEvent, SubscriptionInfo, checked_settings
-from pyesdb.projections.blocking import entered, left, settled
 from pyesdb.telemetry.clock import now_us
 from pyesdb.worker.declared import ConsumerPlan, Declaration, Defer, ProjectionPlan
 from pyesdb.worker.schedule import Job, Tenant

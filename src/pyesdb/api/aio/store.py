@@ -12,7 +12,6 @@ from pyesdb.api import appending, requests
 from pyesdb.api.aio.consumer import AsyncConsumer, task_gone
 from pyesdb.api.aio.events import AsyncEvents, AsyncLoaded
 from pyesdb.api.aio.follower import AsyncFollower
-from pyesdb.api.aio.handle import run_steps
 from pyesdb.api.binding import Binding
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.following import Following, check_not_past, is_past
@@ -534,20 +533,19 @@ class AsyncStore(AsyncSubscribing):
         `evolve` must be a plain function. It runs on the event loop, for at most one page of events
         at a time. If the call is cancelled before the append, nothing is stored.
         """
-        from pyesdb.api.decisions import Deadline, order_of
-        from pyesdb.deciders.handling import handling
+        from pyesdb.api.aio.handle import AsyncCall
+        from pyesdb.api.decisions import order_of
 
         order = order_of(decider, target, decide, retries, snapshot_every, command_id, self._types)
-        deadline = Deadline(await self._timeout_s(timeout))
-        return await run_steps(self, order, handling(order), deadline)
+        return await AsyncCall(self, order, await self._timeout_s(timeout)).handle()
 
     async def state(self, decider: "Decider[S]", target: str | Selector) -> "CurrentState[S]":
         """See `Store.state`."""
-        from pyesdb.api.decisions import Deadline, load_order_of
-        from pyesdb.deciders.handling import loading
+        from pyesdb.api.aio.handle import AsyncCall
+        from pyesdb.api.decisions import load_order_of
 
         order = load_order_of(decider, target, self._types)
-        return await run_steps(self, order, loading(order), Deadline(await self._timeout_s(None)))
+        return await AsyncCall(self, order, await self._timeout_s(None)).state()
 
     def follow(
         self,

@@ -14,7 +14,7 @@ from pyesdb.api.following import Following, check_not_past, is_past
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, Unparking
 from pyesdb.api.sync.events import Events, Loaded
 from pyesdb.api.sync.follower import Follower
-from pyesdb.api.sync.handle import run_steps
+from pyesdb.concurrency.blocking import finish
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.model.appends import Append
@@ -606,12 +606,11 @@ class Store(Subscribing):
         In a cluster, an exception in `decide` propagates only if its state was current. Otherwise
         `decide` is called again. Raises Unavailable if no majority can confirm the state.
         """
-        from pyesdb.api.decisions import Deadline, order_of
-        from pyesdb.deciders.handling import handling
+        from pyesdb.api.decisions import order_of
+        from pyesdb.api.sync.handle import BlockingCall
 
         order = order_of(decider, target, decide, retries, snapshot_every, command_id, self._types)
-        deadline = Deadline(self._timeout_s(timeout))
-        return run_steps(self, order, handling(order), deadline)
+        return finish(BlockingCall(self, order, self._timeout_s(timeout)).handle())
 
     def state(self, decider: "Decider[S]", target: str | Selector) -> "CurrentState[S]":
         """Load a decider's state and its version, as `handle` does, but decide and store nothing.
@@ -619,11 +618,11 @@ class Store(Subscribing):
         A stream that does not exist has the initial state and the version NO_STREAM. The load
         starts from the newest usable snapshot that `handle` has stored.
         """
-        from pyesdb.api.decisions import Deadline, load_order_of
-        from pyesdb.deciders.handling import loading
+        from pyesdb.api.decisions import load_order_of
+        from pyesdb.api.sync.handle import BlockingCall
 
         order = load_order_of(decider, target, self._types)
-        return run_steps(self, order, loading(order), Deadline(self._timeout_s(None)))
+        return finish(BlockingCall(self, order, self._timeout_s(None)).state())
 
     # -- following
 

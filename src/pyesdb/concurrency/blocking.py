@@ -1,6 +1,6 @@
-"""Runs the same coroutines in both halves.
+"""Runs the same coroutines in the sync and the async API.
 
-The work of a projection is written once, as coroutines. In the synchronous half, and for SQLite,
+Projections, workers and `handle` are written once, as coroutines. In the sync API, and for SQLite,
 these coroutines block instead of waiting, so `finish` can run them without an event loop.
 Invariant: `finish` gets no other coroutines.
 """

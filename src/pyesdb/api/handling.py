@@ -1,0 +1,261 @@
+"""One decision from its load to its append, as one coroutine for the sync and the async API.
+
+Invariant: a decision about one state is never appended to another. So a retry starts with a new
+load, and each append is guarded by the version or position of that load. A refusal has no append to
+guard it, so in a cluster it is final only after a barrier.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Hashable
+from contextlib import suppress
+from typing import Any, Generic, TypeVar
+
+from msgspec.structs import replace
+
+from pyesdb.api import decisions
+from pyesdb.api.decisions import Deadline, Order, Result, part_of
+from pyesdb.deciders.decider import CurrentState, Handled, keeping_of
+from pyesdb.deciders.folding import Fold
+from pyesdb.deciders.queueing import Ticket
+from pyesdb.deciders.snapshots import Keeping
+from pyesdb.model import errors as e
+from pyesdb.model.events import RecordedEvent
+from pyesdb.model.names import EVENTS
+from pyesdb.model.results import AppendManyResult, AppendResult
+from pyesdb.model.selectors import Selector
+from pyesdb.model.states import StreamVersion
+from pyesdb.telemetry.log import logger
+
+S = TypeVar("S")
+_LOADS = 20
+"""Repeated loads after a scavenge interfered. After that many, the cause must be another one."""
+
+
+class DecisionCall(ABC, Generic[S]):
+    """One call of `handle` or `state`. A subclass for each API defines how the call waits."""
+
+    def __init__(self, store: Any, order: Order[S], timeout_s: float) -> None:
+        self._store, self._order, self._deadline = store, order, Deadline(timeout_s)
+        self._keeping: Keeping[S] | None = None
+        self._retries = 0
+
+    @abstractmethod
+    def _result(self, answer: Any) -> Awaitable[Any]:
+        """Wait for what a method of the store has returned."""
+
+    @abstractmethod
+    async def _decision(self, answer: Any) -> Any:
+        """Wait for what `decide` has returned."""
+
+    @abstractmethod
+    async def _for_each(self, events: Any, add: Callable[[RecordedEvent], None]) -> None: ...
+
+    @abstractmethod
+    def _ticket(self, target: Hashable) -> Ticket: ...
+
+    @abstractmethod
+    async def _wait(self, event: Any, limit_s: float) -> None: ...
+
+    @abstractmethod
+    async def _sleep(self, pause_s: float) -> None: ...
+
+    async def state(self) -> CurrentState[S]:
+        """Load the state, from a snapshot if `handle` has stored one."""
+        order = self._order
+        if isinstance(order.target, str):
+            with suppress(e.RequestError):  # a state that cannot be stored has no snapshots
+                self._keeping = keeping_of(order.decider, order.types)
+        fold, at = await self._load()
+        return CurrentState(fold.state, at)
+
+    async def handle(self) -> Handled[S]:
+        """Load, decide and append."""
+        order = self._order
+        if order.snapshot_every is not None:
+            self._keeping = keeping_of(order.decider, order.types)
+        if order.repeated and (done := await self._find_earlier()):
+            return done
+        ticket = self._ticket((self._store._place, order.target))
+        try:
+            return await self._retry_conflicts(ticket)
+        finally:
+            ticket.leave()
+
+    async def _retry_conflicts(self, ticket: Ticket) -> Handled[S]:
+        conflict: e.PyesdbError | None = None
+        while True:
+            if ahead := ticket.join(conflicted=conflict is not None):
+                with self._deadline.queueing() as limit_s:
+                    await self._wait(ahead, limit_s)
+            decision = await self._load_and_decide()
+            if isinstance(decision, Handled):
+                return decision
+            fold, at, events = decision
+            try:
+                result = await self._append(events, at)
+                break
+            except (e.WrongExpectedVersion, e.ConditionFailed) as error:
+                if self._retries == self._order.retries or not await self._pause(ticket):
+                    raise
+                self._retries, conflict = self._retries + 1, error
+            except e.DeadlineExceeded as error:
+                if conflict is None:
+                    raise
+                raise conflict from error  # the conflicts used up the time
+            except (e.CommandMismatch, e.OutcomeUnknown):  # an earlier call may have stored it
+                with suppress(e.PyesdbError):
+                    if done := await self._find_earlier():
+                        return done
+                raise
+        ticket.leave()
+        await self._reread(fold, result)
+        await self._record_snapshot(fold, at, result)
+        return Handled(fold.state, result, self._retries)
+
+    async def _load_and_decide(self) -> tuple[Fold[S], StreamVersion, list[Any]] | Handled[S]:
+        """If `decide` refuses a state that proves outdated, decide once more."""
+        fold, at = await self._load()
+        try:
+            return fold, at, await self._decide(fold.state)
+        except Exception:
+            backend = await self._result(self._store._store())
+            if not backend.may_lag:
+                raise
+            await self._result(backend.catch_up(self._deadline.left))
+            refused = fold.extent
+            fold, at = await self._load()
+            if self._order.repeated and (done := await self._find_earlier()):
+                return done  # the lagging node did not know the earlier call
+            if fold.extent == refused:
+                raise
+        return fold, at, await self._decide(fold.state)
+
+    async def _decide(self, state: S) -> list[Any]:
+        answer = decisions.decided(self._order.decide, state)
+        return decisions.decision_of(await self._decision(answer))
+
+    def _append(self, events: list[Any], at: StreamVersion) -> Awaitable[Result]:
+        place = self._store._place
+        name, arguments, more = decisions.proposal(self._order, events, at, place, self._deadline)
+        return self._result(getattr(self._store, name)(*arguments, **more))
+
+    async def _pause(self, ticket: Ticket) -> bool:
+        """Wait after a conflict. Returns False if no time remains for a retry."""
+        pause_s = self._deadline.pause_s(self._retries, ticket.followers)
+        if pause_s is not None:
+            await self._sleep(pause_s)
+        return pause_s is not None
+
+    async def _load(self) -> tuple[Fold[S], StreamVersion]:
+        """The current state, and its version or head. Repeats the load if a scavenge interfered."""
+        target = self._order.target
+        for _ in range(_LOADS):
+            fold = Fold(self._order.decider, self._keeping)
+            if not isinstance(target, str):
+                events = self._store.read_all(select=target)
+                await self._for_each(events, fold.add_selected)
+                return fold, events.head
+            at = await self._fold_stream(fold, target)
+            if not fold.torn(at):
+                return fold, at
+        raise e.Corrupt(f"stream {target!r} has a gap in its events: run verify()")
+
+    async def _fold_stream(self, fold: Fold[S], stream: str) -> StreamVersion:
+        store, result, source = self._store, self._result, fold.source or None
+        loaded = await result(store.load(stream, source=source))
+        if source and loaded.snapshot is None and isinstance(loaded.version, int):
+            first = (await result(store.stream_info(stream))).first_version
+            other = first and fold.instead(await result(store.list_snapshots(stream=stream)), first)
+            if other:
+                loaded = await result(store.load(stream, source=other))
+        if not fold.start(loaded.snapshot):
+            loaded = await result(store.load(stream))
+        await self._for_each(loaded.events, fold.add_next)
+        return loaded.version
+
+    async def _reread(self, fold: Fold[S], result: Result) -> None:
+        """Fold the stored events. An error here must say that the decision is stored."""
+        try:
+            if span := decisions.stored_span(self._order, result):
+                await self._for_each(self._store.read_all(**span), fold.add_stored)
+        except Exception as error:
+            error.add_note(
+                f"the decision is stored (command id {self._order.command_id}); the error occurred "
+                "afterwards, while its events were folded into the state: do not repeat the "
+                "decision"
+            )
+            raise
+
+    async def _find_earlier(self) -> Handled[S] | None:
+        """Return what an earlier call with this command id has stored, if that is known."""
+        target, command_id = self._order.target, self._order.command_id
+        outcome: Result | str | None = await self._result(self._store.outcome(command_id))
+        if outcome is None or isinstance(outcome, str):
+            return None
+        if not _may_be_of(outcome, target) and not _nowhere(outcome):
+            where = repr(target) if isinstance(target, str) else "the events of the selector"
+            raise e.CommandMismatch(
+                f"command id {command_id} belongs to an append that did not change {where}: use "
+                "a new id"
+            )
+        fold, _ = await self._load()
+        outcome = replace(outcome, duplicate=True)
+        if isinstance(target, str) and isinstance(outcome, AppendResult):
+            outcome = replace(outcome, stream=target)
+        return Handled(fold.state, outcome, self._retries)
+
+    async def _record_snapshot(self, fold: Fold[S], at: StreamVersion, result: Result) -> None:
+        """Record a snapshot if one is due. It is an optimisation: the events are stored already."""
+        keeping, stream, every = self._keeping, self._order.target, self._order.snapshot_every
+        if keeping is None or not every or not isinstance(stream, str):
+            return
+        part = part_of(result, stream)
+        last = fold.base if fold.source == keeping.source else -1
+        if part is None or part.version is None or part.version - last < every:
+            return
+        if fold.fresh != part.count:  # a scavenge removed some: this is not a state of the stream
+            return
+        try:
+            if fold.old and isinstance(at, int) and await self._is_deleted(fold, at):
+                return  # a deleted state must not return as a snapshot
+            metadata, data = keeping.metadata(fold.types), keeping.data(fold.state)
+            await self._result(
+                self._store.record_snapshot(keeping.source, stream, part.version, data, metadata)
+            )
+        except Exception as error:  # noqa: BLE001  (the command has succeeded in any case)
+            logger.warning(
+                "no snapshot was stored for stream %r at version %d: %s",
+                stream,
+                part.version,
+                error,
+            )
+
+    async def _is_deleted(self, fold: Fold[S], at: int) -> bool:
+        """True if the stream was deleted since the load. Deletion also drops its snapshots."""
+        store, stream = self._store, self._order.target
+        if fold.base >= 0:
+            try:
+                await self._result(store.read_snapshot(fold.source, stream, fold.base))
+            except e.SnapshotNotFound:
+                return True
+            return False
+        info = await self._result(store.stream_info(stream))
+        if info.first_version <= at:
+            return False
+        return not decisions.cut(info, (await self._result(store.info())).config)
+
+
+def _may_be_of(result: Result, target: str | Selector) -> bool:
+    """Whether an append may be a decision about the target.
+
+    A decision about a selector is stored by `append` without a stream, or by `append_many` in any
+    streams. Its events need not match the selector.
+    """
+    if isinstance(target, str):
+        return part_of(result, target) is not None
+    return isinstance(result, AppendManyResult) or result.stream == EVENTS
+
+
+def _nowhere(result: Result) -> bool:
+    """Whether it was an empty append to streams that did not exist: no name is recorded."""
+    return isinstance(result, AppendResult) and not result.stream
