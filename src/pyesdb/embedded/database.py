@@ -4,6 +4,7 @@ import warnings
 from os import PathLike
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from pyesdb.api.sync.database import backend_of
 from pyesdb.config.validation import validate
 from pyesdb.embedded.handlers import HANDLERS, refuse_without_cluster
 from pyesdb.embedded.store import EmbeddedStore
@@ -39,7 +40,7 @@ def open_directory(target: str | PathLike[str] | None, **arguments: Any) -> "Emb
 
 def node_of(database: "Database") -> Node:
     """The node of a database in this process; raises RequestError for another one."""
-    backend = database._backend  # pyright: ignore[reportPrivateUsage]
+    backend = backend_of(database)
     if not isinstance(backend, EmbeddedDatabase):
         raise RequestError(
             "this call needs the files of the database: open its directory on the machine that "

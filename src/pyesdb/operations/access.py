@@ -6,6 +6,7 @@ They work on the directory, also while a server offers it, and on a server with 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, TypeVar
 
+from pyesdb.api.sync.database import backend_of
 from pyesdb.model import administration as a
 from pyesdb.model.access import AccessToken, check_grant, check_token_name, digest_of, new_secret
 
@@ -57,4 +58,4 @@ def tokens(db: "pyesdb.Database") -> list[AccessToken]:
 
 
 def _administer(db: "pyesdb.Database", request: a.Request[T]) -> T:
-    return db._backend.administer(request)  # pyright: ignore[reportPrivateUsage]
+    return backend_of(db).administer(request)

@@ -5,6 +5,7 @@ from datetime import datetime
 from time import monotonic
 
 import pyesdb
+from pyesdb.api.sync.database import backend_of
 from pyesdb.model.administration import ListClients, ListFigures
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.results import ClientFigures, StoreFigures
@@ -47,6 +48,6 @@ class Sample:
 
 def sample(db: pyesdb.Database) -> Sample:
     """The figures of now. Taking them keeps no store open."""
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
+    backend = backend_of(db)
     stores = backend.administer(ListFigures())
     return Sample(tuple(stores), tuple(backend.administer(ListClients())))

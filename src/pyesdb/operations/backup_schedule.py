@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pyesdb
+from pyesdb.api.sync.database import backend_of
 from pyesdb.concurrency.background import in_background
 from pyesdb.embedded.database import node_of
 from pyesdb.operations import stale_backups
@@ -40,7 +41,7 @@ class BackupSchedule:
         self, db: pyesdb.Database, directory: str | Path, *, every_s: float, keep: int
     ) -> None:
         self._db = db
-        self._identity = db._backend.identity  # pyright: ignore[reportPrivateUsage]
+        self._identity = backend_of(db).identity
         self._directory = Path(directory)
         self._every_s = every_s
         self._keep = keep

@@ -21,6 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 import pyesdb
+from pyesdb.api.sync.database import backend_of
 from pyesdb.config.mistyped_addresses import looks_like_an_address
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.administration import CompareBackup
@@ -294,7 +295,7 @@ def _link_if_unchanged(
     Returns None if a full backup is needed. That includes a server that is too old to compare, and
     a file system without hard links.
     """
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
+    backend = backend_of(db)
     if is_cluster(db) and not isinstance(backend, EmbeddedDatabase):
         return None  # a node of an earlier release would compare without a barrier
     try:

@@ -9,6 +9,7 @@ from os import PathLike
 from typing import Any
 
 import pyesdb
+from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.target import closed_target
 from pyesdb.model.administration import VerifyCatalog
 from pyesdb.node.rebuild import rebuild
@@ -19,8 +20,7 @@ def verify_catalog(
     db: pyesdb.Database, *, on_progress: Callable[[int, int], None] | None = None
 ) -> pyesdb.VerifyResult:
     """Verify the catalog, like `Store.verify`. It only reads, and the database stays in use."""
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
-    return backend.administer(VerifyCatalog(), on_progress)
+    return backend_of(db).administer(VerifyCatalog(), on_progress)
 
 
 def rebuild_catalog(

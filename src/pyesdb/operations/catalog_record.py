@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 import pyesdb
+from pyesdb.api.sync.database import backend_of
 from pyesdb.model.administration import SummarizeCatalog
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.durations import to_datetime
@@ -45,13 +46,13 @@ class _File(msgspec.Struct, frozen=True):
 
 def identity_of(db: pyesdb.Database) -> str:
     """The id of a database, as the manifests of its backups have it."""
-    return db._backend.identity  # pyright: ignore[reportPrivateUsage]
+    return backend_of(db).identity
 
 
 def summarize(db: pyesdb.Database) -> CatalogSummary | None:
     """The summary of a database's catalog; None if its server is too old to give one."""
     try:
-        return db._backend.administer(SummarizeCatalog())  # pyright: ignore[reportPrivateUsage]
+        return backend_of(db).administer(SummarizeCatalog())
     except pyesdb.NewerFormat:
         return None
 

@@ -5,6 +5,7 @@ from os import PathLike
 from typing import TYPE_CHECKING, cast
 
 import pyesdb
+from pyesdb.api.sync.database import backend_of
 from pyesdb.config.load import Config
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.administration import (
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 def is_cluster(db: pyesdb.Database) -> bool:
     """True if the database is that of a cluster, or may be. No call is made."""
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
+    backend = backend_of(db)
     if isinstance(backend, EmbeddedDatabase):
         return backend.node.replication is not None
     welcome = cast("RemoteDatabase", backend).connection.link.welcome
@@ -36,13 +37,13 @@ def is_cluster(db: pyesdb.Database) -> bool:
 
 def is_stopped_node(db: pyesdb.Database) -> bool:
     """True for a database from `open_stopped_node`."""
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
+    backend = backend_of(db)
     return isinstance(backend, EmbeddedDatabase) and backend.node.is_stopped_node
 
 
 def catch_up_catalog(db: pyesdb.Database, timeout_s: float) -> None:
     """Wait until the node has every earlier change of the catalog. Raises Unavailable."""
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
+    backend = backend_of(db)
     if isinstance(backend, EmbeddedDatabase):
         backend.node.system.catch_up(timeout_s)
     elif is_cluster(db):
@@ -54,8 +55,7 @@ def describe(db: pyesdb.Database, stores: str = "*") -> ClusterState:
 
     Raises RequestError for a database that is not in a cluster.
     """
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
-    return backend.administer(DescribeCluster(stores))
+    return backend_of(db).administer(DescribeCluster(stores))
 
 
 def drain(db: pyesdb.Database, node: str, *, drained: bool = True) -> None:
@@ -63,8 +63,7 @@ def drain(db: pyesdb.Database, node: str, *, drained: bool = True) -> None:
 
     Raises RequestError if too few nodes would be left.
     """
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
-    backend.administer(DrainNode(node, drained))
+    backend_of(db).administer(DrainNode(node, drained))
 
 
 def upgrade(db: pyesdb.Database) -> ClusterUpgrade:
@@ -72,8 +71,7 @@ def upgrade(db: pyesdb.Database) -> ClusterUpgrade:
 
     Raises Unavailable if a node does not answer, ConflictError if one does not know that version.
     """
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
-    return backend.administer(UpgradeCluster())
+    return backend_of(db).administer(UpgradeCluster())
 
 
 def finish_erasure(db: pyesdb.Database, store_id: str) -> bool:
@@ -82,7 +80,7 @@ def finish_erasure(db: pyesdb.Database, store_id: str) -> bool:
     Returns False if a node has not confirmed that, for example because it is down. The nodes
     continue in the background, so a later call returns True.
     """
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
+    backend = backend_of(db)
     check_store_id(store_id)
     try:
         return not is_cluster(db) or backend.administer(FinishErasure(store_id))
@@ -98,14 +96,12 @@ def verify_copy(
     on_progress: Callable[[int, int], None] | None = None,
 ) -> pyesdb.VerifyResult:
     """Verify a store on one of the nodes, like `Store.verify`."""
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
-    return backend.administer(VerifyCopy(node, store_id), on_progress)
+    return backend_of(db).administer(VerifyCopy(node, store_id), on_progress)
 
 
 def plan_recovery(db: pyesdb.Database) -> LogRecovery:
     """What `recover_logs` would do. Raises Unavailable while a node does not answer."""
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
-    return backend.administer(PlanRecovery())
+    return backend_of(db).administer(PlanRecovery())
 
 
 def recover_logs(db: pyesdb.Database) -> LogRecovery:
@@ -113,8 +109,7 @@ def recover_logs(db: pyesdb.Database) -> LogRecovery:
 
     Each store goes on with its newest copy, so events that only other nodes had are lost.
     """
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
-    return backend.administer(RecoverLogs())
+    return backend_of(db).administer(RecoverLogs())
 
 
 def open_stopped_node(
@@ -144,5 +139,4 @@ def open_stopped_node(
 
 def copies(db: pyesdb.Database) -> list[CopyState]:
     """How far the stores are on the node, or in the directory, that was opened."""
-    backend = db._backend  # pyright: ignore[reportPrivateUsage]
-    return backend.administer(ListCopies())
+    return backend_of(db).administer(ListCopies())

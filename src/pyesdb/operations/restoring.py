@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 import pyesdb
+from pyesdb.api.sync.database import backend_of
 from pyesdb.config.settings import CLUSTER_SINCE
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.administration import RestoreCatalog
@@ -40,7 +41,7 @@ class Restore:
     def __init__(self, db: pyesdb.Database, directory: Path) -> None:
         """Choose backups and record, and change nothing. Raises Corrupt for a damaged record."""
         self._db = db
-        self._backend = db._backend  # pyright: ignore[reportPrivateUsage]
+        self._backend = backend_of(db)
         self._target = catalog_record.summarize(db)
         self.outcome = Outcome()
         self.backups: list[Path] = []

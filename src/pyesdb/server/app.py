@@ -9,6 +9,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Unpack
 from urllib.parse import parse_qs
 
+from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError
 from pyesdb.server.access.origins import checked_origins
@@ -39,7 +40,7 @@ class App:
     """Answers requests for one database."""
 
     def __init__(self, database: Database, options: ServiceOptions) -> None:
-        backend = database._backend  # pyright: ignore[reportPrivateUsage]
+        backend = backend_of(database)
         if not isinstance(backend, EmbeddedDatabase):
             raise RequestError(
                 "A server needs a local directory, not an address. Open the database by its path."

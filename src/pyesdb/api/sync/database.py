@@ -246,3 +246,8 @@ class Database:
         backend = getattr(self, "_backend", None)
         if backend is not None:
             backend.warn_if_open()
+
+
+def backend_of(database: Database) -> "DatabaseBackend":
+    """Return a database's backend, for the requests that have no public method."""
+    return database._backend  # pyright: ignore[reportPrivateUsage]

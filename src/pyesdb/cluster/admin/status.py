@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from pyesdb.api.sync.database import backend_of
 from pyesdb.cluster.admin.drain import drain, stores_left
 from pyesdb.cluster.admin.sharing_warnings import differing_defaults, held_streams, stream_problems
 from pyesdb.cluster.admin.upgrade import upgrade
@@ -161,7 +162,7 @@ class Overview:
             if member.name == node:
                 return self._peers.database(member)
         self._check_name(node)
-        return self._database._backend  # pyright: ignore[reportPrivateUsage]
+        return backend_of(self._database)
 
     def _check_name(self, node: str) -> None:
         names = [member.name for member in self._cluster.members]

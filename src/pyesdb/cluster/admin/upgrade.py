@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pyesdb.api.sync.database import backend_of
 from pyesdb.cluster.logs.catalog_log import MACHINE, find_catalog
 from pyesdb.cluster.peers import answers_of
 from pyesdb.embedded.database import node_of
@@ -82,5 +83,5 @@ def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, Se
             "is unknown which machine version all nodes support. Nothing was changed. Try again "
             "when `pyesdb cluster status` shows that all nodes are running"
         )
-    own = database._backend.administer(DescribeServer())  # pyright: ignore[reportPrivateUsage]
+    own = backend_of(database).administer(DescribeServer())
     return {cluster.node: own, **answers}

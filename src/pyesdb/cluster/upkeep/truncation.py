@@ -16,6 +16,7 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING
 
+from pyesdb.api.sync.database import backend_of
 from pyesdb.cluster.logs.stream_info import key_of
 from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.embedded.database import node_of
@@ -27,7 +28,6 @@ from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
-    from pyesdb.api.backend import DatabaseBackend
     from pyesdb.api.sync.database import Database
     from pyesdb.cluster.logs.replication import LogSize, Replication
     from pyesdb.cluster.members import Cluster
@@ -135,7 +135,7 @@ class Truncation:
 
     def _applied(self, logs: Iterable[LogSize]) -> dict[str, dict[int, int]]:
         """Return the last applied and synced entry of each replica, by node and incarnation."""
-        own: DatabaseBackend = self._database._backend  # pyright: ignore[reportPrivateUsage]
+        own = backend_of(self._database)
         ids = [node_of(self._database).catalog.id_of(log.incarnation) or SYSTEM for log in logs]
         wanted = ListCopies(durable=True, store_ids=tuple(ids))
         found = {self._cluster.node: _entries(own.administer(wanted))}

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Protocol
 
 from pyesdb.model import limits
 from pyesdb.server.calls.shares import SMALL_BYTES
-from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import encode_error
 
