@@ -1,3 +1,3 @@
-from tests.support.cluster.fixtures import cluster, make, nodes, program, served
+from tests.support.cluster.fixtures import cluster, make, nodes, program, raft_group, served
 
-__all__ = ["cluster", "make", "nodes", "program", "served"]
+__all__ = ["cluster", "make", "nodes", "program", "raft_group", "served"]

@@ -167,6 +167,7 @@ def servers_in_group(folder: Path) -> int:
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
+@pytest.mark.usefixtures("raft_group")
 def test_two_nodes_leave_and_two_others_come_while_the_stores_are_in_use(
     cluster: Cluster, tmp_path: Path
 ) -> None:

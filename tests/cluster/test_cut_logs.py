@@ -89,7 +89,9 @@ def test_a_catalog_that_could_not_follow_its_log_is_copied_once(
 
 
 @pytest.mark.timeout(400)
-def test_a_late_node_and_a_damaged_log_lose_no_event_and_no_store(cluster: Cluster) -> None:
+def test_a_late_node_and_a_damaged_log_lose_no_event_and_no_store(
+    cluster: Cluster, raft_group: str
+) -> None:
     nodes = cluster.start()
     with pyesdb.open(cluster.url("b")) as db:
         shop = db.create_store("shop")
@@ -110,7 +112,8 @@ def test_a_late_node_and_a_damaged_log_lose_no_event_and_no_store(cluster: Clust
 
     nodes = {name: cluster.begin(name) for name in "ab"}
     nodes["a"].wait_until_ready()
-    for store_id in "shop", "$system":
+    # a shared stream is reported only after the catalog has retired it
+    for store_id in ("shop", "$system") if raft_group == "own" else ("$system",):
         report = f"the log of store {store_id} has lost its newest entries"
         until(lambda report=report: report in nodes["b"].said)
     with pytest.raises((Unavailable, OutcomeUnknown)), pyesdb.open(cluster.url("a")) as db:

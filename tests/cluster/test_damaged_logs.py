@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import shutil
-import threading
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,7 +17,6 @@ from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep import log_scrubbing
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing, last_gap
 from pyesdb.cluster.upkeep.truncation import Truncation
-from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.embedded.database import node_of
 from tests.support.cluster.copies import are_equal, firsts
 from tests.support.cluster.nodes import Nodes, log_servers
@@ -147,14 +146,6 @@ def test_the_thread_reads_once_a_day_and_tries_again_what_failed(
     scrubbing = LogScrubbing(unused, unused, unused)
     done, checks = list[tuple[str, float]](), [0.0]
 
-    over = threading.Event()
-
-    def wait(seconds: float) -> bool:
-        checks.append(checks[-1] + seconds)
-        if checks[-1] > 700:
-            over.set()
-        return over.is_set()
-
     def scrub() -> None:
         done.append(("scrub", checks[-1]))
         if len(done) == 1:
@@ -162,9 +153,10 @@ def test_the_thread_reads_once_a_day_and_tries_again_what_failed(
         scrubbing._gaps = {3: 10}
 
     monkeypatch.setattr(log_scrubbing, "time", SimpleNamespace(monotonic=lambda: checks[-1]))
-    monkeypatch.setattr(scrubbing._stopped, "wait", wait)
     monkeypatch.setattr(scrubbing, "scrub", scrub)
     monkeypatch.setattr(scrubbing, "repair", lambda: done.append(("repair", checks[-1])))
-    with scrubbing.running(PeriodicTasks()):
-        assert over.wait(60)
+    while checks[-1] < 700:
+        checks.append(checks[-1] + log_scrubbing.CHECK_S)
+        with suppress(Unavailable):
+            scrubbing._check_if_due()
     assert done == [("scrub", 30), ("scrub", 60), ("repair", 60), ("repair", 660)]

@@ -116,6 +116,7 @@ def snapshots_of(folder: Path) -> Path:
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
+@pytest.mark.usefixtures("raft_group")
 def test_a_node_repairs_its_logs_when_all_other_nodes_run(cluster: Cluster) -> None:
     """Only the logs of a and c have the last event."""
     shop = Shop(cluster)

@@ -14,6 +14,7 @@ from tests.support.waiting import until
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
+@pytest.mark.usefixtures("raft_group")
 def test_three_copies_become_five_and_survive_the_loss_of_two_nodes(cluster: Cluster) -> None:
     cluster.have_five()
     nodes = cluster.start()

@@ -161,6 +161,7 @@ class Running:
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
+@pytest.mark.usefixtures("raft_group")
 def test_a_store_that_two_nodes_have_created_gets_its_third_replica(cluster: Cluster) -> None:
     running = Running(cluster)
     running.stop("cba")

@@ -309,6 +309,7 @@ def test_a_second_operator_does_not_end_the_new_logs_of_the_first(recovery: Any)
 @pytest.mark.slow
 @pytest.mark.timeout(280)
 @pytest.mark.parametrize("how", ["two directories", "one log after the other"])
+@pytest.mark.usefixtures("raft_group")
 def test_two_of_three_nodes_have_lost_their_logs(cluster: Cluster, how: str) -> None:
     shop = Shop(cluster)
     if how == "two directories":
@@ -337,6 +338,7 @@ def test_two_of_three_nodes_have_lost_their_logs(cluster: Cluster, how: str) -> 
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
+@pytest.mark.usefixtures("raft_group")
 def test_all_nodes_have_lost_their_logs_and_one_has_another_history(cluster: Cluster) -> None:
     """Entries that differ: from a node that went on with logs which were given up."""
     shop = Shop(cluster)
@@ -359,6 +361,7 @@ def test_all_nodes_have_lost_their_logs_and_one_has_another_history(cluster: Clu
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
+@pytest.mark.usefixtures("raft_group")
 def test_a_node_whose_catalog_is_too_old_ends_and_copies_it(cluster: Cluster) -> None:
     shop = Shop(cluster)
     shop.nodes["b"].stop()

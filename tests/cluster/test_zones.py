@@ -7,22 +7,25 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from pyesdb import NewEvent, RequestError, Unavailable
+from pyesdb.cluster.admin.drain import stores_left
 from pyesdb.cluster.logs.comparison import compared
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.stream_info import incarnation_of, nodes_of
+from pyesdb.cluster.logs.stream_info import incarnation_of, is_moving, key_of, nodes_of
 from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import MovingLogs, next_change
 from pyesdb.cluster.upkeep.zones import Zones
 from pyesdb.embedded.database import node_of
+from pyesdb.log.sharing import is_shared, replicas_of, shared_key
 from pyesdb.model.administration import CreateStore, DrainNode
 from pyesdb.node.lifecycle.nodes import set_drained, set_zone
 from pyesdb.node.replicas import reconciler
@@ -32,6 +35,7 @@ from tests.support.cluster.copies import are_equal
 from tests.support.cluster.nodes import Nodes, start_log_servers
 from tests.support.cluster.placement import FIVE, having, hosts
 from tests.support.cluster.served import Served, overview
+from tests.support.cluster.tenants import share
 from tests.support.cluster.zones import excluding, log, placed
 from tests.support.waiting import until
 
@@ -144,6 +148,29 @@ def test_a_new_log_names_its_nodes_and_is_made_elsewhere_if_they_are_down() -> N
     assert sent == [excluding(others)["placement"], None]
 
 
+def shared_log(nodes: str, wanted: int) -> dict[str, Any]:
+    stream = log(nodes, len(nodes))
+    stream["config"]["name"] = f"pyesdb-{shared_key('1', wanted)}"
+    return stream
+
+
+def test_a_shared_stream_gets_the_replicas_in_its_key_as_far_as_nodes_take_them() -> None:
+    assert next_change(shared_log("ace", 3), placed("xxyyz", own=5), FIVE) is None
+    more = next_change(shared_log("ace", 5), placed("xxyyz"), FIVE)
+    fewer = next_change(shared_log(FIVE, 5), placed("xxyyz", drained="a"), FIVE)
+    assert [more, fewer] == [{"num_replicas": count, "placement": None} for count in (5, 3)]
+
+
+def test_a_drain_waits_for_a_shared_stream_without_open_periods() -> None:
+    node, logs = Mock(), Mock()
+    node.catalog.records.return_value = {}
+    node.catalog.nodes.return_value = {"d": Mock(drained=True)}
+    node.periods.records.shared_streams.return_value = {shared_key("1", 3)}
+    logs.streams.side_effect = [[shared_log("abd", 3)], [], Unavailable(), [shared_log("abc", 3)]]
+    for count in 1, 1, 1, 0:
+        assert stores_left(node, logs, {"d": []}, {0: Mock(nodes="abc")}) == {"d": count}
+
+
 # -- nodes
 
 
@@ -198,6 +225,19 @@ class Five:
     def move_until(self, true: Callable[[Logs], bool]) -> Logs:
         """Do the duty of all nodes until the logs are as wanted."""
         return self.logs_when(true, move=True)
+
+    def move_shared_until(self, true: Callable[[Logs], bool]) -> Logs:
+        """Like `move_until`, for the shared streams, by the replica counts in their keys."""
+        while True:
+            time.sleep(0.1)
+            for moving in self._moving:
+                moving.move()
+            with suppress(Unavailable):
+                streams = self.nodes.replications[0].streams(whole=True)
+                nodes = {key_of(stream): nodes_of(stream) for stream in streams}
+                logs = {replicas_of(key): nodes[key] for key in filter(is_shared, nodes)}
+                if not any(map(is_moving, streams)) and true(logs):
+                    return logs
 
     def wait_for_copies(self, *store_ids: str) -> None:
         until(lambda: all(having(self.nodes, s) == hosts(self.nodes, s) for s in store_ids))
@@ -289,6 +329,41 @@ def test_copies_and_log_follow_the_setting_replicas(five: Five) -> None:
     arrive(3)
     until(lambda: are_equal(five.nodes, "shop"))
     assert [event.json() for event in db.store("shop").read("s")] == [1, 5, 3]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_zones", [True, pytest.param(False, marks=pytest.mark.release)])
+def test_shared_streams_follow_replica_counts_zones_and_a_drain(
+    five: Five, has_zones: bool
+) -> None:
+    def append(number: int) -> None:
+        five.nodes.catch_up()
+        five.wait_for_copies(*counts)
+        for name in counts:
+            store = five.nodes.databases[FIVE.index(min(hosts(five.nodes, name)))].store(name)
+            assert store.append("s", NewEvent("E", number), timeout=60).version == number
+
+    five.nodes.raise_machine()
+    share(five.nodes)
+    counts, backend = {"bank": 5, "shop": 3, "mill": 3}, five.nodes.databases[0]._backend
+    for name, count in counts.items():
+        backend.administer(CreateStore(name, {"replicas": count}))
+    append(0)
+    logs = five.move_shared_until(lambda logs: [len(logs.get(n, ())) for n in (3, 5)] == [3, 5])
+    zones = dict(zip(sorted(FIVE, key=logs[3].__contains__, reverse=True), "xxyyz", strict=True))
+    if has_zones:
+        for name, zone in zones.items():
+            set_zone(five.all[0], name, zone)
+        logs = five.move_shared_until(lambda logs: sorted(zones[n] for n in logs[3]) == [*"xyz"])
+    append(1)
+    five.nodes.databases[0].update_store("bank", replicas=3)
+    gone = min(node for node in logs[3] if zones[node] == "x")
+    set_drained(five.all[0], gone, drained=True)
+    five.move_shared_until(
+        lambda logs: all(len(on - {gone}) == len(on) == 3 for on in logs.values())
+    )
+    append(2)
+    until(lambda: all(are_equal(five.nodes, name) for name in counts))
 
 
 @pytest.mark.slow

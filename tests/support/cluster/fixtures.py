@@ -100,6 +100,19 @@ def cluster(program: Path, tmp_path: Path) -> Iterator[Cluster]:
     found.stop()
 
 
+@pytest.fixture(params=["own", pytest.param("shared", marks=pytest.mark.release)])
+def raft_group(
+    request: pytest.FixtureRequest, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[str]:
+    """Runs a test of real nodes with both kinds of stream."""
+    is_shared = request.param == "shared"
+    if is_shared:
+        monkeypatch.setenv("PYESDB_RAFT_GROUP", "shared")
+    yield request.param
+    streams = cluster.folder.glob("*/log/*/jetstream/*/streams/pyesdb-m*")
+    assert any(streams) == is_shared
+
+
 @pytest.fixture
 def served(data_dir: Path, program: Path) -> Iterator[Served]:
     """Five nodes and their servers."""

@@ -1,11 +1,13 @@
 """Drains a node, which moves its stores to other nodes, and counts the stores that remain on it."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 
-from pyesdb.cluster.logs.replication import LogSize
+from pyesdb.cluster.logs.replication import LogSize, Replication
+from pyesdb.cluster.logs.stream_info import key_of, nodes_of
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.placement import Placement
-from pyesdb.model.errors import PyesdbError, RequestError
+from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
 from pyesdb.model.results import CopyState
 from pyesdb.node.lifecycle.nodes import set_drained
 from pyesdb.node.node import Node
@@ -32,7 +34,7 @@ def drain(node: Node, cluster: Cluster, placement: Placement, name: str, *, drai
 
 def stores_left(
     node: Node,
-    placement: Placement,
+    replication: Replication,
     answers: Mapping[str, list[CopyState] | PyesdbError],
     logs: Mapping[int, LogSize],
 ) -> dict[str, int]:
@@ -40,7 +42,8 @@ def stores_left(
 
     The catalog's store replica never leaves the node, so it is not counted; its log replica is
     counted. A log that does not answer is also counted. If the drained node does not answer, it is
-    assumed to hold every store that the other nodes have not copied yet.
+    assumed to hold every store that the other nodes have not copied yet. A shared stream
+    without an open period counts as a store, because stores may wake into it.
     """
     ready = {one.incarnation for one in node.catalog.records().values() if one.ready} | {0}
     having = {
@@ -53,7 +56,7 @@ def stores_left(
     missing = {
         incarnation
         for incarnation in ready - {0}
-        for host in placement.hosts(incarnation)
+        for host in replication.placement.hosts(incarnation)
         if (host, incarnation) not in having
     }
     found: dict[str, int] = {}
@@ -65,5 +68,14 @@ def stores_left(
             stores = set(missing)
         stores |= {log.incarnation for log in logs.values() if name in log.nodes}
         stores |= ready - logs.keys()
-        found[name] = len(stores)
+        found[name] = len(stores) or _count_shared(node, replication, name)
     return found
+
+
+def _count_shared(node: Node, replication: Replication, name: str) -> int:
+    """Count the shared streams that have a replica on a node, or do not answer."""
+    keys = set(node.periods.records.shared_streams() if node.periods else ())
+    with suppress(Unavailable):
+        streams = replication.streams() if keys else []
+        keys -= {key_of(stream) for stream in streams if name not in nodes_of(stream)}
+    return len(keys)

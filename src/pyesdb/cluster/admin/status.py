@@ -203,7 +203,7 @@ class Overview:
         stores = tuple([_with_stream(store, periods.get(store.incarnation)) for store in stores])
         nodes = [self._node(member, seen.get(member.name)) for member in self._cluster.members]
         placement = self._replication.placement
-        left = stores_left(node_of(self._database), placement, copies, logs)
+        left = stores_left(node_of(self._database), self._replication, copies, logs)
         left = {
             name: count + len(set[int]().union(*trash.values())) for name, count in left.items()
         }
