@@ -112,9 +112,11 @@ def test_a_late_node_and_a_damaged_log_lose_no_event_and_no_store(
 
     nodes = {name: cluster.begin(name) for name in "ab"}
     nodes["a"].wait_until_ready()
-    # a shared stream is reported only after the catalog has retired it
-    for store_id in ("shop", "$system") if raft_group == "own" else ("$system",):
-        report = f"the log of store {store_id} has lost its newest entries"
+    of_shop = {
+        "own": "the log of store shop has lost its newest entries",
+        "shared": "has lost entries, which this node may have applied",
+    }
+    for report in of_shop[raft_group], "the log of store $system has lost its newest entries":
         until(lambda report=report: report in nodes["b"].said)
     with pytest.raises((Unavailable, OutcomeUnknown)), pyesdb.open(cluster.url("a")) as db:
         db.store("shop").append("seat", NewEvent("second-sale"), expected=0, timeout=1)

@@ -95,6 +95,12 @@ class LostSharedStreams:
             if key in vanished or key in self._records.abandoned or is_unusable(key)
         ]
         self._losses = {key: before.get(key) or _Loss() for key in lost}
+        for key in filter(is_unusable, self._losses.keys() - before.keys()):
+            logger.error(
+                "the shared stream %s has lost entries, which this node may have applied. Keep "
+                "this node's directory, and check the disks of all nodes",
+                key,
+            )
         due = sorted(before.keys() & lost)
         if due:  # this node's catalog may still name a stream that was deleted as planned
             self._node.system.catch_up(_ASK_S)
@@ -180,7 +186,6 @@ class LostSharedStreams:
                     )
         self._replication.delete_stream(key)
         self._records.abandoned.add(key)
-        logger.error("the shared stream %s had lost a message. Check the disks of the nodes", key)
 
     def _last_readable(self, store: int, key: str, parts: PartIndex) -> int:
         """Return an entry that a store's log has reached, judging by the readable parts."""
