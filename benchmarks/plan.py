@@ -34,7 +34,7 @@ Maker = Callable[[Path, Path], Plan]
 
 
 def quick(folder: Path, prepared: Path | None = None) -> Plan:
-    """About twenty minutes on two cores."""
+    """About half an hour on two cores."""
     return Plan(
         "quick",
         folder,
@@ -50,7 +50,7 @@ def quick(folder: Path, prepared: Path | None = None) -> Plan:
 
 
 def full(folder: Path, prepared: Path | None = None) -> Plan:
-    """More than half an hour on two cores."""
+    """About an hour on two cores."""
     return Plan(
         "full",
         folder,

@@ -15,6 +15,8 @@ from benchmarks import (
     recovery,
     results,
     sleeping_stores,
+    tenants,
+    tenants_worker,
 )
 from benchmarks.results import Result
 from benchmarks.rounds import Case
@@ -30,6 +32,8 @@ SETUPS = {
     "http_api": "server",
     "kurrent": "server",
     "console": "server",
+    "tenants": "embedded and server",
+    "tenants_worker": "server",
     "cluster": "cluster",
     "failover": "cluster",
     "sleeping_stores": "cluster",
@@ -95,6 +99,8 @@ class Line:
     case: str
     ours: str = "pyesdb"
     variants: tuple[str, ...] = ("",)
+    setup: str = ""
+    """Replaces the setup of a row that measures several."""
 
 
 def _many(text: str, row: str, case: str = "64 writers") -> list[Line]:
@@ -109,10 +115,24 @@ def _spread(row: str) -> Line:
     return Line("64 asyncio tasks over 50 stores", row, case, "pyesdb tasks", (" threads",))
 
 
+def _tenants(text: str, setup: str, figure: str, who: str = tenants.MANY) -> Line:
+    label = "embedded" if setup == tenants.DIRECTORY else setup
+    return Line(text, "tenants", tenants.case_name(setup, figure), who, (" threads",), label)
+
+
+def _active(setup: str) -> list[Line]:
+    return [
+        _tenants("64 asyncio tasks over 2,000 stores", setup, tenants.APPEND),
+        _tenants("`handle` over 2,000 stores", setup, tenants.HANDLE),
+        _tenants("appends to 10,000 stores by Zipf's law", setup, tenants.APPEND, tenants.ZIPF),
+    ]
+
+
 RATES = [
     Line("one writer", "single_writer", "1 event"),
     *_many("", "concurrent_writers"),
     _spread("concurrent_writers"),
+    *_active(tenants.DIRECTORY),
     *_many("conditional, ", "conditions", conditions.MANY),
     Line("batches of 100", "batches", "100 events"),
     Line(
@@ -129,6 +149,8 @@ RATES = [
     Line("one writer", "server", "1 event"),
     *_many("", "server"),
     _spread("server"),
+    *_active(tenants.SERVER),
+    Line("one worker for 2,000 stores", "tenants_worker", tenants_worker.RATE, tenants.MANY),
     Line("batches of 100", "server", "100 events"),
     Line("read all", "server", reads.ALL),
     Line("read a stream of ten events", "server", reads.APART),
@@ -142,6 +164,7 @@ COSTS = [
     Line("file size", "disk_usage", disk_usage.FILE),
     Line("written to disk by one writer", "disk_usage", disk_usage.ALONE),
     Line("restart after a kill", "recovery", recovery.PROCESS, "pyesdb 1M"),
+    _tenants("memory with 2,000 active stores", tenants.SERVER, tenants.MEMORY),
     Line("slowest append when a node stops, 50 stores", "failover", failover.STOPPED, failover.FEW),
     Line(
         "slowest append when a node is killed, 50 stores", "failover", failover.KILLED, failover.FEW
@@ -180,7 +203,7 @@ def _cells(line: Line, case: Case) -> tuple[list[str], bool | None]:
         return f"**{chart.number(figure)}**" if figure == best else chart.number(figure)
 
     workload = f"{line.text} ({case.unit})"
-    return [setup_of(line.row), workload, *map(shown, [ours, *peers]), ratio], lost
+    return [line.setup or setup_of(line.row), workload, *map(shown, [ours, *peers]), ratio], lost
 
 
 def _table(lines: list[Line], found: dict[str, Result]) -> str:
