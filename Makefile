@@ -321,7 +321,7 @@ cluster-appends:
 	$(MAKE) contract-cluster CONTRACT="tests/contract/test_append.py tests/contract/test_idempotence.py"
 
 shared-appends:
-	$(MAKE) contract-shared CONTRACT="tests/contract/test_append.py tests/contract/test_idempotence.py"
+	$(MAKE) contract-shared CONTRACT="tests/contract/test_store_removal.py tests/contract/test_idempotence.py"
 
 contract-shared:
 	$(MAKE) contract-cluster SHARING=1

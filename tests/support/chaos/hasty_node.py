@@ -9,6 +9,7 @@
 
 import os
 import sys
+from typing import Any
 
 from pyesdb.cli.app import main
 from pyesdb.cluster.upkeep import log_scrubbing, rotation, truncation
@@ -17,8 +18,14 @@ from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
 
 def scrub_only(store: str) -> None:
     """Without the other logs a pass takes a moment, also on a busy machine."""
-    last_gap = LogScrubbing._last_gap
-    LogScrubbing._last_gap = lambda self, log: last_gap(self, log) if log.store_id == store else 0
+    scrub_own = LogScrubbing._scrub_own
+
+    def scrub_if_wanted(self: LogScrubbing, stream: dict[str, Any]) -> None:
+        if any(log.store_id == store for log in self._replication.sizes([stream])):
+            scrub_own(self, stream)
+
+    LogScrubbing._scrub_own = scrub_if_wanted
+    LogScrubbing._scrub_shared = lambda self, stream: None
     log_scrubbing.CHECK_S = 0.5
     log_scrubbing.EVERY_S = log_scrubbing.REPAIR_AGAIN_S = log_scrubbing.PAUSE_S = 0.0
 
