@@ -31,8 +31,11 @@ Job = Callable[[], object]
 
 PATIENCE_S = 0.02
 """If no job ends for this long, another thread takes over."""
-SLOW_S = 0.005
-"""A job that takes longer has probably waited for a disk."""
+SLOW_PER_S, SLOW_CPU = 200, 0.2
+"""Jobs are slow if fewer end in a second, or if the process uses less than this part of a core.
+
+The duration of a job does not show that, because each further thread makes all jobs take longer.
+"""
 LATE_S = 0.1
 """If slow jobs delay another job for this long, further threads share them."""
 SLOW_THREADS_MAX = 32
@@ -82,8 +85,11 @@ class Relay:
         """The number of threads that run jobs."""
         self._progressed = 0.0
         """When a job last ended, or a thread got the turn."""
-        self._quick_jobs = 0
-        """How many quick jobs have ended since the last check."""
+        self._ended = 0
+        """How many jobs have ended since the last check."""
+        self._checked = 0.0, 0.0
+        """The monotonic time and the processor time of the last check."""
+        self._is_held_up = False
         self._has_watcher = self._is_watched = self._is_shut_down = False
 
     def submit(self, function: Callable[[*Ts], object], *args: *Ts) -> None:
@@ -157,19 +163,17 @@ class Relay:
                     return
 
     def _run_jobs(self, own: int) -> None:
-        """Run jobs. Without the turn, continue only while the jobs are slow."""
+        """Run jobs. Without the turn, continue only while the queue is held up."""
         for _ in range(GATHERED_JOBS_MAX):
             with self._mutex:
                 if not self._jobs:
                     break
                 job = self._jobs.popleft()[1]
-            began = time.monotonic()
             self._run(job)
-            self._progressed = ended = time.monotonic()
-            if ended - began < SLOW_S:
-                self._quick_jobs += 1
-                if self._turn != own:
-                    break
+            self._progressed = time.monotonic()
+            self._ended += 1
+            if self._turn != own and not self._is_held_up:
+                break
         self._pass_on_gathered()
 
     def _wait_as_spare(self, own: int) -> bool:
@@ -221,14 +225,21 @@ class Relay:
             self._changed.wait(left_s if left_s > 0 else PATIENCE_S)
             return True
 
+    def _measure(self, now: float) -> bool:
+        """Return whether the jobs have been slow since the last check."""
+        (began, cpu_before), cpu = self._checked, time.process_time()
+        ended, self._ended, self._checked = self._ended, 0, (now, cpu)
+        return ended < SLOW_PER_S * (now - began) or cpu - cpu_before < SLOW_CPU * (now - began)
+
     def _check(self, step: int) -> int:
         """Add up to `step` threads if jobs are held up, and return their number."""
         now = time.monotonic()
-        quick_jobs, self._quick_jobs = self._quick_jobs, 0
+        is_slow = self._measure(now)
+        self._is_held_up = is_slow and bool(self._jobs) and now >= self._jobs[0][0] + LATE_S
         if now >= self._progressed + PATIENCE_S:
             self._turn, self._is_watched = None, bool(self._jobs)
             limit = THREADS_MAX
-        elif self._jobs and now >= self._jobs[0][0] + LATE_S and quick_jobs * SLOW_S < PATIENCE_S:
+        elif self._is_held_up:
             limit = SLOW_THREADS_MAX
         else:
             return 0

@@ -79,6 +79,26 @@ def test_slow_jobs_are_shared(relay: Relay, monkeypatch: pytest.MonkeyPatch) -> 
     assert len(threads) >= 8
 
 
+def test_a_thread_that_was_blocked_leaves_the_queue_to_its_successor(
+    relay: Relay, gate: threading.Event, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "LATE_S", 3600.0)
+    began, resumed = threading.Event(), threading.Event()
+    relay.submit(gate.wait)
+    relay.call(abs, 0).result()
+    until(lambda: relay._working == 1)
+    with relay._mutex:
+        monkeypatch.setattr(relay, "_check", lambda _: 0)
+    relay.submit(lambda: began.set() or resumed.wait())
+    last = relay.call(resumed.is_set)
+    began.wait()
+    gate.set()
+    until(lambda: relay._working == 1)
+    resumed.set()
+    assert last.result()
+    monkeypatch.undo()
+
+
 def test_an_idle_relay_has_no_thread(relay: Relay, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "LINGER_S", 0.001)
     for number in range(2):
