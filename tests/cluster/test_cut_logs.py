@@ -24,7 +24,7 @@ from tests.support.cluster.copies import are_equal, fill, last_entry
 from tests.support.cluster.cut_logs import cut
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.served import overview
-from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.cluster.serving import Cluster, Node, wait_until_healthy
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -88,6 +88,19 @@ def test_a_catalog_that_could_not_follow_its_log_is_copied_once(
     assert caplog.text.count("the catalog was copied from another node") == 1
 
 
+def crash_and_cut(cluster: Cluster, nodes: dict[str, Node]) -> None:
+    """Kill b and c with their log servers, and cut the logs of b where they have "lost-s"."""
+    for name in "bc":
+        nodes[name].stop(signal.SIGKILL)
+        if pid := process_of(cluster.folder / name / "log"):
+            os.kill(pid, signal.SIGKILL)
+    until(lambda: process_of(cluster.folder / "b" / "log") is None)
+    for block in (cluster.folder / "b" / "log").rglob("*.blk"):
+        if (place := block.read_bytes().find(b"lost-s")) >= 0:
+            os.truncate(block, place)
+            block.with_name("index.db").unlink(missing_ok=True)
+
+
 @pytest.mark.timeout(400)
 def test_a_late_node_and_a_damaged_log_lose_no_event_and_no_store(
     cluster: Cluster, raft_group: str
@@ -100,15 +113,7 @@ def test_a_late_node_and_a_damaged_log_lose_no_event_and_no_store(
         nodes["a"].stop()
         shop.append("seat", NewEvent("lost-sale"), expected=0, timeout=60)
         db.create_store("lost-store")
-    for name in "bc":
-        nodes[name].stop(signal.SIGKILL)
-        if pid := process_of(cluster.folder / name / "log"):
-            os.kill(pid, signal.SIGKILL)
-    until(lambda: process_of(cluster.folder / "b" / "log") is None)
-    for block in (cluster.folder / "b" / "log").rglob("*.blk"):
-        if (place := block.read_bytes().find(b"lost-s")) >= 0:
-            os.truncate(block, place)
-            block.with_name("index.db").unlink(missing_ok=True)
+    crash_and_cut(cluster, nodes)
 
     nodes = {name: cluster.begin(name) for name in "ab"}
     nodes["a"].wait_until_ready()
@@ -131,3 +136,32 @@ def test_a_late_node_and_a_damaged_log_lose_no_event_and_no_store(
         db.store("shop").append("seat", NewEvent("Used"), expected=1, timeout=60)
         types = [event.type for event in db.store("shop").read("seat")]
     assert types == ["Offered", "lost-sale", "Used"]
+
+
+@pytest.mark.release
+@pytest.mark.timeout(400)
+def test_a_damaged_shared_stream_loses_no_event_of_any_store(cluster: Cluster) -> None:
+    nodes, sold = cluster.start(), ["shop", "bank"]
+    with pyesdb.open(cluster.url("b")) as db:
+        for store_id in [*sold, "mill"]:
+            store = db.create_store(store_id, raft_group="shared")
+            store.append("seat", NewEvent("Offered"), timeout=60)
+        wait_until_healthy(cluster.url("b"))
+        nodes["a"].stop()
+        for store_id in sold:
+            db.store(store_id).append("seat", NewEvent("lost-sale"), expected=0, timeout=60)
+    crash_and_cut(cluster, nodes)
+
+    nodes = {name: cluster.begin(name) for name in "ab"}
+    nodes["a"].wait_until_ready()
+    until(lambda: "has lost entries, which this node may have applied" in nodes["b"].said)
+    with pytest.raises((Unavailable, OutcomeUnknown)), pyesdb.open(cluster.url("a")) as db:
+        db.store("shop").append("seat", NewEvent("second-sale"), expected=0, timeout=1)
+
+    cluster.begin("c").wait_until_ready()
+    wait_until_healthy(cluster.url("a"))
+    with pyesdb.open(cluster.url("a")) as db:
+        for store_id in [*sold, "mill"]:
+            db.store(store_id).append("seat", NewEvent("Used"), timeout=60)
+            types = [event.type for event in db.store(store_id).read("seat")]
+            assert types == ["Offered", *["lost-sale"] * (store_id in sold), "Used"]
