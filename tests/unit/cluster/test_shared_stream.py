@@ -76,9 +76,8 @@ async def test_no_store_continues_on_a_stream_that_lacks_its_entries(seed: int) 
     last = cluster.stream.last
     for replica in late.replicas.values():
         replica.append()
-    await cluster.pass_time(12)
+    await cluster.until(lambda: late.logs.stale_since(1))
     assert cluster.stream.last == last
-    assert late.logs.stale_since(1)
     assert not cluster.is_unusable()
 
     bring_back(others[0])
