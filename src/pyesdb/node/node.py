@@ -262,8 +262,8 @@ class Node(Context):
             database=self.database,
             log=PeriodLog(source) if source else log,
         )
-        if source:
-            source.attach(made)
+        if source and self.periods:
+            self.periods.attach(source, made)
             made.on_failure = self.noticed.add
             made.applier.catalog = self.system.applier
         return made

@@ -109,7 +109,7 @@ class SimulatedNode:
         source.later = lambda _, function: self.cluster.timers.append(function)
         entries = self.cluster.entries[:store_entry]
         self.store = new_runtime(folder / "store.db", STORE, entries, PeriodLog(source))
-        source.attach(self.store)
+        self.periods.attach(source, self.store)
         this.store.queue._on_applied = self.cluster.note
         self.periods.records.refresh()
         peers: Any = self.cluster

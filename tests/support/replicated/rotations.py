@@ -79,7 +79,7 @@ class SharingNode:
             history, log = cluster.entries[store][:entry], PeriodLog(source)
             self.stores[store] = new_runtime(folder / f"{store}.db", store, history, log)
             self.stores[store].queue._on_applied = lambda e, store=store: cluster.note(store, e)
-            source.attach(self.stores[store])
+            self.periods.attach(source, self.stores[store])
         self.records.refresh()
         others = [Member(name, "", 0, 0) for name in NAMES if name != self.name]
         self.sleeping = Sleeping(this, this, this.cluster, others)

@@ -60,9 +60,12 @@ AWAY_S = 3600.0
 WAITING_MAX = 200
 """How many streams wait for all nodes. For the older ones, a majority is enough."""
 CLOSED_MAX = 64
-"""How many periods that must leave their streams one round closes, so that few stores wait."""
+"""How many unfit periods all nodes together close in a round, so that few stores wait to wake."""
 CLOSE_AGAIN_S = 5.0
 """The pause before a store gets another turn among these. It may be stuck."""
+WAKING_S = 5.0
+"""While many periods close, their ends are recorded this much later. A busy store wakes sooner,
+which saves that change of the catalog, and a conflict with it."""
 SURVEY_S = 2.0
 """The least time between two visits of the stores in listed streams, which only a change of the
 catalog causes."""
@@ -173,12 +176,11 @@ class Sleeping:
         logs = self._periods.needing_upkeep() | self._survey()
         periods = sum(len(log.periods) for log in logs.values())
         pause_s = max(min(len(logs) / _VISITED_PER_S, CALM_S / 2), periods / _PERIODS_PER_S)
-        self._earliest = time.monotonic() + pause_s
         for incarnation in self._node.catalog.erased_among(logs):
             self._erase(incarnation, logs.pop(incarnation))
         self._end_periods({one: log.current for one, log in logs.items() if log.current})
         self._delete_streams(logs)
-        self._since = {}
+        self._since, self._earliest = {}, time.monotonic() + pause_s
         self.rotation.run()
 
     def _survey(self) -> dict[int, LogRecord]:
@@ -223,21 +225,30 @@ class Sleeping:
         """Record the periods that have ended, and close those that are unfit or idle longest."""
         now, awake = time.monotonic(), dict[int, tuple[int, float]]()
         unfit: dict[int, Period] = {}
+        closed: dict[StoreRuntime, float] = {}
         for incarnation, period in periods.items():
             runtime = self._runtime(incarnation)
             # read first, so that a `Close` does not count as a write
             entry = runtime.applier.newest if runtime else self._replication.last_entry(incarnation)
             if runtime is not None and log_of(runtime).end.entry > period.after:
-                if self._is_my_turn(("record", incarnation, period.after)):
-                    self._record_end(runtime)
+                if self._is_my_turn(step := ("record", incarnation, period.after)):
+                    closed[runtime] = self._waited_s(step) - self._rank(incarnation) * TURN_S
             elif not self._periods.fits(incarnation, period):
                 if self._must_leave(incarnation, period, entry):
                     unfit[incarnation] = period
             elif not is_shared(period.stream) and self._may_sleep(incarnation):
                 known = self._written.get(incarnation)
                 awake[incarnation] = known if known and known[0] == entry else (entry, now)
-        self._written, most = awake, self._periods.awake_max
         self._close(unfit)
+        for runtime, waited_s in closed.items():
+            if len(unfit) <= self._closed_max or waited_s >= WAKING_S:
+                self._record_end(runtime)
+        self._written = awake
+        self._close_idle(periods)
+
+    def _close_idle(self, periods: Mapping[int, Period]) -> None:
+        """Put the stores idle longest to sleep, if too many have own streams."""
+        now, awake, most = time.monotonic(), self._written, self._periods.awake_max
         idle_first = (
             sorted(awake, key=lambda one: (awake[one][1], one)) if len(awake) > most else []
         )
@@ -263,9 +274,13 @@ class Sleeping:
         is_due = self._waited_s(step) >= (EMPTY_S if is_empty else IDLE_S)
         return is_due and self._node.catalog.is_ready(incarnation)
 
+    @property
+    def _closed_max(self) -> int:
+        return max(1, CLOSED_MAX // (1 + len(self._others)))
+
     def _close(self, periods: Mapping[int, Period]) -> None:
         """Close some of these periods. A store without a runtime gets one for the next round."""
-        now, turns = time.monotonic(), {True: CLOSED_MAX, False: CLOSED_MAX}
+        now, turns = time.monotonic(), {True: self._closed_max, False: self._closed_max}
         recent = self._closed_at = {
             key: at for key, at in self._closed_at.items() if now - at < CLOSE_AGAIN_S
         }

@@ -652,7 +652,8 @@ class Catalog:
             return question(self._fold)
 
     def _update(self) -> None:
-        more = True
+        # In a cluster no other process writes, and each change of a period asks several times.
+        more = self._place_by is None or not self._system.applier.ends_at(self._seen)
         while more:
             with readable():
                 events = self._system.ask(self._behind)

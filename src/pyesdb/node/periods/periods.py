@@ -52,7 +52,7 @@ class Periods:
         """The setting of the stores that have none of their own."""
         self.records = LogRecords(system, catalog.streamless, catalog.id_of)
         self.records.listeners.append(self._advance)
-        self.shared_waking = SharedWaking(self.records, replication)
+        self._shared_waking = SharedWaking(self.records, replication)
         self._mutex = new_lock()
         self._has_caught_up = False
         self._position = 0
@@ -69,7 +69,14 @@ class Periods:
         """Return the source for the log of a new runtime."""
         catalog = self._system.queue
         assert isinstance(catalog, Proposer)
-        return StoreSource(self, self._replication, catalog.log, self._configure)
+        return StoreSource(
+            self.records,
+            self._replication,
+            catalog.log,
+            self._configure,
+            self.shares,
+            self._shared_waking,
+        )
 
     def shares(self, incarnation: int) -> bool:
         """Whether a store's next period belongs in a shared stream. Raises PyesdbError."""
@@ -122,8 +129,9 @@ class Periods:
             having = self._unrecorded | stored
         return {incarnation: self.records.of(incarnation) for incarnation in having}
 
-    def watch(self, runtime: StoreRuntime) -> None:
-        """Notify a new runtime's log whenever its record changes. Calls must not overlap."""
+    def attach(self, source: StoreSource, runtime: StoreRuntime) -> None:
+        """Connect a new runtime to its source and its record. Calls must not overlap."""
+        source.runtime = runtime
         runtimes = [*self._running(runtime.incarnation), runtime]
         self._runtimes[runtime.incarnation] = [weakref.ref(each) for each in runtimes]
 
@@ -174,7 +182,7 @@ class Periods:
         record, closed = self.records.of(runtime.incarnation), log_of(runtime).end.entry
         if record.last is not None or not record.ends_with(closed, closed):
             return False
-        state = runtime.peek(progress.last)
+        state = runtime.peek(progress.last, is_brief=True)
         if state.seq != closed:
             return False
         asleep = replace(record, last=closed, chain=state.chain)

@@ -13,12 +13,12 @@ from pyesdb.concurrency.relay import Relay
 from pyesdb.concurrency.timer import timer
 from pyesdb.log.periods import End, LogRecord, OnDone, Period
 from pyesdb.model.errors import PyesdbError
-from pyesdb.node.periods.waking import OwnWaking
+from pyesdb.node.periods.waking import OwnWaking, SharedWaking
 
 if TYPE_CHECKING:
     from pyesdb.log.contract import Log, Standing
     from pyesdb.model.commands import Command
-    from pyesdb.node.periods.periods import Periods
+    from pyesdb.node.log_records import LogRecords
     from pyesdb.node.replication import Replication
     from pyesdb.store.runtime import StoreRuntime
 
@@ -27,25 +27,24 @@ class StoreSource:
     """See `log.periods.PeriodSource`. `configure` gives a store the catalog's settings."""
 
     runtime: StoreRuntime
+    """Set before the log is started."""
 
     def __init__(
         self,
-        periods: Periods,
+        records: LogRecords,
         replication: Replication,
         catalog_log: Log,
         configure: Callable[[StoreRuntime], None],
+        shares: Callable[[int], bool],
+        shared_waking: SharedWaking,
     ) -> None:
-        self._periods = periods
-        self._records = periods.records
+        self._records = records
         self._replication = replication
         self._catalog_log = catalog_log
         self._configure = configure
-        self._own_waking = OwnWaking(periods.records, replication)
-
-    def attach(self, runtime: StoreRuntime) -> None:
-        """Connect the store's runtime, before its log is started."""
-        self.runtime = runtime
-        self._periods.watch(runtime)
+        self._own_waking = OwnWaking(records, replication)
+        self._shares = shares
+        self._shared_waking = shared_waking
 
     def record(self) -> LogRecord:
         """See `log.periods.PeriodSource`."""
@@ -87,11 +86,11 @@ class StoreSource:
         """See `log.periods.PeriodSource`."""
         incarnation = self.runtime.incarnation
         try:
-            shares = self._periods.shares(incarnation)
+            shares = self._shares(incarnation)
         except PyesdbError as error:
             on_done(error)
             return
-        waking = self._periods.shared_waking if shares else self._own_waking
+        waking = self._shared_waking if shares else self._own_waking
         waking.wake(incarnation, record, after, self.chain(after), on_done)
 
     def catch_up(self, on_done: OnDone) -> None:

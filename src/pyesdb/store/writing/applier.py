@@ -200,6 +200,11 @@ class Applier:
         meta = self._meta
         return int(meta.get(CLEAN, 0)) if meta else None
 
+    def ends_at(self, position: int) -> bool:
+        """Whether this process has written no later event, not even in an open transaction."""
+        tx = self._tx
+        return tx is not None and tx.state.position == position
+
     def chain_after(self, entry: int) -> bytes:
         """The chain if the file ends with this entry, else b"". No entry may be in progress."""
         tx = self._tx
