@@ -76,8 +76,10 @@ def test_every_command_is_shown(tmp_path: Path) -> None:
     """A command that no executed block runs is one that nobody has seen work here."""
     from pyesdb.cli import main
     from tests.support.cli.command_tree import commands
+    from tests.support.operation_examples import EXAMPLES
 
     shown = "\n".join(block for block, _ in PAIR.findall(SESSION.read_text("utf-8")))
+    shown += "".join(f"\npyesdb {example.command}" for example in EXAMPLES)  # test_url runs them
     names = [name for name, _ in commands(main)]
     missing = [name for name in names if not re.search(rf"pyesdb {name}\b", shown)]
     # each has a page of its own; one takes a minute, some have no end, the others need a cluster
