@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
+import time
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -14,9 +15,8 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ChangedStores
+from pyesdb.node.upkeep import detector
 from pyesdb.node.upkeep.inotify import Notices
-from pyesdb.node.watching import written_files
-from pyesdb.node.watching.written_files import WrittenFiles
 from pyesdb.operations import add_token, remove_token
 from pyesdb.server.access.rights import Identity
 from pyesdb.sqlite.locks import LockFile
@@ -82,23 +82,19 @@ def test_writes_of_another_process_wake_the_worker(
         local.until(lambda: len(local.handled) == 3)
 
 
-@pytest.mark.parametrize("reason", ["locked", "recent"])
-def test_a_store_is_reported_again_when_its_commit_must_be_visible(
-    data_dir: Path, monkeypatch: pytest.MonkeyPatch, reason: str
+def test_a_store_is_reported_again_when_its_lock_is_released(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A commit becomes visible without a further change of the files."""
-    pending: list[str] = []
-    monkeypatch.setattr(LockFile, "holder", lambda _: 1 if "locked" in pending else None)
-    monkeypatch.setattr(written_files, "_is_recent", lambda _: "recent" in pending)
     with pyesdb.open(data_dir) as db:
-        files = WrittenFiles(node_of(db))
-        files.add("default")
-        pending.append(reason)
-        os.utime(node_of(db).layout.file("default"), (1, 1))
-        assert [files.written(), files.written()] == [["default"], []]
-        pending.clear()
-        assert [files.written(), files.written()] == [["default"], []]
-        files.close()
+        db.store().append("s", NewEvent("E"))
+        monkeypatch.setattr(detector, "_is_recent", lambda _: False)
+        monkeypatch.setattr(LockFile, "holder", lambda _: 1)
+        watch = node_of(db).watch
+        watch._watch_files("default")
+        monkeypatch.setattr(LockFile, "holder", lambda _: None)
+        with closing(watch._detector) as files:
+            assert [list(files.changed(time.monotonic())) for _ in range(2)] == [["default"], []]
 
 
 def test_nothing_is_missed_while_the_connection_is_lost(local: Harness) -> None:

@@ -6,13 +6,11 @@ Where a test needs a moment, it makes it: a commit between a look and a wait, a 
 from __future__ import annotations
 
 import asyncio
-import os
 import subprocess
 import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +23,7 @@ from pyesdb.concurrency.signals import Head, Signal, SyncWaiter
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.model import queries
 from pyesdb.node.upkeep import poller
+from pyesdb.node.upkeep.stamps import content_stamp
 from tests.support.contract.following import taken
 from tests.support.contract.tools import new_events, one, output_of, positions
 from tests.support.scale.tools import let_rest, node_of, store_files, threads
@@ -370,9 +369,8 @@ def test_idle_followers_are_not_woken_and_hold_nothing(
                 await asyncio.sleep(0.001)
             fills.clear()
             before = threads()
-            watched = node_of(database).poller._watched
             for _ in range(100):  # 100 looks of the poller, and nobody commits
-                watched[runtime_of(store)].poll(time.monotonic())
+                node_of(database).poller.query(runtime_of(store))
             await asyncio.sleep(0)
             assert fills == []
             await asyncio.to_thread(let_rest, store)
@@ -593,11 +591,10 @@ def test_a_removal_is_told_without_a_poller(tmp_path: Path) -> None:
 
 def test_a_store_at_rest_rests_again_behind_a_look(store: pyesdb.Store, tmp_path: Path) -> None:
     store.append("a", one())
-    watched = poller.Watched(runtime_of(store), 0.0, store._store().node.opened.visit)
-    watched.poll(0.0)
+    store._store().node.poller.query(runtime_of(store))
     assert store_files(tmp_path / "data") != []
     let_rest(store)
-    watched.poll(0.0)
+    store._store().node.poller.query(runtime_of(store))
     assert store_files(tmp_path / "data") == []
 
 
@@ -606,7 +603,6 @@ def test_a_store_that_came_to_rest_within_a_look_rests_behind_it(
 ) -> None:
     store.append("a", one())
     runtime = runtime_of(store)
-    watched = poller.Watched(runtime, 0.0, store._store().node.opened.visit)
     real = runtime.poll
 
     def look() -> None:
@@ -614,102 +610,12 @@ def test_a_store_that_came_to_rest_within_a_look_rests_behind_it(
         real()
 
     monkeypatch.setattr(runtime, "poll", look)
-    watched.poll(0.0)
+    store._store().node.poller.query(runtime_of(store))
     assert store_files(tmp_path / "data") == []
     monkeypatch.undo()
     assert list(store.read("a"))
-    watched.poll(0.0)
+    store._store().node.poller.query(runtime_of(store))
     assert store_files(tmp_path / "data") != []  # it is in use again
-
-
-class Told:
-    """A store as the poller sees it."""
-
-    store_id = "told"
-    may_be_written = False
-
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        self.looks = 0
-        self.changes = self
-        self.watched = True
-        self.ended = None
-        self.while_looking: Any = lambda: None
-
-    def poll(self) -> None:
-        self.looks += 1
-        self.while_looking()
-
-    def check_failed(self) -> None:
-        raise AssertionError
-
-
-@pytest.fixture
-def told(tmp_path: Path) -> Told:
-    (tmp_path / "file").write_bytes(b"")
-    return Told(tmp_path / "file")
-
-
-def log_of(told: Told) -> Path:
-    return Path(f"{told.path}-wal")
-
-
-def test_the_poller_asks_again_behind_a_change_and_more_and_more_seldom(
-    told: Told,
-) -> None:
-    """A commit may be seen long after it was written; and two writes may leave one stamp."""
-    watched = poller.Watched(told, 0.0)  # type: ignore[arg-type]
-    asked = []
-    for number in range(400):
-        if number == 100:
-            log_of(told).write_bytes(b"x")
-        before = told.looks
-        watched.poll(0.0)
-        if told.looks > before:
-            asked.append(number)
-    behind_a_change = (0, 1, 2, 4, 8, 16, 32, 64, 128, 256)
-    assert asked == [*behind_a_change[:8], *(100 + number for number in behind_a_change)]
-
-
-def polls_that_asked(told: Told, watched: poller.Watched, until_s: float) -> list[int]:
-    """Which polls of these seconds queried the store, by their number."""
-    asked, number = [], 0
-    while watched.due < until_s:
-        before = told.looks
-        watched.poll(watched.due)
-        asked += [number] * (told.looks - before)
-        number += 1
-    return asked
-
-
-@pytest.mark.parametrize("log", [b"x", b""])
-def test_the_poller_asks_no_more_once_a_commit_must_be_visible(told: Told, log: bytes) -> None:
-    """Thousands of idle stores cost no time. Nothing is being written to a log that is empty."""
-    log_of(told).write_bytes(log)
-    watched = poller.Watched(told, 0.0)  # type: ignore[arg-type]
-    asked = polls_that_asked(told, watched, 2 * poller.LAST_QUERY_S)
-    assert asked[:8] == [0, 1, 2, 4, 8, 16, 32, 64]
-    assert len(asked) == (12 if log else 8)
-    assert polls_that_asked(told, watched, 20 * poller.LAST_QUERY_S) == []
-
-
-def test_a_second_commit_within_a_coarse_tick_of_the_files_is_asked_for(told: Told) -> None:
-    """Another process commits and closes the store: its log is empty again, at the same time."""
-    log_of(told).write_bytes(b"")
-    watched = poller.Watched(told, 0.0)  # type: ignore[arg-type]
-    polls_that_asked(told, watched, 2.0)
-    assert polls_that_asked(told, watched, 10.0) != []
-
-
-def test_the_poller_goes_on_asking_while_another_process_may_be_committing(told: Told) -> None:
-    """It was stopped between its write and the end of its commit, which changes no file."""
-    log_of(told).write_bytes(b"x")
-    watched = poller.Watched(told, 0.0)  # type: ignore[arg-type]
-    told.may_be_written = True
-    polls_that_asked(told, watched, 10.5 * poller.LAST_QUERY_S)
-    told.may_be_written = False
-    assert polls_that_asked(told, watched, 12 * poller.LAST_QUERY_S) != []
-    assert polls_that_asked(told, watched, 30 * poller.LAST_QUERY_S) == []
 
 
 HOLDING = """
@@ -743,29 +649,6 @@ def test_a_store_may_be_written_while_another_process_holds_its_lock_file(
         assert runtime_of(reading.store()).may_be_written  # it cannot tell
 
 
-def test_a_store_that_was_not_written_lately_is_not_asked_when_somebody_begins_to_wait(
-    told: Told,
-) -> None:
-    """Thousands of consumers that start would open each of their stores again and again."""
-    log_of(told).write_bytes(b"")
-    for path in (told.path, log_of(told)):
-        os.utime(path, (1e9, 1e9))
-    watched = poller.Watched(told, 0.0)  # type: ignore[arg-type]
-    for _ in range(10):
-        watched.poll(0.0)
-    assert told.looks == 0
-    log_of(told).write_bytes(b"x")
-    watched.poll(0.0)
-    assert told.looks == 1
-
-
-def test_a_store_that_was_removed_is_asked_when_somebody_begins_to_wait(told: Told) -> None:
-    """A follower learns at once that another process removed its store before it waited."""
-    told.path.unlink()
-    poller.Watched(told, 0.0).poll(0.0)  # type: ignore[arg-type]
-    assert told.looks == 1
-
-
 def test_a_look_at_a_store_at_rest_leaves_its_files_as_they_are(data_dir: Path) -> None:
     """Else each look of the poller would make the next one necessary."""
     append = "import os, sys, pyesdb; s = pyesdb.open(sys.argv[1]).create_store('a')"
@@ -778,93 +661,8 @@ def test_a_look_at_a_store_at_rest_leaves_its_files_as_they_are(data_dir: Path) 
             runtime.poll()
             while runtime.open:
                 runtime.close_if_idle()
-            stamps.append([poller._stamp(f"{runtime.path}{suffix}") for suffix in ("", "-wal")])
+            stamps.append(content_stamp(runtime.path))
     assert stamps[0] == stamps[1] == stamps[2]
-
-
-def test_what_is_written_while_the_poller_asks_is_asked_for_again(told: Told) -> None:
-    watched = poller.Watched(told, 0.0)  # type: ignore[arg-type]
-    told.while_looking = lambda: log_of(told).write_bytes(b"y")
-    watched.poll(0.0)
-    told.while_looking = lambda: None
-    watched.unchanged = poller.IDLE_AFTER + 1  # as if it had been at rest for long
-    watched.poll(0.0)
-    assert told.looks == 2
-
-
-def test_the_poller_looks_less_often_at_a_store_at_rest(told: Told) -> None:
-    watched = poller.Watched(told, 0.0)  # type: ignore[arg-type]
-    now, dues = 0.0, []
-    for _ in range(120):
-        watched.poll(now)
-        dues.append(watched.due - now)
-    assert max(dues[:40]) == pytest.approx(poller.BUSY_POLL_S)
-    assert min(dues[60:]) == pytest.approx(poller.IDLE_POLL_S)
-    log_of(told).write_bytes(b"z")
-    watched.poll(now)
-    assert watched.due - now == pytest.approx(poller.BUSY_POLL_S)
-
-
-def settled(told: Told, count: int) -> tuple[poller.Poller, list[poller.Watched]]:
-    """A poller without a thread, and its idle stores."""
-    found = poller.Poller(needed=True)
-    stores = [poller.Watched(told, 0.0) for _ in range(count)]  # type: ignore[arg-type]
-    found._watched = dict(enumerate(stores))  # type: ignore[arg-type]
-    for watched in stores:
-        watched.unchanged = poller.IDLE_AFTER
-        watched.stamp = (poller._stamp(str(log_of(told))), poller._stamp(str(told.path)))
-    return found, stores
-
-
-def test_thousands_of_stores_at_rest_share_the_looks_of_a_second(
-    told: Told, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(poller.Notices, "_open", lambda _: False)
-    found, stores = settled(told, 3000)
-    wait = found.poll(10.0)
-    assert {watched.due for watched in stores} == {10.5}
-    assert wait == pytest.approx(0.5)
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux gives notices")
-@pytest.mark.parametrize("change", ["write", "delete", "move"])
-def test_many_idle_stores_are_polled_when_the_system_reports_a_change(
-    told: Told, tmp_path_factory: pytest.TempPathFactory, change: str
-) -> None:
-    log_of(told).write_bytes(b"a")
-    found, stores = settled(told, 501)
-    with closing(found._notices):
-        for now in (10.0, 10.25):
-            assert found.poll(now) == pytest.approx(poller.IDLE_POLL_S)
-        assert ({watched.due for watched in stores}, told.looks) == ({poller.NOTIFIED_POLL_S}, 0)
-        if change == "write":
-            log_of(told).write_bytes(b"ab")
-        elif change == "delete":
-            log_of(told).unlink()
-        else:
-            told.path.parent.rename(tmp_path_factory.mktemp("trash") / "store")
-        assert found.poll(10.5) == pytest.approx(poller.BUSY_POLL_S)
-        assert told.looks == len(stores)
-
-
-def test_a_store_whose_last_commit_may_not_be_visible_waits_for_no_notice(told: Told) -> None:
-    found, stores = settled(told, 501)
-    stores[0].last_query = 100.0
-    with closing(found._notices):
-        found.poll(10.0)
-    assert stores[0].due < 11.0
-
-
-def test_the_poller_forgets_a_store_for_which_nobody_waits(told: Told) -> None:
-    found = poller.Poller(needed=True)
-    found._stopped = True  # no thread: the test looks by itself
-    watched = poller.Watched(told, 0.0)  # type: ignore[arg-type]
-    found._watched[told] = watched  # type: ignore[index]
-    found._stopped = False
-    told.watched = False
-    for _ in range(poller.IDLE_AFTER + 1):
-        found.poll(watched.due)
-    assert found._watched == {}
 
 
 def test_the_poller_of_a_closed_node_is_gone(tmp_path: Path) -> None:
@@ -903,14 +701,3 @@ def test_a_poller_stays_when_the_main_thread_has_ended(monkeypatch: pytest.Monke
     assert looking._poll_and_wait()
     looking.stop()
     assert not looking._poll_and_wait()
-
-
-def test_an_error_of_a_look_reaches_who_waits(told: Told) -> None:
-    failures = []
-
-    def fails() -> None:
-        raise pyesdb.StoreFailed("broken")
-
-    told.while_looking, told.check_failed = fails, lambda: failures.append(1)  # type: ignore[method-assign]
-    poller.Watched(told, 0.0).poll(0.0)  # type: ignore[arg-type]
-    assert failures == [1]

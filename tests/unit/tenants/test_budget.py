@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.node.upkeep import budget, poller, resources
+from pyesdb.node.upkeep import budget, resources
 from pyesdb.operations.backup_schedule import BackupSchedule
 from pyesdb.operations.scavenge_schedule import ScavengeSchedule
 from pyesdb.server.monitoring.metrics import Meter, Metrics
@@ -87,8 +87,7 @@ def test_a_periodic_task_evicts_no_store(
             assert len(scavenges.scavenge_due()) == 4
         case _:
             clock.move(seconds=-61)
-            watched = poller.Watched(runtime_of(stores[0]), 0.0, node.opened.visit, stamp=())
-            watched.poll(0.0)
+            node.poller.query(runtime_of(stores[0]))
     assert sorted(open_ids(database)) == ["tenant-2", "tenant-3"]
     assert node.opened.budget.evictions["stores"] == 2
 

@@ -7,7 +7,6 @@ able to do without them. Only one thread may use an object.
 import os
 import sys
 from collections.abc import Hashable
-from pathlib import Path
 from struct import Struct
 from typing import Any, Generic, TypeVar
 
@@ -34,7 +33,7 @@ class Notices(Generic[T]):
     def __len__(self) -> int:
         return len(self._numbers)
 
-    def add(self, key: T, directory: Path) -> bool:
+    def add(self, key: T, directory: str) -> bool:
         """Let `take` return the key after the next change; returns False if that is impossible."""
         if not self._open():
             return False

@@ -12,17 +12,18 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from itertools import takewhile
 
 from pyesdb.concurrency.signals import Signal
 from pyesdb.model.administration import ChangedStores
-from pyesdb.model.errors import Unavailable
+from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.names import SYSTEM, check_tags
 from pyesdb.model.results import StoreReport, WatchedStore
 from pyesdb.node.catalog.catalog import Record, Template
 from pyesdb.node.context import Context
-from pyesdb.node.watching.written_files import WrittenFiles
+from pyesdb.node.upkeep.detector import Detector
 from pyesdb.telemetry.log import logger
 
 CHECK_S = 0.05
@@ -56,7 +57,7 @@ class StoreWatch:
         """The ids of the existing stores, by incarnation."""
         self._templates: list[Template] = []
         self._position = -1
-        self._files = None if node.exclusive else WrittenFiles(node)
+        self._detector = Detector[str]()
         self._thread: threading.Thread | None = None
         self._stopped = threading.Event()
 
@@ -120,10 +121,23 @@ class StoreWatch:
         self._ids = {one.incarnation: id_ for id_, one in records.items() if one.ready}
         for store_id, record in records.items():
             if record is not before.get(store_id):
-                if self._files is not None:
-                    (self._files.add if record.ready else self._files.discard)(store_id)
+                (self._watch_files if record.ready else self._detector.discard)(store_id)
                 self._note(store_id)
         self._records, self._templates, self._position = records, templates, position
+
+    def _watch_files(self, store_id: str) -> None:
+        if not self._node.exclusive:
+            path, is_locked = self._node.layout.file(store_id), partial(self._is_locked, store_id)
+            self._detector.add(store_id, path, is_locked, time.monotonic())
+
+    def _is_locked(self, store_id: str) -> bool:
+        lock = self._node.lock_file(store_id)
+        try:
+            return lock.holder() is not None
+        except (PyesdbError, OSError):  # too many open files, for example: check again
+            return True
+        finally:
+            lock.close_if_unused()
 
     def _start(self) -> None:
         if self._thread is not None or self._stopped.is_set():
@@ -131,8 +145,7 @@ class StoreWatch:
         self.on_commit[:] = [self._note]
         if self._node.replication is not None:
             self._node.replication.report_entries(self._note_entry)
-        if self._files is not None:
-            self._files.add(SYSTEM)
+        self._watch_files(SYSTEM)
         thread = threading.Thread(target=self._run, name="pyesdb-watch", daemon=True)
         try:
             thread.start()
@@ -155,11 +168,10 @@ class StoreWatch:
                 self._catalog_changed, pause = True, RETRY_S
                 self.changed.notify()
         with self._checking:
-            if self._files is not None:
-                self._files.close()
+            self._detector.close()
 
     def _check(self) -> None:
-        for store_id in self._files.written() if self._files is not None else ():
+        for store_id in list(self._detector.changed(time.monotonic())):
             self._note(store_id)
         if self._catalog_changed:
             self._catalog_changed = False
