@@ -1,4 +1,4 @@
-"""Collects the handlers of a directory, and has those of the requests about the node itself."""
+"""Collects the handlers of a directory, and handles the requests about the node itself."""
 
 from typing import Any, NoReturn
 

@@ -130,13 +130,13 @@ def list_stores(context: RequestContext, request: a.ListStores) -> dict[str, Sto
     if prefix is not None and not isinstance(prefix, str):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise RequestError(f"prefix must be a str, not {type(prefix).__name__}")
     wanted = set(request.tags or ())
-    found = {SYSTEM: _system_info(node)} if request.system and visible(SYSTEM) else {}
+    stores = {SYSTEM: _system_info(node)} if request.system and visible(SYSTEM) else {}
     for store_id, record in sorted(node.catalog.records().items()):
         if record.exists and store_id.startswith(prefix or "") and visible(store_id):
             described = _info(node, record)
             if wanted.issubset(described.config.tags):
-                found[store_id] = described
-    return found
+                stores[store_id] = described
+    return stores
 
 
 def audit(node: Node, wanted: a.Audit) -> q.Page:

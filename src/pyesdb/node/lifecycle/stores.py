@@ -76,12 +76,12 @@ def create_store(context: RequestContext, request: a.CreateStore) -> None:
         data["template"] = template
     if node.periods and node.periods.is_on:  # its first command will begin a period
         data["streamless"] = True
-    made = _note_created(node, store_id, data, context.max_stores)
-    if isinstance(made, c.Record):
-        _existing(node, made, wanted, template, exist_ok=request.exist_ok)
+    created = _note_created(node, store_id, data, context.max_stores)
+    if isinstance(created, c.Record):
+        _existing(node, created, wanted, template, exist_ok=request.exist_ok)
         return
     reconcile.hook("noted StoreCreated")
-    _finish_creation(node, store_id, made)
+    _finish_creation(node, store_id, created)
     if data.get("streamless"):
         _make_own_copy(node, store_id)
 
@@ -101,12 +101,12 @@ def create_from_draft(context: RequestContext, store_id: str, data: dict[str, An
     nothing was stored.
     """
     node, default = context.node, context.default
-    made = _note_created(node, store_id, data, context.max_stores, default)
-    if isinstance(made, c.Record):
+    created = _note_created(node, store_id, data, context.max_stores, default)
+    if isinstance(created, c.Record):
         raise taken(store_id, default)
     reconcile.hook("noted StoreCreated")
-    _finish_creation(node, store_id, made)
-    wait_for_copies(node, store_id, made)
+    _finish_creation(node, store_id, created)
+    wait_for_copies(node, store_id, created)
 
 
 @contextmanager
