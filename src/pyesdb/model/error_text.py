@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
+from enum import Enum
 from typing import Any, Self
 
 import msgspec
@@ -90,9 +91,10 @@ def named(name: str, text: str) -> Message:
     return Message([Part(text, name)])
 
 
-def literal(value: object) -> Message:
-    """Return the `repr` of a value, which is also its name."""
-    return named(repr(value), repr(value))
+def literal(value: object) -> str:
+    """Return the `repr` of a value. For None and an enum's member, that is also its name."""
+    text = repr(value)
+    return named(text, text) if value is None or isinstance(value, Enum) else text
 
 
 def private(text: str, public: str = "", *, store: str = "") -> Message:
