@@ -31,7 +31,7 @@ class Fold(Generic[S]):
         """The types of all folded events; None: the snapshot does not have them."""
         self.fresh = 0
         """How many of the events this call has stored."""
-        self.selected: tuple[int, int] = 0, 0
+        self._count = self._position = 0
         """For a selector: the number of loaded events, and the position of the last one."""
         self._first: int | None = None
         self._next: int | None = None
@@ -98,12 +98,13 @@ class Fold(Generic[S]):
     def add_selected(self, event: RecordedEvent) -> None:
         """Fold the next event of a selector. Its state has no snapshots, so it needs no `types`."""
         self.state = self._decider.evolve(self.state, seen(event))
-        self.selected = self.selected[0] + 1, event.position
+        self._count += 1
+        self._position = event.position
 
     @property
     def extent(self) -> tuple[int | None, ...]:
         """Identifies what was folded. A version would not, because a deletion keeps it."""
-        return self.base, self._first, self._next, *self.selected
+        return self.base, self._first, self._next, self._count, self._position
 
     def add_next(self, event: RecordedEvent) -> None:
         """Fold the next event of a stream."""
