@@ -29,7 +29,8 @@ def node(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Any:
         periods = node_of(database).periods
         assert periods is not None
         periods.raft_group = "shared"
-    write(nodes, "shop")
+    handle = nodes.databases[2].create_store("shop")
+    write(nodes, handle.id)
     return node_of(nodes.databases[2])
 
 

@@ -291,6 +291,8 @@ class Node(Context):
         if position != runtime.catalog_position and (record := self._existing_record(runtime)):
             runtime.configure(*self.wanted(record))
             runtime.catalog_position = position
+        elif position != runtime.catalog_position and not self.exclusive:
+            self._refreshed = 0  # another process has removed the store while it was closed
 
     def _opening(self, runtime: StoreRuntime) -> None:
         """Called when a store opens a file, on that thread. `$system` always stays open."""
