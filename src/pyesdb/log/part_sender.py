@@ -15,7 +15,7 @@ from typing import Protocol
 import msgspec
 
 from pyesdb.log.contract import Batch
-from pyesdb.log.parts import PeriodKey, encode_message
+from pyesdb.log.parts import PeriodKey, Prefix, encode_message
 from pyesdb.model.commands import Entry, encode_entry
 
 MESSAGE_BYTES = 64 << 10
@@ -55,7 +55,7 @@ class Transport(Protocol):
     """What a sender needs from its stream and its node. No method blocks or calls back at once."""
 
     def send(self, flight: Flight) -> None:
-        """Send `PartSender.encode(flight)` until it is stored. Called on the stream's thread."""
+        """Send a message (`PartSender.encode`) until it is stored. Called on the stream's thread."""
         ...
 
     def withdraw(self, flight: Flight) -> None:
@@ -152,7 +152,7 @@ class PartSender:
                 if self._enqueue(batch, len(body)):
                     self._transport.later(0.0, self._flush)
 
-    def encode(self, flight: Flight) -> bytes:
+    def encode(self, flight: Flight, prefix: Prefix) -> bytes:
         """Encode a message for one attempt to send it. It may have no part left."""
         with self._mutex:
             parts = [
@@ -160,7 +160,7 @@ class PartSender:
                 for batch in flight.batches
                 if (origin := self._origins.get(batch)) and not origin.is_held
             ]
-        return encode_message(flight.mark, parts)
+        return encode_message(flight.mark, parts, prefix)
 
     def on_indexed(self, mark: int) -> None:
         """Continue after a message of any node, whose deliveries have been scheduled."""

@@ -1,6 +1,7 @@
 """The messages of a shared stream, and a node's index of them.
 
-A message has *parts*. Each part is one batch for one period of one store.
+A message has *parts*. Each part is one batch for one period of one store. A message also names
+the *prefix* of the stream that its sender had indexed.
 
 Invariant: the nth part of a period, counted from message 1, is the period's entry `after` + n. It
 has the time of its message.
@@ -11,7 +12,9 @@ from __future__ import annotations
 from array import array
 from collections import OrderedDict
 from collections.abc import Sequence
+from functools import reduce
 from typing import NamedTuple
+from zlib import crc32
 
 import msgspec
 
@@ -26,13 +29,38 @@ PeriodKey = tuple[int, int]
 """The incarnation of a store, and the entry after which its period begins."""
 Part = tuple[PeriodKey, bytes]
 
+
+class Prefix(NamedTuple):
+    """Identifies the first messages of a stream."""
+
+    messages: int
+    time: int
+    """The time of the last of these messages (us)."""
+    checksum: int
+    """Covers the times of all of them."""
+
+
+_EMPTY = Prefix(0, 0, 0)
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(tuple[int, list[Part]]).decode
+_decode = msgspec.msgpack.Decoder(tuple[int, list[Part], Prefix]).decode
+_decode_without_parts = msgspec.msgpack.Decoder(tuple[int, msgspec.Raw, Prefix]).decode
 
 
-def encode_message(mark: int, parts: Sequence[Part]) -> bytes:
+def encode_message(mark: int, parts: Sequence[Part], prefix: Prefix = _EMPTY) -> bytes:
     """Encode a message. Its sender recognizes it by the random `mark`."""
-    return _encode((mark, parts))
+    return _encode((mark, parts, prefix))
+
+
+def prefix_in(body: bytes) -> Prefix:
+    """Return what the sender of a message had indexed; an empty prefix if it is malformed."""
+    try:
+        return _decode_without_parts(body)[2]
+    except msgspec.DecodeError:
+        return _EMPTY
+
+
+def _extend(checksum: int, time: int) -> int:
+    return crc32(time.to_bytes(8, signed=True), checksum)
 
 
 class Location(NamedTuple):
@@ -63,7 +91,7 @@ def _size(batches: list[bytes]) -> int:
 
 
 class PartIndex:
-    """Locates the entries of all periods in a stream, with 8 bytes for each part and message.
+    """Locates the entries of all periods in a stream, with 8 bytes a part and 12 a message.
 
     One thread adds messages, and any thread may read.
     """
@@ -71,6 +99,8 @@ class PartIndex:
     def __init__(self) -> None:
         self.bytes = 0
         self._times = array("q")
+        self._checksums = array("I", [_EMPTY.checksum])
+        """By the length of the prefix."""
         self._locations: dict[PeriodKey, array[int]] = {}
         self._newest, self._reread = _Cache(), _Cache()
 
@@ -81,7 +111,8 @@ class PartIndex:
 
     def add(self, time: int, body: bytes) -> tuple[int, list[Part]]:
         """Index the next message, and return its mark and parts. Raises msgspec.DecodeError."""
-        mark, parts = _decode(body)
+        mark, parts, _ = _decode(body)
+        self._checksums.append(_extend(self._checksums[-1], time))
         self._times.append(time)
         self.bytes += len(body)
         self._newest.add(self.messages, parts)
@@ -90,6 +121,27 @@ class PartIndex:
                 self._locations[period] = array("Q")
             self._locations[period].append(location)
         return mark, parts
+
+    def prefix(self) -> Prefix:
+        """Identify the indexed messages."""
+        last = self.messages
+        return Prefix(last, self.time_of(last), self._checksums[last]) if last else _EMPTY
+
+    def contradicts(self, prefix: Prefix) -> bool:
+        """Whether another node has indexed one of these messages after different messages.
+
+        A different last message proves nothing, because that node may have missed an election.
+        """
+        last = prefix.messages
+        has_last = 0 < last <= self.messages and self.time_of(last) == prefix.time
+        return has_last and self._checksums[last] != prefix.checksum
+
+    def leads_to(self, prefix: Prefix, times: Sequence[int]) -> bool:
+        """Whether a prefix consists of indexed messages, and then of messages with these times."""
+        known = prefix.messages - len(times)
+        if not times or not 0 <= known <= self.messages:
+            return False
+        return reduce(_extend, times, self._checksums[known]) == prefix.checksum
 
     def restore(self, number: int, time: int, body: bytes) -> None:
         """Cache a message that was read again, unless another one was indexed under its number."""

@@ -204,7 +204,7 @@ class SharingCluster:
         return self.streams[key].last if key in self.streams else 0, 0
 
     def stores_with_bytes(self, key: str) -> set[int]:
-        decode: Any = msgspec.msgpack.Decoder(tuple[int, list[Part]]).decode
+        decode: Any = msgspec.msgpack.Decoder(tuple[int, list[Part], Any]).decode
         messages = self.streams[key].entries if key in self.streams else []
         return {period[0] for each in messages for period, _ in decode(each.commands[0])[1]}
 

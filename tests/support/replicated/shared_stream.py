@@ -26,7 +26,7 @@ PERIOD = Period(KEY, 0)
 
 
 class Connection(short_logs.Connection):
-    """Also lists streams, counts roll calls, and may read from a server with other messages."""
+    """Also lists streams, counts requests, and may read from a server with other messages."""
 
     _cluster: Any
 
@@ -47,6 +47,10 @@ class Connection(short_logs.Connection):
         messages = await super().read(_, first) if self._cluster.stream else []
         kept = self._cluster.on_follower
         return [kept.get(each.number, each) for each in messages[: int(limits.get("count", 256))]]
+
+    async def read_one(self, _: str, number: int) -> Stored:
+        self._cluster.leader_reads += 1
+        return await super().read_one(_, number)
 
     async def request(self, subject: str, body: bytes, timeout_s: float) -> bytes:
         self._cluster.questions += ".periods." in subject
@@ -136,7 +140,7 @@ class Cluster:
         self.unanswered: set[str] = set()
         """The subjects whose requests time out, instead of failing at once."""
         self.on_follower: dict[int, Stored] = {}
-        self.questions = self.skew_us = 0
+        self.questions = self.leader_reads = self.skew_us = 0
         self.named = {KEY}
         self.records = SimpleNamespace(
             listeners=[],

@@ -325,7 +325,7 @@ class SimulatedCarrier:
             job()
 
     def send(self, flight: Flight) -> None:
-        body: Any = self.logs.sender.encode(flight)
+        body: Any = self.logs.sender.encode(flight, self.logs.index.prefix())
         self._flights[flight] = Batch([body], flight.expires)
         self._member.propose(self._flights[flight])
 

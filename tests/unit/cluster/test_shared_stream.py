@@ -269,6 +269,64 @@ async def test_a_late_store_ignores_a_message_that_only_a_follower_has() -> None
     assert cluster.has_one_history(1)
 
 
+async def write_and_kill(cluster: Cluster, rounds: int) -> Node:
+    """Write to stores 1 and 2 in turn. Then a node dies, and the stream gets a new leader."""
+    cluster.loses_requests = False
+    for store in [1, 2] * rounds:
+        await cluster.write(store)
+    cluster.nodes[0].kill()
+    cluster.elect()
+    await cluster.pass_time(1)
+    return cluster.nodes[0]
+
+
+@simulated
+async def test_a_starting_node_asks_the_leader_for_few_messages() -> None:
+    cluster = Cluster(0)
+    node = await write_and_kill(cluster, 6)
+    cluster.leader_reads = 0
+    node.start()
+    await cluster.until(lambda: node.logs.indexed_since(KEY))
+    assert (node.logs.shared.size(KEY)[0], cluster.leader_reads) == (12, 2)
+
+
+@pytest.mark.parametrize("kept", [[1], [2, 3], [5], [6], [3, 4, 5, 6]], ids=str)
+@simulated
+async def test_a_starting_node_indexes_no_message_that_only_a_follower_has(kept: list[int]) -> None:
+    cluster, former = Cluster(0), parts.PartIndex()
+    node = await write_and_kill(cluster, 3)
+    for number, time, body in cluster.stream.messages:
+        lost = Stored(number, time - 1, parts.encode_message(0, [((3, 0), b"")], former.prefix()))
+        cluster.on_follower[number] = lost if number in kept else Stored(number, time, body)
+        former.add(*cluster.on_follower[number][1:])
+    node.start()
+    await cluster.until(lambda: node.logs.indexed_since(KEY))
+    assert list(map(node.logs.last_entry, cluster.stores)) == [3, 3, 0]
+
+
+@simulated
+async def test_a_leader_that_has_kept_a_lost_message_shifts_no_entry() -> None:
+    """Its message 2 has a part of store 1, but the nodes have applied a part of store 2."""
+    cluster = Cluster(0)
+    node = await write_and_kill(cluster, 3)
+    first = cluster.stream.messages[0]
+    cluster.stream.messages[1] = Stored(2, first.time + 1, first.body)
+    node.start()
+    await cluster.pass_time(10)
+    assert [len(replica.file) for replica in cluster.replicas(1)] == [3, 3, 3]
+    assert cluster.is_unusable()
+
+
+@simulated
+async def test_a_sender_that_has_missed_an_election_stops_no_reader() -> None:
+    cluster = Cluster(0)
+    await cluster.write()
+    for messages in -1, 1, 1000:
+        cluster.commit(parts.encode_message(0, [], parts.Prefix(messages, 1, 1)))
+    await cluster.write()
+    assert not cluster.is_unusable()
+
+
 @pytest.mark.parametrize("reader", ["index", "store"])
 @simulated
 async def test_a_stream_that_cannot_supply_a_message_is_unusable(reader: str) -> None:

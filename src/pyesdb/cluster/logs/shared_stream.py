@@ -3,6 +3,7 @@
 Invariants:
 - The index has the leader's messages, from message 1 and without a gap. If a new leader lacks the
   last indexed message, the index is built again.
+- The index ends before a message whose sender has counted the parts of different messages.
 - After a start, a reconnect or an election, every log is held until `shared_check` releases it.
 """
 
@@ -24,6 +25,7 @@ from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, Stored, S
 from pyesdb.log.contract import Standing, State
 from pyesdb.log.part_log import PartLog, PartLogs
 from pyesdb.log.part_sender import Flight, Job
+from pyesdb.log.parts import prefix_in
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
@@ -137,7 +139,19 @@ class SharedStream(StreamLink[Flight]):
         self._settled(flight)
 
     def _encode(self, batch: Flight) -> bytes:
-        return self.logs.sender.encode(batch)
+        return self.logs.sender.encode(batch, self.logs.index.prefix())
+
+    async def _reread_from_leader(self, messages: list[Stored]) -> list[Stored]:
+        """Skip the messages that a sender had indexed, if the leader has the last of them."""
+        if not messages:
+            return []
+        prefix = prefix_in(messages[-1].body)
+        indexed = [message for message in messages if message.number <= prefix.messages]
+        if self.logs.index.leads_to(prefix, [message.time for message in indexed]):
+            with suppress(Unavailable):
+                if await self._read_from_leader(prefix.messages) == indexed[-1]:
+                    return indexed + await super()._reread_from_leader(messages[len(indexed) :])
+        return await super()._reread_from_leader(messages)
 
     def _call(self) -> None:
         """Index the ready messages."""
@@ -145,7 +159,7 @@ class SharedStream(StreamLink[Flight]):
         periods: list[PeriodKey] = []
         for message in () if self._is_malformed else messages:
             try:
-                periods += self.logs.add(message.time, message.body)
+                periods += self._add(message)
             except msgspec.DecodeError as error:  # later parts cannot be counted
                 logger.error("message %d of the log %s: %s", message.number, self.stream, error)
                 self._is_malformed = True
@@ -154,6 +168,11 @@ class SharedStream(StreamLink[Flight]):
         self._notify()
         for incarnation, _ in periods:  # last, so that a failing listener skips no message
             self._node.on_entry(incarnation)
+
+    def _add(self, message: Stored) -> list[PeriodKey]:
+        if self.logs.index.contradicts(prefix_in(message.body)):
+            raise msgspec.ValidationError("its sender has read different messages before it")
+        return self.logs.add(message.time, message.body)
 
     def _notify(self) -> None:
         if self._is_stuck():
