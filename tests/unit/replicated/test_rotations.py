@@ -217,6 +217,22 @@ def test_old_streams_retire_one_at_a_time(
     cluster.upkeep_until(lambda: not cluster.streams)
 
 
+@pytest.mark.slow
+def test_only_the_newest_shared_streams_wait_for_a_node_that_is_away(
+    cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sleeping, "SHARED_WAITING_MAX", 2)
+    monkeypatch.setattr(sleeping, "_AGAIN_MAX_S", 0.0)
+    node, keys, cluster.away = cluster.nodes[0], list[str](), cluster.nodes[2].name
+    for _ in range(4):
+        keys += write(cluster, 1)
+        node.records.retire(keys, nothing)
+        for _ in range(6):
+            cluster.settle()
+            node.upkeep()
+    assert list(cluster.streams) == keys[2:]
+
+
 def test_a_stuck_store_keeps_a_stream_but_no_neighbour(
     cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -59,6 +59,8 @@ AWAY_S = 3600.0
 """How long a stream waits for all nodes of its store. Then a majority is enough."""
 WAITING_MAX = 200
 """How many streams wait for all nodes. For the older ones, a majority is enough."""
+SHARED_WAITING_MAX = 16
+"""How many of these may be shared. Each has a cache on every node, and its periods slow a round."""
 CLOSED_MAX = 64
 """How many unfit periods all nodes together close in a round, so that few stores wait to wake."""
 CLOSE_AGAIN_S = 5.0
@@ -114,6 +116,12 @@ def corrected(
 
     periods = [replace(one, chain=agreed(one.after, one.chain)) for one in record.periods]
     return replace(record, periods=tuple(periods), chain=agreed(record.last or 0, record.chain))
+
+
+def _waiting_for_all(newest_first: Sequence[str | int]) -> set[str | int]:
+    """Select the streams that may wait for all nodes."""
+    shared = [key for key in newest_first if is_shared(str(key))]
+    return set(newest_first[:WAITING_MAX]).difference(shared[SHARED_WAITING_MAX:])
 
 
 class Sleeping:
@@ -332,7 +340,7 @@ class Sleeping:
         }
         newest_first = sorted(waited, key=waited.__getitem__)
         streams = {(one, period): period.stream or one for one, period in newest_first}
-        waiting = set(list(dict.fromkeys(streams.values()))[:WAITING_MAX])
+        waiting = _waiting_for_all(list(dict.fromkeys(streams.values())))
         patient = {key for key in waited if streams[key] in waiting and waited[key] < AWAY_S}
         now = time.monotonic()
         self._again = {one: at for one, at in self._again.items() if at > now}
