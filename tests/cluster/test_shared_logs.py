@@ -6,10 +6,11 @@ from typing import Any
 
 import pytest
 
-from pyesdb import NewEvent
+from pyesdb import NewEvent, WrongExpectedVersion
 from pyesdb.cluster.logs.stream_info import has_first_leader
 from pyesdb.embedded.database import node_of
 from pyesdb.log import parts
+from pyesdb.log.periods import FIRST
 from tests.support.cluster.copies import are_equal, copies
 from tests.support.cluster.nodes import Nodes
 from tests.support.waiting import until
@@ -64,3 +65,17 @@ def test_stores_share_a_stream_through_an_election_and_a_restart(
     entries: list[Any] = []  # a late replica, none of whose messages is cached
     logs.log("shop", shop, records.of(shop).current).start(0, 0, entries.extend)
     until(lambda: len(entries) == logs.last_entry(shop))
+
+
+def test_a_replaced_default_store_ends_its_period(nodes: Nodes) -> None:
+    nodes.raise_machine()
+    records, database = share(nodes), nodes.databases[0]
+    database.create_store("shop").append("s", NewEvent("E", 1), timeout=60)
+    database.remove_store("shop")
+    default = database.store().info()
+    until(lambda: FIRST not in records.of(default.incarnation).periods)
+    with pytest.raises(WrongExpectedVersion):
+        database.store().append("s", NewEvent("E", 1), expected=5, timeout=60)
+    assert records.of(default.incarnation).current.stream in records.listed.streams
+    database.recover_store("shop", as_=default.store_id)
+    assert records.of(default.incarnation).current is None

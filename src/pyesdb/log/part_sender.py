@@ -55,7 +55,7 @@ class Transport(Protocol):
     """What a sender needs from its stream and its node. No method blocks or calls back at once."""
 
     def send(self, flight: Flight) -> None:
-        """Send a message (`PartSender.encode`) until it is stored. Called on the stream's thread."""
+        """Send the encoded flight until it is stored. Called on the stream's thread."""
         ...
 
     def withdraw(self, flight: Flight) -> None:

@@ -15,6 +15,7 @@ from functools import partial
 
 import msgspec
 
+from pyesdb.log.sharing import is_shared
 from pyesdb.model.errors import (
     Corrupt,
     PyesdbError,
@@ -98,6 +99,7 @@ def replace(
     action = partial(_replace_unused, node, record, changes, keep_s)
     if node.exclusive and node.layout.file(record.store_id).exists():
         try:
+            _leave_shared_stream(node, record, deadline)
             position = while_quiet(node, node.runtime(record.store_id), deadline, action)
         except StoreRemoved:  # another call was faster
             return None
@@ -109,6 +111,14 @@ def replace(
                 node.close_removed(record)
         removed(node, keep_s)
     return position
+
+
+def _leave_shared_stream(node: Node, record: c.Record, deadline: float) -> None:
+    """End the store's period. In the trash it would stay open, and block others' erasures."""
+    periods = node.periods
+    period = periods.records.of(record.incarnation).current if periods else None
+    if periods and period and is_shared(period.stream):
+        periods.end(node.runtime(record.store_id), deadline)
 
 
 def removed(node: Node, keep_s: float) -> None:
