@@ -182,8 +182,9 @@ class Sleeping:
         self._since, self._due = self._since | self._due, {}
         self._records.refresh()
         logs = self._periods.needing_upkeep() | self._survey()
-        periods = sum(len(log.periods) for log in logs.values())
-        pause_s = max(min(len(logs) / _VISITED_PER_S, CALM_S / 2), periods / _PERIODS_PER_S)
+        pause_s = min(len(logs) / _VISITED_PER_S, CALM_S / 2)
+        if len(self._closed_at) < self._closed_max:  # else a retired stream would keep growing
+            pause_s = max(pause_s, sum(len(log.periods) for log in logs.values()) / _PERIODS_PER_S)
         for incarnation in self._node.catalog.erased_among(logs):
             self._erase(incarnation, logs.pop(incarnation))
         self._end_periods({one: log.current for one, log in logs.items() if log.current})
