@@ -168,7 +168,7 @@ class Shared:
     def _forget(self) -> None:
         """Drop removed stores and idle replicas from the cache, at a constant amortized cost."""
         node = self.database.node
-        for store_id, store in list(self._stores.items()):
+        for store_id, store in self._stores.copy().items():
             is_optional = copies.may_lack_runtime(node, store.incarnation)
             if store.ended is not None or (is_optional and not store.runtime.open):
                 self._stores.pop(store_id, None)

@@ -319,7 +319,7 @@ class Transfers:
 
     def _end_unused(self) -> None:
         now = time.monotonic()
-        old = [key for key, found in list(self._known.items()) if found.is_unused(now)]
+        old = [key for key, found in self._known.copy().items() if found.is_unused(now)]
         if old:
             with suppress(RuntimeError):  # without a thread now, the timer tries again
                 threading.Thread(target=self._end_all, args=(old,), daemon=True).start()
