@@ -295,7 +295,8 @@ class Proposer(WaitingCalls):
         error = self._refusal()
         in_use = self._queued or self._flights  # else only an entry opens a closed file
         if error is None and (not self._follows or (in_use and not self._applier.loaded)):
-            error = self._unopened = self._open()
+            self._unopened = self._open()
+            error = self._unopened or self._refusal()  # the log may not fit the opened file
         if error is not None:
             self.on_error(error)  # also without a call: this copy does not follow the others
             self._fail_queued(error)
