@@ -107,17 +107,13 @@ def process(pid: int, command: str) -> str:
     return str(pid) + private(f" ({command})")
 
 
-def from_record(text: str) -> Message:
-    """Mark a text that was stored without marks: all that has the form of `process` is private."""
-    match = re.search(r"\d( \(.*\))", text)
-    return mark_group(match, private(match[1])) if match else message_of(text)
-
-
 def mark_group(match: re.Match[str], marked: Message) -> Message:
     """Return the text of a match, with `marked` in place of its first group."""
     return message_of(match.string[: match.start(1)] + marked + match.string[match.end(1) :])
 
 
+RECORDED = "recorded"
+"""The name of a text that was stored without its marks. A server searches it for private values."""
 AN_INT = named("int", "an int")
 A_STR = named("str", "a str")
 THE_CALL = named("call", "the call")

@@ -3,8 +3,9 @@
 import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import apsw
 import pytest
@@ -15,6 +16,8 @@ from pyesdb.model.error_text import message_of
 from pyesdb.node import locking
 from pyesdb.node.lifecycle import listing
 from pyesdb.node.recovery import reconcile
+from pyesdb.server.access.paths import Paths
+from pyesdb.server.access.rights import Identity
 from pyesdb.sqlite.errors import translate
 from pyesdb.store.writing import group_commit
 from pyesdb.wire import messages
@@ -136,3 +139,23 @@ def test_errors_from_nodes_of_earlier_releases(
         error = decode_error(messages.Failed(1, code, text))
         monkeypatch.setattr(listing, "existing", raising(error))
         check_hidden(lambda db: db.get_store_status(MINE))
+
+
+@pytest.mark.parametrize("folder", ["data 2 (copy)", "v2 (old)/data", "data (copy)"])
+def test_a_directory_whose_name_looks_like_a_process(
+    folder: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pyesdb.open(tmp_path / folder) as db:
+        node = cast("Any", db)._backend.node
+        reason = f"{node.layout.file(OTHER)} ~ 12 (export {OTHER}) ~"
+        failure = pyesdb.Unavailable("")
+        failure.args = (reason,)
+        monkeypatch.setattr(reconcile, "reconcile", raising(failure))
+        with pytest.raises(pyesdb.Unavailable):
+            db.create_store(MINE)
+        monkeypatch.undo()
+        with pytest.raises(pyesdb.StoreNotFound) as caught:
+            db.get_store_status(MINE)
+        paths, tenant = Paths(node), Identity("tenant", (MINE,), frozenset(["read"]))
+        assert paths.text(reason, tenant) == "a file of the server ~ 12 ~"
+        assert str(paths.error(caught.value, tenant)).endswith(": a file of the server ~ 12 ~")

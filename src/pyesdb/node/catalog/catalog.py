@@ -27,7 +27,7 @@ import msgspec
 from pyesdb.model.commands import Condition, append_events, stream_append
 from pyesdb.model.console_records import SESSION_PREFIX, Logouts
 from pyesdb.model.durations import to_datetime, to_us
-from pyesdb.model.error_text import advice, from_record, message_of, private
+from pyesdb.model.error_text import RECORDED, advice, message_of, named, private
 from pyesdb.model.errors import Corrupt, OutcomeUnknown, StoreNotFound, WrongExpectedVersion
 from pyesdb.model.events import NewEvent, RecordedEvent, new_events
 from pyesdb.model.ids import uuid7_bytes
@@ -129,7 +129,7 @@ class Record(msgspec.Struct, frozen=True):
             text = f"{store} was removed; its data is in the trash until {until}"
             return text + advice(" (recover_store)", "recover_store")
         if self.last == CREATE_FAILED:
-            return f"{store} could not be created: " + from_record(self.reason)
+            return f"{store} could not be created: " + named(RECORDED, self.reason)
         if self.last == LEFT:
             new_id = private(f"as {self.reason!r}", "under another id", store=self.reason)
             return f"{store} was removed, and recovered " + new_id

@@ -17,7 +17,7 @@ from msgspec.json import encode
 from msgspec.structs import replace
 
 from pyesdb.model.config import StoreConfig
-from pyesdb.model.error_text import Message, Part, from_record, message_of
+from pyesdb.model.error_text import RECORDED, Message, Part, message_of
 from pyesdb.model.errors import PyesdbError, error_for
 from pyesdb.model.queries import Page
 from pyesdb.model.results import StoreInfo, VerifyResult
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 _REST = r"(?:/[^\s'\",:;()`]*)?(?![\w/])"
 _STORE = re.compile(r"/stores/([a-z][a-z0-9_-]*)(?:/|$)")
+_COMMAND_LINE = re.compile(r"(?<=\d) \(.*\)")
+"""Matches the private part of `error_text.process`, in a text that was stored without marks."""
 _OTHER = "a file of the server"
 _LOGGED_MAX = 1000
 
@@ -49,10 +51,28 @@ class Paths:
 
     def text(self, text: str, identity: Identity | None) -> str:
         """Clean a recorded reason. `identity` is None for an unauthenticated client."""
-        return text and str(self._message(from_record(text), identity))
+        # paths first, because a directory like "data 2 (copy)" has the form of a process
+        return _COMMAND_LINE.sub("", self._without_paths(text, identity))
+
+    def _public(self, part: Part, identity: Identity | None) -> Part:
+        if part.name == RECORDED:
+            return Part(self.text(part.text, identity))
+        if part.public is None or (part.store and identity and identity.sees(part.store)):
+            return part
+        return Part(part.public)
+
+    def _without_quotes(self, error: BaseException, identity: Identity | None) -> Message:
+        """Hide the private values of an error's causes, in case it quotes them without marks."""
+        message, causes = message_of(error), [error]
+        while (cause := causes[-1].__cause__ or causes[-1].__context__) and cause not in causes:
+            causes.append(cause)
+            for part in message_of(cause).parts:
+                public = self._public(part, identity)
+                message = message.map(methodcaller("replace", part.text, public.text))
+        return message
 
     def _message(self, message: Message, identity: Identity | None) -> Message:
-        public = Message(_public(part, identity) for part in message.parts)
+        public = Message(self._public(part, identity) for part in message.parts)
         return public.map(lambda text: self._without_paths(text, identity))
 
     def _without_paths(self, text: str, identity: Identity | None) -> str:
@@ -72,7 +92,7 @@ class Paths:
         """Return the error without the server's paths and without private values."""
         if _may_know(identity) or not isinstance(error, PyesdbError):
             return error
-        text = self._message(_without_quotes(error, identity), identity)
+        text = self._message(self._without_quotes(error, identity), identity)
         if text == str(error):
             return error
         self._log(str(error))
@@ -132,22 +152,6 @@ class Paths:
         if isinstance(data.get("reason"), str):
             data["reason"] = self.text(data["reason"], identity)
         return replace(event, data=encode(data))
-
-
-def _public(part: Part, identity: Identity | None) -> Part:
-    if part.public is None or (part.store and identity is not None and identity.sees(part.store)):
-        return part
-    return Part(part.public)
-
-
-def _without_quotes(error: BaseException, identity: Identity | None) -> Message:
-    """Hide the private values of an error's causes, in case it quotes them without their marks."""
-    message, causes = message_of(error), [error]
-    while (cause := causes[-1].__cause__ or causes[-1].__context__) and cause not in causes:
-        causes.append(cause)
-        for part in message_of(cause).parts:
-            message = message.map(methodcaller("replace", part.text, _public(part, identity).text))
-    return message
 
 
 def _may_know(identity: Identity | None) -> bool:
