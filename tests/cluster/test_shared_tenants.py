@@ -125,6 +125,23 @@ def test_erased_data_is_in_no_file_while_the_neighbours_write(
     tenants.check("b")
 
 
+def test_an_erasure_ends_without_its_caller_when_a_paused_node_returns(tenants: Tenants) -> None:
+    name, paused = "Bo-of-Elm-Street", tenants.nodes["c"].process
+    tenants.create("paused").append("customer", NewEvent("Moved", {"name": name}))
+    with pyesdb.open(tenants.cluster.url("a"), timeout=60) as db:
+        db.store("paused").delete_stream("customer")
+        stream = describe(db, "paused").stores[0].shared_stream
+        paused.send_signal(signal.SIGSTOP)
+        try:
+            assert not db.store("paused").scavenge().erased
+        finally:
+            paused.send_signal(signal.SIGCONT)
+        db.store("paused").append("order", NewEvent("Placed"))
+        assert describe(db, "paused").stores[0].shared_stream != stream
+    until(lambda: not tenants.files_with(name))
+    wait_until_healthy(tenants.cluster.url("a"))
+
+
 def test_a_node_is_killed_and_replaced_with_an_empty_one(tenants: Tenants) -> None:
     folder = tenants.cluster.folder / "a"
     with tenants.writing():

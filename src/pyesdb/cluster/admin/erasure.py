@@ -92,7 +92,6 @@ class Erasure:
 
         def finish() -> None:
             last = self._periods.end(runtime, time.monotonic() + WAIT_S)
-            self._check_all_answer()
             self._empty(records.traced(incarnation, last))
             self._erase_everywhere(EraseTraces(runtime.store_id, incarnation, last))
 
@@ -102,7 +101,6 @@ class Erasure:
         """See `node.replication.Erasure`."""
 
         def finish() -> None:
-            self._check_all_answer()
             self._node.system.catch_up(WAIT_S)  # the purge may have come through another node
             purged = self._purged(store_id)
             self._empty(set[str]().union(*map(self._periods.records.traced, purged)))
@@ -132,13 +130,17 @@ class Erasure:
             raise Unavailable(f"no answer from node {' and '.join(away)}")
 
     def _empty(self, streams: set[str]) -> None:
-        """Retire shared streams, and wait while their stores leave. Raises Unavailable."""
+        """Retire shared streams, and wait while their stores leave.
+
+        Raises Unavailable if they stop leaving, or if a node does not answer.
+        """
         records = self._periods.records
 
         def count() -> int:
             return sum(map(records.count_stores, streams))
 
-        retire_streams(records, streams)
+        retire_streams(records, streams)  # first, so that the upkeep finishes without a caller
+        self._check_all_answer()
         while left := count():
             try:
                 _wait(lambda left=left: self._node.check() or count() < left, "")
