@@ -20,6 +20,7 @@ from benchmarks import (
     server,
     sleeping_stores,
     tenants,
+    tenants_cluster,
     tenants_worker,
 )
 from benchmarks.results import Result
@@ -174,13 +175,36 @@ def _recovery(who: str) -> list[Goal]:
     ]
 
 
+def _sharing() -> list[Goal]:
+    """Active stores that share streams."""
+    t, row = tenants_cluster, "tenants_cluster"
+    append, rotation = (tenants.case_name(t.CLUSTER, load) for load in (tenants.APPEND, t.ROTATION))
+    return [
+        Goal("sharing-many", row, append, t.MANY, tenants.ONE, 0.2),
+        Goal("sharing-few", row, append, t.SHARED, t.OWN, 2.0),
+        *[
+            Goal(key, row, f"{case}, 99th percentile", t.MANY, None, 1000, at_most=True)
+            for key, case in {"sharing-delay": append, "sharing-rotation": rotation}.items()
+        ],
+    ]
+
+
 def _sleeping() -> list[Goal]:
     """The limits for a cluster with 10,000 stores."""
     row, who = "sleeping_stores", sleeping_stores.WHO
     return [
         Goal("sleeping-create", row, failover.CREATE, who, None, 40),
-        Goal("sleeping-idle", row, failover.IDLE, who, None, 15, at_most=True),
-        Goal("sleeping-resident", row, failover.RESIDENT, who, None, 400, at_most=True),
+        Goal("sleeping-write", row, sleeping_stores.WRITE, who, None, 27.5),
+        Goal("sleeping-idle", row, failover.IDLE, who, None, 11, at_most=True),
+        Goal(
+            "sleeping-resident",
+            row,
+            sleeping_stores.RESIDENT_RESTARTED,
+            who,
+            None,
+            390,
+            at_most=True,
+        ),
         Goal("sleeping-start", row, failover.START, who, None, 15_000, at_most=True),
         Goal("sleeping-wake", row, sleeping_stores.WAKE, who, None, 100, at_most=True),
     ]
@@ -271,6 +295,7 @@ GOALS = [
     Goal("busy-apsw", "busy_callers", busy_callers.ALONE, "pyesdb busy", "apsw busy", 0.8),
     Goal("node-stopped", "failover", failover.STOPPED, failover.FEW, None, 500, at_most=True),
     Goal("node-killed", "failover", failover.KILLED, failover.FEW, None, 10_000, at_most=True),
+    *_sharing(),
     *_sleeping(),
 ]
 

@@ -33,6 +33,7 @@ ROWS = (
     "busy_callers",
     "start",
     "failover",
+    "tenants_cluster",
     "sleeping_stores",
 )
 """The benchmarks in the order in which they run. Each row is a module of this package."""

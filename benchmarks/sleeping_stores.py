@@ -1,4 +1,4 @@
-"""Three nodes with thousands of stores, each written once, so that most of them sleep.
+"""Three nodes with thousands of stores, each written once and idle afterwards.
 
 All nodes and their log servers run on this machine. A lost or doubled event fails the run.
 """
@@ -13,6 +13,7 @@ import pyesdb
 from benchmarks.cluster import nodes
 from benchmarks.failover import CREATE, IDLE, PATIENCE_S, RESIDENT, START, Record, measure_idle
 from benchmarks.failover import UNITS as FAILOVER_UNITS
+from benchmarks.idle_server import memory
 from benchmarks.plan import Plan
 from benchmarks.results import QUICK
 from benchmarks.rounds import Case
@@ -24,10 +25,12 @@ TITLE = "Sleeping stores on three nodes"
 WHO = "pyesdb"
 WRITE, WAKE = "write to one store after the other", "first append to a sleeping store"
 WAKE_RESTARTED = f"{WAKE}, right after the restarts"
+RESIDENT_RESTARTED = f"{RESIDENT}, after the restarts"
 UNITS = {
     CREATE: FAILOVER_UNITS[CREATE],
     WRITE: "stores/s",
     **{name: FAILOVER_UNITS[name] for name in (IDLE, RESIDENT, START)},
+    RESIDENT_RESTARTED: FAILOVER_UNITS[RESIDENT],
     WAKE: "ms",
     WAKE_RESTARTED: "ms",
 }
@@ -35,7 +38,7 @@ QUICK_STORES = 400
 WRITERS = 4
 WAKES_PER_S = 5
 SETTLE_S = 12.0
-"""How long the nodes get to delete the last streams and to close their files."""
+"""How long the nodes get to finish their work."""
 
 
 def run(plan: Plan) -> list[Case]:
@@ -58,6 +61,10 @@ def run(plan: Plan) -> list[Case]:
             _wake(cluster, names[:woken], partial(record, WAKE))
             _restart_each(cluster, record)
             _wake(cluster, names[woken : 2 * woken], partial(record, WAKE_RESTARTED))
+            for node in cluster.nodes:
+                record(
+                    RESIDENT_RESTARTED, sum(map(memory, [node.process.pid, *node.log_servers()]))
+                )
     except Missing as reason:
         for case in cases.values():
             case.absent = {WHO: str(reason)}
@@ -82,6 +89,8 @@ def _fill(cluster: LocalCluster, names: list[str], record: Record) -> None:
             start = time.perf_counter()
             list(writers.map(partial(_append, db, version=0), part))
             record(WRITE, len(part) / (time.perf_counter() - start))
+        if not db.store(names[0]).scavenge().erased:  # all stores of its stream fall asleep
+            raise ValueError("the first stream was not retired")
 
 
 def _restart_each(cluster: LocalCluster, record: Record) -> None:
@@ -94,7 +103,7 @@ def _restart_each(cluster: LocalCluster, record: Record) -> None:
 
 
 def _wake(cluster: LocalCluster, names: list[str], record: Callable[[float], None]) -> None:
-    """Append to the stores that were written first, which have slept longest."""
+    """Append to the stores that were written first, which sleep."""
     with pyesdb.open(cluster.url, timeout=PATIENCE_S) as db:
         for name in names:
             time.sleep(1 / WAKES_PER_S)

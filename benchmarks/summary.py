@@ -16,6 +16,7 @@ from benchmarks import (
     results,
     sleeping_stores,
     tenants,
+    tenants_cluster,
     tenants_worker,
 )
 from benchmarks.results import Result
@@ -36,6 +37,7 @@ SETUPS = {
     "tenants_worker": "server",
     "cluster": "cluster",
     "failover": "cluster",
+    "tenants_cluster": "cluster",
     "sleeping_stores": "cluster",
 }
 """The setup of a row. All other rows measure the embedded library."""
@@ -156,6 +158,12 @@ RATES = [
     Line("read a stream of ten events", "server", reads.APART),
     Line("one writer", "cluster", "1 event"),
     *_many("", "cluster"),
+    Line(
+        "64 asyncio tasks over 1,000 stores",
+        "tenants_cluster",
+        tenants.case_name(tenants_cluster.CLUSTER, tenants.APPEND),
+        tenants_cluster.MANY,
+    ),
     Line("create 10,000 stores", "sleeping_stores", failover.CREATE),
     Line("write once to each of them", "sleeping_stores", sleeping_stores.WRITE),
 ]
@@ -171,7 +179,13 @@ COSTS = [
     ),
     *[
         Line(f"{case}, 10,000 stores", "sleeping_stores", case)
-        for case in (sleeping_stores.WAKE, failover.IDLE, failover.RESIDENT, failover.START)
+        for case in (
+            sleeping_stores.WAKE,
+            failover.IDLE,
+            failover.RESIDENT,
+            sleeping_stores.RESIDENT_RESTARTED,
+            failover.START,
+        )
     ],
 ]
 

@@ -87,22 +87,17 @@ def _limit_of_descriptors() -> Generator[int]:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-class Application:
-    """A `tenants_process`, with its server if it has one."""
+class Callers:
+    """A `tenants_process`."""
 
-    def __init__(self, folder: Path, stores: int, law: str, server: Sequence[str] | None) -> None:
-        """`server`: the command that sets the limits of the server; None for a directory."""
-        self._folder, self._stores = folder, stores
+    def __init__(self, target: str, stores: int, law: str, first: int = 0) -> None:
+        program = [sys.executable, "-m", "benchmarks.tenants_process"]
+        command, pipe = [*program, target, str(stores), law, str(first)], subprocess.PIPE
         with ExitStack() as stack:
-            target, pid = str(folder / "data"), 0
-            if server is not None:
-                target, pid = stack.enter_context(server_process(folder, prefix=server))
-            command = [sys.executable, "-m", "benchmarks.tenants_process", target, str(stores), law]
-            pipe = subprocess.PIPE
             self._process = stack.enter_context(
                 subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True)
             )
-            self.pid = pid or self._process.pid
+            self.pid = self._process.pid
             self._answer()
             self.close = stack.pop_all().close
 
@@ -114,8 +109,27 @@ class Application:
 
     def measure(self, load: str, seconds: float) -> list[float]:
         """See `Measure`."""
-        print(_LOADS[load], seconds, file=self._process.stdin, flush=True)
+        print(load, seconds, file=self._process.stdin, flush=True)
         return self._answer()
+
+
+class Application:
+    """The callers, with their server if they have one."""
+
+    def __init__(self, folder: Path, stores: int, law: str, server: Sequence[str] | None) -> None:
+        """`server`: the command that sets the limits of the server; None for a directory."""
+        self._folder, self._stores = folder, stores
+        with ExitStack() as stack:
+            target, pid = str(folder / "data"), 0
+            if server is not None:
+                target, pid = stack.enter_context(server_process(folder, prefix=server))
+            self._callers = stack.enter_context(closing(Callers(target, stores, law)))
+            self.pid = pid or self._callers.pid
+            self.close = stack.pop_all().close
+
+    def measure(self, load: str, seconds: float) -> list[float]:
+        """See `Measure`."""
+        return self._callers.measure(_LOADS[load], seconds)
 
     def costs(self) -> dict[str, float]:
         """What the process with the stores uses. The second half of the stores counts as quiet."""
@@ -154,7 +168,7 @@ class Peer:
 
 
 class Setup:
-    """The cases of the directory, or of the server."""
+    """The cases of the directory, the server or the cluster."""
 
     def __init__(self, plan: Plan, name: str) -> None:
         self._plan, self._name = plan, name

@@ -1,6 +1,6 @@
 """The application that `benchmarks.tenants` runs: 64 tasks that write to the stores of tenants.
 
-    python -m benchmarks.tenants_process TARGET STORES even|zipf
+    python -m benchmarks.tenants_process TARGET STORES even|zipf FIRST_STORE
 
 It writes to each active store once, and prints a line. Each line of input then names a load and its
 seconds, and gets a line of JSON. Any error of a call ends the process.
@@ -69,13 +69,36 @@ class Tenant:
         if version + 1 < len(TYPES):
             self._unfinished.append((stream, version + 1))
 
+    async def erase(self) -> None:
+        """Write a stream, and erase it from all files."""
+        stream = f"customer-{next(self._orders)}"
+        await self._store.append(stream, NewEvent(TYPES[0], BODIES[0]))
+        await self._store.delete_stream(stream)
+        if not (await self._store.scavenge()).erased:
+            raise RuntimeError("the scavenge has left data")
+
 
 async def _measure(call: Callable[[], Awaitable[None]], seconds: float) -> tuple[float, float]:
+    end = time.perf_counter() + seconds
+    return await _measure_until(call, lambda: time.perf_counter() >= end)
+
+
+async def _during(call: Callable[[], Awaitable[None]], job: Awaitable[None]) -> tuple[float, float]:
+    running = asyncio.ensure_future(job)
+    figures = await _measure_until(call, running.done)
+    running.result()
+    return figures
+
+
+async def _measure_until(
+    call: Callable[[], Awaitable[None]], is_over: Callable[[], bool]
+) -> tuple[float, float]:
     durations: list[float] = []
     began = time.perf_counter()
 
     async def repeat() -> None:
-        while (start := time.perf_counter()) < began + seconds or not durations:
+        while not (is_over() and durations):
+            start = time.perf_counter()
             await call()
             durations.append(time.perf_counter() - start)
 
@@ -91,16 +114,19 @@ async def _one_busy(tenants: list[Tenant], pick: Picker, seconds: float) -> tupl
     return busy.result()
 
 
-async def main(target: str, stores: int, pick: Picker) -> None:
+async def main(target: str, stores: int, pick: Picker, first: int) -> None:
     """Run the loads that the input names."""
     async with pyesdb.open_async(target) as db:
-        tenants = [Tenant(db.store(store_id(number))) for number in range(stores)]
+        tenants = [Tenant(db.store(store_id(first + number))) for number in range(stores)]
         for start in reversed(range(0, min(stores, WARMED), TASKS)):
             await asyncio.gather(*(tenant.write() for tenant in tenants[start : start + TASKS]))
         loads: dict[str, Callable[[float], Awaitable[tuple[float, float]]]] = {
             "append": lambda s: _measure(lambda: tenants[pick()].write(deciding=False), s),
             "handle": lambda s: _measure(lambda: tenants[pick()].write(deciding=True), s),
             "busy": lambda s: _one_busy(tenants, pick, s),
+            "erase": lambda _: _during(
+                lambda: tenants[pick()].write(deciding=False), tenants[0].erase()
+            ),
         }
         print("[]", flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
@@ -109,5 +135,5 @@ async def main(target: str, stores: int, pick: Picker) -> None:
 
 
 if __name__ == "__main__":
-    _, address, number, law = sys.argv
-    asyncio.run(main(address, int(number), Picker(int(number), is_zipf=law == "zipf")))
+    _, address, number, law, offset = sys.argv
+    asyncio.run(main(address, int(number), Picker(int(number), is_zipf=law == "zipf"), int(offset)))
