@@ -369,6 +369,15 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
     assert stores / "unchanged" not in opened
 
 
+def test_the_state_of_a_new_replica_is_cached_as_its_file_has_it(upgraded: Nodes) -> None:
+    upgraded.databases[0].create_store("shop")
+    node: Any = node_of(upgraded.databases[1])
+    until(lambda: "shop" in node.reconciler._known)
+    store, stamp = node.catalog.get("shop"), content_stamp(node.layout.file("shop"))
+    cached = node.file_states.get(store.incarnation, stamp).of("shop", store.incarnation)
+    assert cached == copies.resting_state(node, store, durable=True)
+
+
 def test_the_state_of_a_store_that_falls_asleep_is_cached_as_its_file_has_it(
     upgraded: Nodes, tmp_path: Any
 ) -> None:

@@ -117,6 +117,11 @@ class LogRecords:
         """How many stores have a period in a shared stream. It does not block."""
         return len(self._stores.get(key, ()))
 
+    def count_steps(self, key: str) -> int:
+        """How many ends and drops of periods must be recorded until a shared stream is empty."""
+        periods = [self.of(store).current for store in self.stores_in(key)]
+        return len(periods) + sum(period.stream == key for period in periods if period)
+
     def has_room(self, key: str) -> bool:
         """Whether a shared stream may take another store. It does not block."""
         return self.count_stores(key) < sharing.PERIODS_MAX
@@ -135,7 +140,8 @@ class LogRecords:
     def refresh(self) -> None:
         """Read the records that have changed, and notify the listeners."""
         with self._mutex:
-            rows = self._system.peek(self._changed)
+            is_current = self._system.applier.log_records == self.version
+            rows = [] if is_current else self._system.peek(self._changed)
             for version, incarnation, encoded in rows:
                 if incarnation == SHARED_LIST:
                     self._keep_list(replace(_decode_list(encoded), version=version))

@@ -55,6 +55,8 @@ _ANSWER_S = 2.0
 """A node that does not answer within this time is away, so the erasure does not wait for it."""
 _POLL_S = 0.05
 _NAMED_MAX = 3
+_COUNTED_PER_S = 2_000
+"""Counting visits each store of a stream, so an erasure polls less often if there are many."""
 
 
 class Erasure:
@@ -137,7 +139,8 @@ class Erasure:
         records = self._periods.records
 
         def count() -> int:
-            return sum(map(records.count_stores, streams))
+            time.sleep(sum(map(records.count_stores, streams)) / _COUNTED_PER_S)
+            return sum(map(records.count_steps, streams))
 
         retire_streams(records, streams)  # first, so that the upkeep finishes without a caller
         self._check_all_answer()

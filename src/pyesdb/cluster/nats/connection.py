@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from base64 import b64decode
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from datetime import UTC, datetime, timedelta
@@ -65,6 +66,8 @@ class NatsConnection:
 
     def __init__(self, url: str, user: str, password: str) -> None:
         self._url, self._user, self._password = url, user, password
+        self._queued: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
+        self._is_woken = False
         self._loop = asyncio.new_event_loop()
         self._client: Any = Client()  # the library's types are incomplete
         self._thread = threading.Thread(target=self._run, name="pyesdb-log", daemon=True)
@@ -130,11 +133,28 @@ class NatsConnection:
             raise Unavailable("the node is shutting down: use another node") from None
 
     def soon(self, function: Callable[..., None], *args: Any) -> None:
-        """Call a function on the connection's thread. Does nothing after `close`."""
-        try:
-            self._loop.call_soon_threadsafe(function, *args)
-        except RuntimeError:  # the loop is closed
-            pass
+        """Call a function on the connection's thread. Does nothing after `close`.
+
+        Calls in a row wake the thread once, because each wake-up makes the caller yield the GIL.
+        """
+        if self._loop.is_closed():
+            return
+        self._queued.append((function, args))
+        if not self._is_woken:
+            try:
+                self._is_woken = True
+                self._loop.call_soon_threadsafe(self._start_queued)
+            except RuntimeError:  # the loop is closed
+                pass
+            except BaseException:  # a signal: the next call must wake the thread
+                self._is_woken = False
+                raise
+
+    def _start_queued(self) -> None:
+        self._is_woken = False
+        for _ in range(len(self._queued)):
+            function, args = self._queued.popleft()
+            self._loop.call_soon(function, *args)
 
     def close(self) -> None:
         """Close the connection and stop its thread."""

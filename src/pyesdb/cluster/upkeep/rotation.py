@@ -23,7 +23,7 @@ MESSAGES_MAX = 50_000
 """These limit what a starting node must read, and the size of its index."""
 AGE_S = 600.0
 """How long a stream is listed at most. Data that no caller has asked to erase leaves with it."""
-STALLED_S = 15.0
+STALLED_S = 30.0
 """Old streams retire one at a time, unless no store has left the previous one for this long."""
 
 

@@ -68,9 +68,12 @@ CLOSE_AGAIN_S = 5.0
 WAKING_S = 5.0
 """While many periods close, their ends are recorded this much later. A busy store wakes sooner,
 which saves that change of the catalog, and a conflict with it."""
+CLOSING_S = 20.0
+"""While many periods close, a period is dropped this much later, because the calls that wake
+stores would wait behind those changes of the catalog."""
 SURVEY_S = 2.0
-"""The least time between two visits of the stores in listed streams, which only a change of the
-catalog causes."""
+"""The least time between two visits of the stores in listed streams, for each such stream. Only a
+change of the catalog causes a visit."""
 SWEEP_S = 30.0
 """How often to search for streams that the catalog has not recorded."""
 _DELETE_TURNS = 15
@@ -146,6 +149,7 @@ class Sleeping:
         """When to ask again for the replicas of a store whose streams are still needed."""
         self._closed_at: dict[tuple[int, Period, bool], float] = {}
         """When a period last had its turn to be closed, with or without a runtime."""
+        self._closes_many = False
         self._silent: set[str] = set()
         """The nodes that did not answer the last request for replicas."""
         self._unfit: set[int] = set()
@@ -183,7 +187,7 @@ class Sleeping:
         self._records.refresh()
         logs = self._periods.needing_upkeep() | self._survey()
         pause_s = min(len(logs) / _VISITED_PER_S, CALM_S / 2)
-        if len(self._closed_at) < self._closed_max:  # else a retired stream would keep growing
+        if not self._closes_many:  # else a retired stream would keep growing
             pause_s = max(pause_s, sum(len(log.periods) for log in logs.values()) / _PERIODS_PER_S)
         for incarnation in self._node.catalog.erased_among(logs):
             self._erase(incarnation, logs.pop(incarnation))
@@ -205,7 +209,7 @@ class Sleeping:
                 for store in stores
                 if (period := records.of(store).current) and not self._periods.fits(store, period)
             }.union(catalog.erased_among(stores))
-            self._surveyed, self._next_survey = state, now + SURVEY_S
+            self._surveyed, self._next_survey = state, now + SURVEY_S * len(records.listed.streams)
         return {store: log for store in self._unfit if (log := records.of(store)).periods}
 
     def _waited_s(self, step: _Step) -> float:
@@ -249,8 +253,9 @@ class Sleeping:
                 known = self._written.get(incarnation)
                 awake[incarnation] = known if known and known[0] == entry else (entry, now)
         self._close(unfit)
+        self._closes_many = len(unfit) > self._closed_max
         for runtime, waited_s in closed.items():
-            if len(unfit) <= self._closed_max or waited_s >= WAKING_S:
+            if not self._closes_many or waited_s >= WAKING_S:
                 self._record_end(runtime)
         self._written = awake
         self._close_idle(periods)
@@ -350,6 +355,7 @@ class Sleeping:
             for one, period in reversed(newest_first)
             if one not in self._writing
             and one not in self._again
+            and (not self._closes_many or waited[one, period] >= CLOSING_S)
             and self._is_my_turn(("delete", one, period.after))
         ]
         mine = self._choose({one: logs[one].periods[0] for one in due}, patient)

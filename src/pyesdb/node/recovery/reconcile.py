@@ -26,6 +26,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from pyesdb.machine.control import first_rows
+from pyesdb.machine.state import State
 from pyesdb.model.commands import Seal, required
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import (
@@ -44,6 +45,8 @@ from pyesdb.node.context import Context
 from pyesdb.node.directory import Layout
 from pyesdb.node.full_disk import append_event
 from pyesdb.node.locking import locked
+from pyesdb.node.upkeep.file_states import FileState
+from pyesdb.node.upkeep.stamps import content_stamp
 from pyesdb.sqlite import files, replace_directory
 from pyesdb.sqlite.advice import advice_for
 from pyesdb.sqlite.cipher import Keys
@@ -182,6 +185,9 @@ def make_empty(node: Context, record: c.Record, key: Key | None = None) -> None:
     if record.machine is not None:
         rows["machine"] = record.machine
     make_file(node.layout, {**_identity(node, record), **rows}, key)
+    if node.replication:  # so that the first write opens the file only once
+        stamp = content_stamp(node.layout.file(record.store_id))
+        node.file_states.put(record.incarnation, FileState(stamp, 0, State().chain, is_clean=True))
 
 
 def _identity(node: Context, record: c.Record) -> dict[str, int | str]:

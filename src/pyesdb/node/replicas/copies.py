@@ -141,6 +141,8 @@ def is_here(node: Context, record: c.Record) -> bool:
     if running is not None and running.incarnation == record.incarnation:
         return True
     path, keys = node.layout.file(record.store_id), node.keys.of(record.store_id)
+    if node.file_states.get(record.incarnation, content_stamp(path)):  # saves opening the file
+        return True
     return path.exists() and commit.incarnation_of(path, keys) in (record.incarnation, None)
 
 

@@ -21,7 +21,7 @@ from pyesdb.log.periods import End
 from pyesdb.machine import Tx, apply
 from pyesdb.machine.control import SEALING, store_in
 from pyesdb.machine.forgetting import CLEAN
-from pyesdb.machine.periods import last_close
+from pyesdb.machine.periods import LOG_RECORDS, last_close
 from pyesdb.machine.state import DEFERS_SINCE, State
 from pyesdb.model.commands import (
     Barrier,
@@ -199,6 +199,12 @@ class Applier:
         """See `leftovers.cleaned`. Kept while the file is closed; None if it was never opened."""
         meta = self._meta
         return int(meta.get(CLEAN, 0)) if meta else None
+
+    @property
+    def log_records(self) -> int | None:
+        """The version of a catalog's newest log record, even uncommitted; None while closed."""
+        tx = self._tx
+        return None if tx is None else tx.meta.get(LOG_RECORDS, 0)
 
     def ends_at(self, position: int) -> bool:
         """Whether this process has written no later event, not even in an open transaction."""

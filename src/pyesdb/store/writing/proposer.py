@@ -340,6 +340,8 @@ class Proposer(WaitingCalls):
 
     def _next_flight(self) -> Flight | None:
         """Make a batch of queued calls; None if there is none, or the limit is reached."""
+        if not (self._queued or self._flights):
+            return None
         with self._mutex:
             now = max(self._clock(), self._applier.clock)
             fresh = sum(flight.batch.expires >= now for flight in self._flights)
