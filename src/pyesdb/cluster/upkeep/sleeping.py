@@ -61,7 +61,7 @@ WAITING_MAX = 200
 """How many streams wait for all nodes. For the older ones, a majority is enough."""
 SHARED_WAITING_MAX = 16
 """How many of these may be shared. Each has a cache on every node, and its periods slow a round."""
-CLOSED_MAX = 64
+CLOSED_MAX = 24
 """How many unfit periods all nodes together close in a round, so that few stores wait to wake."""
 CLOSE_AGAIN_S = 5.0
 """The pause before a store gets another turn among these. It may be stuck."""
@@ -237,7 +237,7 @@ class Sleeping:
     def _end_periods(self, periods: Mapping[int, Period]) -> None:
         """Record the periods that have ended, and close those that are unfit or idle longest."""
         now, awake = time.monotonic(), dict[int, tuple[int, float]]()
-        unfit: dict[int, Period] = {}
+        unfit: dict[int, int] = {}  # with the number of entries in the period
         closed: dict[StoreRuntime, float] = {}
         for incarnation, period in periods.items():
             runtime = self._runtime(incarnation)
@@ -248,11 +248,12 @@ class Sleeping:
                     closed[runtime] = self._waited_s(step) - self._rank(incarnation) * TURN_S
             elif not self._periods.fits(incarnation, period):
                 if self._must_leave(incarnation, period, entry):
-                    unfit[incarnation] = period
+                    unfit[incarnation] = entry - period.after
             elif not is_shared(period.stream) and self._may_sleep(incarnation):
                 known = self._written.get(incarnation)
                 awake[incarnation] = known if known and known[0] == entry else (entry, now)
-        self._close(unfit)
+        busy_first = sorted(unfit, key=unfit.__getitem__, reverse=True)  # they fill the stream
+        self._close({store: periods[store] for store in busy_first})
         self._closes_many = len(unfit) > self._closed_max
         for runtime, waited_s in closed.items():
             if not self._closes_many or waited_s >= WAKING_S:
