@@ -1,1 +1,1 @@
-"""Clock and logging: the only room that reads the wall clock (except the uuid7 default of ids)."""
+"""Clock, logging and tracing. Only this package and the default uuid7 ids read the wall clock."""

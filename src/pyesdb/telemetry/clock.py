@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 
 source: Callable[[], int] = time.time_ns
-"""Nanoseconds since 1970 UTC, as `set_source` said last."""
+"""Returns nanoseconds since 1970 UTC. `set_source` replaces it."""
 
 
 def now_us() -> int:
@@ -13,11 +13,11 @@ def now_us() -> int:
 
 
 def set_source(new: Callable[[], int] | None) -> Callable[[], int]:
-    """Take the time from `new` (nanoseconds since 1970 UTC); None: the system's clock again.
+    """Read the time from `new` (nanoseconds since 1970 UTC). None restores the system clock.
 
     Returns the previous source. For tests with a frozen or jumping clock. It affects every database
     of this process.
     """
     global source
-    before, source = source, new or time.time_ns
-    return before
+    previous, source = source, new or time.time_ns
+    return previous
