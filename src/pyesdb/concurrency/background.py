@@ -16,7 +16,7 @@ def in_background(
 ) -> Generator[None]:
     """Run `work` on a thread of its own until the end of the block, which sets `stop`.
 
-    `work` must return then. Waits for that, for `wait_s` seconds at most.
+    `work` must then return. The end of the block waits for the thread, at most `wait_s` seconds.
     """
     thread = threading.Thread(target=work, name=name, daemon=True)
     thread.start()

@@ -33,14 +33,14 @@ async def settled(answer: Any) -> Any:
 
 
 async def entered(manager: Any) -> Any:
-    """Enter a context manager of either half of a driver."""
+    """Enter a sync or an async context manager."""
     if hasattr(manager, "__aenter__"):
         return await manager.__aenter__()
     return manager.__enter__()
 
 
 async def left(manager: Any, error: BaseException | None = None) -> None:
-    """Leave a context manager of either half of a driver."""
+    """Exit a sync or an async context manager."""
     kind = None if error is None else type(error)
     if hasattr(manager, "__aexit__"):
         await manager.__aexit__(kind, error, None)

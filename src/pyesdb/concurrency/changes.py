@@ -1,7 +1,7 @@
 """What a process waits for in one store: new events, and changes of its subscriptions.
 
-A notification carries no data. Whoever is woken reads the store. So one notification too many costs
-a read, and none has to be repeated.
+A notification carries no data: the waiter reads the store again. So a spurious notification costs
+only a read, and none has to be repeated.
 """
 
 from collections.abc import Callable, Iterable
@@ -18,7 +18,7 @@ class Changes:
         self.head = Head(on_wait)
         """Notified of new events."""
         self.external = Signal(on_wait)
-        """Notified of entries that others have written."""
+        """Notified of entries that other processes or nodes have written."""
         self.groups = Groups()
         """The subscriptions that have consumers in this process."""
         self.failures = 0
@@ -36,7 +36,7 @@ class Changes:
         self.groups.notify_all()
 
     def check_failed(self) -> None:
-        """Count a failed check, and wake all waiters. Their reads raise an error that persists."""
+        """Count a failed check, and wake all waiters. If the error persists, their reads fail."""
         self.failures += 1
         self.notify_all()
 

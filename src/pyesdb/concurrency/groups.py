@@ -1,9 +1,9 @@
-"""Consumers of one process that share a source of work: which of them polls for all, and who wakes.
+"""Lets one consumer poll for all consumers in this process that share a source of work.
 
-Of the waiting consumers of a group one has the turn: it polls, and waits for what is new. When it
-has found something, or waits for something of its own, it passes the turn on. So a new event does
-not wake them all. The threads of a process share one turn, and each event loop has its own, because
-a loop that is blocked must not keep others waiting.
+One waiting consumer of a group has the *turn*: it polls, and waits for new events. It passes the
+turn on when it has found work, or must wait for something else. A new event therefore does not wake
+all consumers. The threads of a process share one turn. Each event loop has its own turn, because a
+blocked loop must not delay other consumers.
 
 Invariants:
 - If a waiter wants the turn, some waiter has it.
@@ -23,27 +23,27 @@ from pyesdb.concurrency.weak import alive
 from pyesdb.model.mutexes import new_rlock
 
 CLOSING_S = 2.0
-"""How long the close of a database waits for consumers that were not closed."""
+"""How long a closing database waits for consumers that are still open."""
 
 
 class Member(Protocol):
-    """A consumer, as its group needs it."""
+    """The interface that a group needs from a consumer."""
 
     @property
     def orphaned(self) -> bool:
-        """Whether the database that it was made with is closed."""
+        """Whether the consumer's database is closed."""
         ...
 
     def return_ready(self) -> None:
-        """Return what was claimed and not delivered yet."""
+        """Release the events that were claimed but not yet delivered."""
         ...
 
     def leave(self) -> bool:
-        """Begin to return what it holds, without waiting; whether there is anything to return."""
+        """Start releasing all claimed events, without blocking. Returns whether there are any."""
         ...
 
     def wait_until_left(self, end: float) -> None:
-        """Wait, after `leave`, until all is returned, or until `end` (monotonic seconds)."""
+        """After `leave`, wait until all events are released, or until `end` (monotonic seconds)."""
         ...
 
 
@@ -63,7 +63,7 @@ class Group:
         self.changed = Signal()
         """Notified when events are returned or settled, or the subscription changes."""
         self._members: WeakValueDictionary[int, Member] = WeakValueDictionary()
-        # reentrant: a task that is collected as garbage leaves, whatever this thread is doing
+        # reentrant, because garbage collection may call `leave` while this thread holds the mutex
         self._mutex = new_rlock()
         self._turns: dict[object, _Turn] = {}
 
@@ -79,7 +79,7 @@ class Group:
             return alive(self._members)
 
     def enter(self, waiter: Waiter) -> bool:
-        """Ask for the turn. Returns whether `waiter` has it; else it is woken when it may."""
+        """Return True if `waiter` gets the turn. Otherwise it is woken when the turn is free."""
         with self._mutex:
             turn = self._turns.setdefault(_place(waiter), _Turn())
             turn.queue[waiter] = None  # first, so that a waiter that leaves meanwhile finds it
@@ -90,9 +90,9 @@ class Group:
             return turn.holder is waiter
 
     def leave(self, waiter: Waiter) -> None:
-        """Want the turn no longer. A waiter that had it, or was woken for it, passes it on."""
+        """Remove a waiter. If it had the turn, or was woken to take it, wake the next waiter."""
         with self._mutex:
-            turn = self._turns.get(place := _place(waiter))
+            turn = self._turns.get(loop := _place(waiter))
             if turn is None:
                 return
             turn.queue.pop(waiter, None)
@@ -100,7 +100,7 @@ class Group:
                 turn.holder = None
             waiting = list(turn.queue) if turn.holder is None else []
             if turn.holder is None and not waiting:
-                self._turns.pop(place, None)
+                self._turns.pop(loop, None)
         if waiting:
             waiting[0].wake()
 
@@ -123,23 +123,22 @@ class Groups:
         self._mutex = new_rlock()
         self._groups: WeakValueDictionary[int, Group] = WeakValueDictionary()
         self.used = False
-        """Whether there was ever a group. This is quicker to check after each commit than whether
-        there is one."""
+        """Whether a group has ever existed. Commits check this, as it is faster than `bool`."""
 
     def __bool__(self) -> bool:
         return bool(self._groups)
 
     def of(self, number: int) -> Group:
-        """The group of a subscription, made now if there is none."""
+        """Return the group of a subscription, and create it if necessary."""
         with self._mutex:
-            found = self._groups.get(number)
-            if found is None:
+            group = self._groups.get(number)
+            if group is None:
                 self.used = True
-                found = self._groups[number] = Group(number)
-            return found
+                group = self._groups[number] = Group(number)
+            return group
 
     def all(self) -> list[Group]:
-        """The present groups."""
+        """Return the existing groups."""
         return alive(self._groups)
 
     def numbers(self) -> list[int]:
@@ -158,29 +157,29 @@ class Groups:
             group.notify_all()
 
     def reset(self) -> None:
-        """Subscriptions were reset or removed: deliver nothing that was claimed before."""
+        """Release all undelivered claims, because subscriptions were reset or removed."""
         for group in self.all():
             for member in group.members:
                 member.return_ready()
             group.notify_all()
 
     def leave(self, *, of_all: bool = False) -> list[Member]:
-        """Let the consumers of closed databases return what they hold, or `of_all` databases.
+        """Make the consumers of closed databases, or `of_all` databases, release their events.
 
-        Returns those that have something to return.
+        Returns the consumers that have events to release.
         """
         members = [member for group in self.all() for member in group.members]
-        return [found for found in members if (of_all or found.orphaned) and found.leave()]
+        return [member for member in members if (of_all or member.orphaned) and member.leave()]
 
 
 def close_members(groups: Iterable[Groups], *, of_all: bool = False) -> None:
-    """Let consumers return what they hold before their database closes, and wait briefly for them.
+    """Make consumers release their events before their database closes, and wait briefly.
 
-    `of_all`: the process ends, so also those whose database is open.
+    `of_all` includes the consumers of open databases. It is used when the process exits.
     """
     if sys.is_finalizing():  # other threads never run again
         return
-    leaving = [member for found in groups for member in found.leave(of_all=of_all)]
-    end = time.monotonic() + CLOSING_S
+    leaving = [member for store_groups in groups for member in store_groups.leave(of_all=of_all)]
+    deadline = time.monotonic() + CLOSING_S
     for member in leaving:
-        member.wait_until_left(end)
+        member.wait_until_left(deadline)

@@ -1,4 +1,4 @@
-"""Event loops: which one a database belongs to, and blocking functions on other threads."""
+"""Binds a database to an event loop, and runs blocking functions on other threads."""
 
 import asyncio
 from collections.abc import Callable
@@ -11,15 +11,15 @@ T = TypeVar("T")
 
 
 async def on_thread(loop: asyncio.AbstractEventLoop, executor: Any, function: Callable[[], T]) -> T:
-    """Run a blocking function on a thread of `executor`, or of the loop's own.
+    """Run a blocking function on `executor`, or on the loop's default executor if that is None.
 
-    After the main thread has ended, no executor takes any more work. Then the function runs here.
+    Executors refuse work after the main thread has ended. The function then runs on this thread.
     """
     try:
-        running = loop.run_in_executor(executor, function)
+        future = loop.run_in_executor(executor, function)
     except RuntimeError:
         return function()
-    return await running
+    return await future
 
 
 async def shielded(future: "asyncio.Future[T]") -> T:
@@ -76,13 +76,13 @@ class Loop:
         return running
 
     async def run(self, executor: Any, function: Callable[[], T]) -> T:
-        """Run a blocking function on a thread of `executor`; None: of the loop's own."""
+        """Run a blocking function on `executor`; None means the loop's default executor."""
         return await on_thread(self.check(), executor, function)
 
     async def run_long(
         self, work: Callable[[Cancellable], T], on_progress: Callable[[int, int], None] | None
     ) -> T:
-        """Run long work on a thread of the loop's own: it would occupy a small pool for minutes."""
+        """Run long work on the default executor, as it would occupy a small pool for minutes."""
         check_progress(on_progress)
         report = Cancellable(on_progress)
         try:

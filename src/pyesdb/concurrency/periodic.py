@@ -24,7 +24,7 @@ from pyesdb.telemetry.log import logger
 STOP_S = 1.0
 """How long the end of a block waits for work in progress, which may wait for another process."""
 _WAITING_MAX = 3
-"""A thread ends if so many others are waiting."""
+"""A thread ends if this many other threads are waiting."""
 _STAGGER_S = 0.013
 """Tasks begin this far apart, because tasks that are due together need a thread each."""
 
@@ -123,7 +123,7 @@ class PeriodicTasks:
             self._wait_for(list(self._tasks.values()), 5.0)
 
     def _wait_for(self, tasks: list[_Task], timeout_s: float) -> None:
-        """Under the mutex: wait until no other thread runs tasks that have been cancelled."""
+        """Wait until no other thread runs these cancelled tasks. The caller holds the mutex."""
         self._changed.notify_all()
         idle = 0, threading.get_ident()
         if not sys.is_finalizing():  # a daemon thread never runs again then
@@ -156,15 +156,15 @@ class PeriodicTasks:
         """Wait for a task that is due. Returns None if this thread is not needed."""
         with self._mutex:
             while len(self._awaited) < _WAITING_MAX and (task := self._earliest()):
-                left_s = task.due - time.monotonic()
-                if left_s <= 0:
+                remaining_s = task.due - time.monotonic()
+                if remaining_s <= 0:
                     task.thread = threading.get_ident()
                     return task
                 self._awaited.add(task)
-                self._changed.wait(left_s)
+                self._changed.wait(remaining_s)
                 self._awaited.remove(task)
             self._threads -= 1
-            self._changed.notify_all()  # this thread's last task may be due before theirs
+            self._changed.notify_all()  # this thread's last task may now be the next one due
             return None
 
     def _earliest(self) -> _Task | None:

@@ -41,7 +41,7 @@ LATE_S = 0.1
 SLOW_THREADS_MAX = 32
 """Slow jobs may only lack processor time, so they get fewer threads than blocked jobs."""
 THREADS_MAX = 512
-"""If so many jobs are blocked, the whole disk probably is."""
+"""If this many jobs are blocked, the whole disk has probably stalled."""
 GATHERED_JOBS_MAX = 64
 """Gathered items are passed on after this many jobs at the latest."""
 LINGER_S = 2.0
@@ -73,21 +73,21 @@ class Relay:
         self._mutex = threading.Lock()
         self._changed = threading.Condition(self._mutex)
         """Wakes the watching thread, and `shutdown`."""
-        self._wanted = threading.Condition(self._mutex)
+        self._spare_needed = threading.Condition(self._mutex)
         """Wakes the spare thread."""
         self._jobs: deque[tuple[float, Job]] = deque()
-        """Each with the time of its submission."""
+        """The queued jobs, each with the time of its submission."""
         self._gathered: dict[Callable[[list[Any]], None], list[Any]] = {}
         self._turn: int | None = None
         self._spare: int | None = None
         """The one thread that waits for work."""
         self._working = 0
         """The number of threads that run jobs."""
-        self._progressed = 0.0
+        self._last_progress = 0.0
         """When a job last ended, or a thread got the turn."""
-        self._ended = 0
+        self._finished_jobs = 0
         """How many jobs have ended since the last check."""
-        self._checked = 0.0, 0.0
+        self._last_check = 0.0, 0.0
         """The monotonic time and the processor time of the last check."""
         self._is_held_up = False
         self._has_watcher = self._is_watched = self._is_shut_down = False
@@ -116,7 +116,7 @@ class Relay:
         return future
 
     def hold(self, function: Callable[[list[T]], None], items: list[T]) -> bool:
-        """See `gather`. Returns False without the turn, because such a thread is not watched."""
+        """See `gather`. Returns False if this thread lacks the turn, and so is not watched."""
         with self._mutex:
             if self._turn != threading.get_ident():
                 return False
@@ -129,7 +129,7 @@ class Relay:
             return
         with self._mutex:
             self._is_shut_down = True
-            self._wanted.notify()
+            self._spare_needed.notify()
             self._changed.notify_all()
             self._changed.wait_for(lambda: not self._working)
 
@@ -145,24 +145,24 @@ class Relay:
     def _add_thread(self) -> None:
         """Pass the turn to the spare thread, or to a new thread."""
         self._turn, self._spare = self._spare or _start(self._work, self._name), None
-        self._wanted.notify()
+        self._spare_needed.notify()
         self._working += 1
-        self._progressed = time.monotonic()
+        self._last_progress = time.monotonic()
 
     # -- the working threads
 
     def _work(self) -> None:
         _current.relay = self
-        own = threading.get_ident()
+        thread_id = threading.get_ident()
         while True:
-            self._run_jobs(own)
+            self._run_jobs(thread_id)
             with self._mutex:
-                if self._jobs and self._turn in (own, None):
+                if self._jobs and self._turn in (thread_id, None):
                     continue
-                if not self._wait_as_spare(own):
+                if not self._wait_as_spare(thread_id):
                     return
 
-    def _run_jobs(self, own: int) -> None:
+    def _run_jobs(self, thread_id: int) -> None:
         """Run jobs. Without the turn, continue only while the queue is held up."""
         for _ in range(GATHERED_JOBS_MAX):
             with self._mutex:
@@ -170,23 +170,23 @@ class Relay:
                     break
                 job = self._jobs.popleft()[1]
             self._run(job)
-            self._progressed = time.monotonic()
-            self._ended += 1
-            if self._turn != own and not self._is_held_up:
+            self._last_progress = time.monotonic()
+            self._finished_jobs += 1
+            if self._turn != thread_id and not self._is_held_up:
                 break
         self._pass_on_gathered()
 
-    def _wait_as_spare(self, own: int) -> bool:
+    def _wait_as_spare(self, thread_id: int) -> bool:
         """Stop working. Returns True if this thread is needed again."""
         self._working -= 1
-        if self._turn == own:
+        if self._turn == thread_id:
             self._turn = None
         if self._is_shut_down:
             self._changed.notify_all()
         elif self._spare is None:
-            self._spare = own
-            self._wanted.wait(LINGER_S)
-            if self._spare != own:
+            self._spare = thread_id
+            self._spare_needed.wait(LINGER_S)
+            if self._spare != thread_id:
                 return True
             self._spare = None
         return False
@@ -221,14 +221,14 @@ class Relay:
             if not self._is_watched:
                 self._has_watcher = False
                 return False
-            left_s = self._progressed + PATIENCE_S - time.monotonic()
-            self._changed.wait(left_s if left_s > 0 else PATIENCE_S)
+            remaining_s = self._last_progress + PATIENCE_S - time.monotonic()
+            self._changed.wait(remaining_s if remaining_s > 0 else PATIENCE_S)
             return True
 
     def _measure(self, now: float) -> bool:
         """Return whether the jobs have been slow since the last check."""
-        (began, cpu_before), cpu = self._checked, time.process_time()
-        ended, self._ended, self._checked = self._ended, 0, (now, cpu)
+        (began, cpu_before), cpu = self._last_check, time.process_time()
+        ended, self._finished_jobs, self._last_check = self._finished_jobs, 0, (now, cpu)
         return ended < SLOW_PER_S * (now - began) or cpu - cpu_before < SLOW_CPU * (now - began)
 
     def _check(self, step: int) -> int:
@@ -236,7 +236,7 @@ class Relay:
         now = time.monotonic()
         is_slow = self._measure(now)
         self._is_held_up = is_slow and bool(self._jobs) and now >= self._jobs[0][0] + LATE_S
-        if now >= self._progressed + PATIENCE_S:
+        if now >= self._last_progress + PATIENCE_S:
             self._turn, self._is_watched = None, bool(self._jobs)
             limit = THREADS_MAX
         elif self._is_held_up:

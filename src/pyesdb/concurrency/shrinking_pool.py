@@ -56,26 +56,26 @@ class ShrinkingPool(Executor):
         with self._mutex:
             self._is_shut_down = True
             threads, jobs = list(self._threads), list(self._jobs)
-            for wanted in self._idle:
-                wanted.notify()
+            for wakeup in self._idle:
+                wakeup.notify()
         for future, _ in jobs if cancel_futures else ():
             future.cancel()
         for thread in threads if wait else ():
             thread.join()
 
     def _work(self) -> None:
-        wanted = threading.Condition(self._mutex)
-        while job := self._take(wanted):
+        wakeup = threading.Condition(self._mutex)
+        while job := self._take(wakeup):
             run_for(*job)
             del job  # an idle thread must not keep a result alive
 
-    def _take(self, wanted: threading.Condition) -> tuple[Future[Any], Callable[[], Any]] | None:
+    def _take(self, wakeup: threading.Condition) -> tuple[Future[Any], Callable[[], Any]] | None:
         with self._mutex:
             while not (self._jobs or self._is_shut_down):
-                self._idle.append(wanted)
-                wanted.wait(IDLE_S)
-                if wanted in self._idle:
-                    self._idle.remove(wanted)
+                self._idle.append(wakeup)
+                wakeup.wait(IDLE_S)
+                if wakeup in self._idle:
+                    self._idle.remove(wakeup)
                     break
             if self._jobs:
                 return self._jobs.popleft()

@@ -23,7 +23,7 @@ if TYPE_CHECKING:  # a program without an event loop does not load asyncio
 
 
 class Waiter(Protocol):
-    """A thread or a task that waits. It can be reused for one wait after the other."""
+    """A waiting thread or task. It can be reused for consecutive waits."""
 
     def wake(self) -> None:
         """End the current or the next wait. Any thread and any signal handler may call this."""
@@ -69,7 +69,7 @@ class AsyncWaiter:
         _wake_on(self.loop, [self])
 
     def wake_here(self) -> None:
-        """Do the same when called on the loop itself."""
+        """Like `wake`, for a caller that runs on the loop itself."""
         self._event.set()
 
     async def wait(self, timeout_s: float | None) -> bool:
@@ -121,13 +121,13 @@ class Signal:
         """Wake all waiters and remove them. Each event loop gets one call."""
         if not self.waiting:
             return
-        woken: dict[Waiter, None] = {}
+        waiters: dict[Waiter, None] = {}
         try:
             with self._mutex:
-                woken, self.waiting = self.waiting, {}
-            _wake(woken)
-        except BaseException:  # raised by a signal handler: wake what is no longer registered
-            _wake(woken)
+                waiters, self.waiting = self.waiting, {}
+            _wake(waiters)
+        except BaseException:  # from a signal handler: the removed waiters must still be woken
+            _wake(waiters)
             raise
 
 
@@ -141,12 +141,12 @@ def _wake(waiters: Iterable[Waiter]) -> None:
             waiter.wake()
         except Exception:  # noqa: BLE001  (it must not reach the notifier or stop the others)
             logger.exception("waking a waiter")
-    for loop, woken in by_loop.items():
-        _wake_on(loop, woken)
+    for loop, loop_waiters in by_loop.items():
+        _wake_on(loop, loop_waiters)
 
 
 class Head(Signal):
-    """The last position of a store that this process knows. Notifies waiters of a higher one."""
+    """The last position of a store known to this process. Notifies waiters when it advances."""
 
     def __init__(self, on_wait: Callable[[], None] = lambda: None) -> None:
         super().__init__(on_wait)
@@ -164,8 +164,8 @@ class Head(Signal):
     def committed(self, position: int) -> None:
         """Record that this process committed up to `position`. Only for the leader, after COMMIT.
 
-        `own` has one writer and `_seen` has a mutex, so neither can go back. A follower
-        would miss an event if it did.
+        `own` has one writer and `_seen` has a mutex, so neither can decrease. Otherwise a follower
+        would miss an event.
         """
         if position > self.own:
             self.own = position
@@ -176,11 +176,11 @@ class Head(Signal):
         """Record that a read found the store's head at `position`."""
         if position <= self.notified:
             return
-        with self._mutex:  # of two concurrent calls the higher position counts
+        with self._mutex:  # if two calls overlap, the higher position wins
             self._seen = max(self._seen, position)
         self._notify_of(position)
 
     def _notify_of(self, position: int) -> None:
-        """Notify first, record it last: after an interrupt in between, the next caller notifies."""
+        """Notify before recording, so that the next caller notifies again after an interrupt."""
         self.notify()
         self.notified = position

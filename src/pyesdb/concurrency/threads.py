@@ -1,7 +1,7 @@
 """Threads for code that a signal handler may interrupt at any point.
 
 Since Python 3.12 no thread can be started after the main thread has ended, although other threads
-go on and `atexit` functions run. The caller then does the work itself.
+continue and `atexit` functions run. The caller then does the work itself.
 
 Invariants:
 - Nothing here waits for a lock or for another thread.
@@ -36,7 +36,7 @@ def run_on_thread(function: Callable[..., None], *args: object) -> None:
 
 
 def run_despite_signals(step: Callable[[], object]) -> None:
-    """Run `step` to its end: repeat it when a signal handler raises into it.
+    """Run `step` to completion, and repeat it if a signal handler interrupts it by raising.
 
     `step` must be safe to run twice. If this thread's stack is exhausted, another thread runs it.
     """

@@ -1,4 +1,4 @@
-"""One thread per process that calls functions at given times, while there are any.
+"""One thread per process that calls scheduled functions.
 
 It sends acknowledgements while a handler runs, and times a node's retries. Periodic tasks
 (`periodic`) have their own threads, because they may block for seconds.
@@ -24,7 +24,7 @@ Action = Callable[[], float | None]
 
 
 class Timer:
-    """Functions by time."""
+    """A queue of functions, ordered by the time at which they are due."""
 
     def __init__(self) -> None:
         self._pid = os.getpid()
@@ -36,7 +36,7 @@ class Timer:
 
     @property
     def running(self) -> bool:
-        """Whether it has a thread."""
+        """Whether the timer's thread is running."""
         return self._thread is not None
 
     def at(self, when: float, action: Action) -> bool:
@@ -47,9 +47,9 @@ class Timer:
         with self._changed:
             if self._thread is None and not self._start():
                 return False
-            first = not self._actions or when < self._actions[0][0]
+            is_earliest = not self._actions or when < self._actions[0][0]
             heapq.heappush(self._actions, (when, next(self._number), action))
-            if first:
+            if is_earliest:
                 self._changed.notify()
             return True
 
@@ -70,11 +70,11 @@ class Timer:
         return True
 
     def drop(self, action: Action) -> None:
-        """Do not call a function any more."""
+        """Cancel all scheduled calls of a function."""
         with self._changed:
-            left = [entry for entry in self._actions if entry[2] != action]
-            if len(left) < len(self._actions):
-                self._actions = left
+            remaining = [entry for entry in self._actions if entry[2] != action]
+            if len(remaining) < len(self._actions):
+                self._actions = remaining
                 heapq.heapify(self._actions)
                 self._changed.notify()
 
@@ -84,21 +84,21 @@ class Timer:
             if action is None:
                 return
             try:
-                again = action()
+                next_time = action()
             except Exception:  # noqa: BLE001  (the other functions must be called)
                 logger.exception("a function of the timer failed")
-                again = None
-            if again is not None:
-                self.at(again, action)
+                next_time = None
+            if next_time is not None:
+                self.at(next_time, action)
 
     def _next(self) -> Action | None:
-        """Wait for the next function. None: there is none, and the thread ends."""
+        """Wait until a function is due. Returns None if none is left, so that the thread ends."""
         with self._changed:
             while self._actions:
-                wait = self._actions[0][0] - time.monotonic()
-                if wait <= 0:
+                wait_s = self._actions[0][0] - time.monotonic()
+                if wait_s <= 0:
                     return heapq.heappop(self._actions)[2]
-                self._changed.wait(wait)
+                self._changed.wait(wait_s)
             self._thread = None
             return None
 
