@@ -3,12 +3,12 @@
 A store finds its next stream in the catalog. The catalog has no such place, so its `Close` names
 the next stream, which was made beforehand. The catalog therefore never sleeps.
 
-The name of such a *successor* contains the number of the entry after which the period began that it
-may end. That number tells any node whether a `Close` can still name the stream.
+Such a *successor* is created for one particular period, and its name contains the entry after which
+that period began. From that number, any node can tell whether a `Close` can still name the stream.
 
 Invariants:
-- A `Close` names only an existing stream that was made to end that very period.
-- A stream is deleted only if no copy that counts will read it, and no `Close` can still name it.
+- A `Close` names only an existing stream that was created to follow the period that it ends.
+- A stream is deleted only if no required replica will read it, and no `Close` can still name it.
 """
 
 from __future__ import annotations
@@ -62,9 +62,9 @@ def former_streams(names: Iterable[str], end: End) -> list[str]:
 
 
 def made_after(stream: str) -> int:
-    """The last `Close` of the catalog when a successor was made; -1 for any other stream."""
-    found = SUCCESSOR.fullmatch(stream)
-    return int(found[1]) if found else -1
+    """Return the catalog's last `Close` when a successor was created; -1 for other streams."""
+    match = SUCCESSOR.fullmatch(stream)
+    return int(match[1]) if match else -1
 
 
 def has_missed_close(applied: int, closed_elsewhere: Iterable[int]) -> bool:
@@ -100,10 +100,10 @@ class CatalogLog(PeriodLog):
         `is_synced(entry)` says whether enough nodes have that entry on their disks.
         """
         end = self.end
-        former = former_streams(streams.names(), end)
-        if former and not is_synced(end.entry):
+        old_streams = former_streams(streams.names(), end)
+        if old_streams and not is_synced(end.entry):
             return False
-        for stream in former:
+        for stream in old_streams:
             streams.delete(stream)
         return True
 

@@ -4,17 +4,18 @@ from collections.abc import Callable
 
 
 class LogClock:
-    """Gives the time of the next entry.
+    """Provides the time of the next entry.
 
     That is the machine's time, unless the machine's clock was set back to before the last entry.
-    Then the log's clock goes on at half speed until the machine's has caught up. So leases still
-    end, and a log that a wrong clock has put ahead returns to the right time.
+    The log's clock then runs at half speed until the machine's clock has caught up. If it stopped,
+    the leases of a dead consumer would not expire meanwhile. At full speed, it would never return
+    to the right time. The offset is not stored: a new process continues from the last entry.
     """
 
     def __init__(self, machine: Callable[[], int]) -> None:
         self._machine = machine
         self.since: tuple[int, int] | None = None
-        """When half speed began, by the machine's clock and by this one. None: at full speed."""
+        """The machine's time and the log's time when half speed began; None at full speed."""
         self._seen = 0
         """The machine's time at the last call that found it slow or set back."""
 
@@ -23,16 +24,16 @@ class LogClock:
         now = self._machine()
         if now >= last and self.since is None:
             return now
-        seen, self._seen = self._seen, now
+        previous, self._seen = self._seen, now
         since = self.since
-        slow = 0 if since is None else since[1] + (now - since[0]) // 2
-        if now >= max(last, slow):
+        slowed_time = 0 if since is None else since[1] + (now - since[0]) // 2
+        if now >= max(last, slowed_time):
             self.since = None
             return now
-        if slow < last or now < seen:  # the machine's clock was set back since the last call
+        if slowed_time < last or now < previous:  # the clock was set back since the last call
             self.since = now, last
             return last
-        return slow
+        return slowed_time
 
     def wait_us(self, now: int, moment: int) -> int:
         """How long to wait from `now`, which `after` returned, until a later moment (us)."""

@@ -1,6 +1,6 @@
 """The interface of a replicated log, as a store needs it.
 
-The local path has no need of it: there, the store's file is the log.
+A store outside a cluster does not need it, because its file is its log.
 """
 
 from collections.abc import Callable, Sequence
@@ -34,7 +34,8 @@ class Batch(msgspec.Struct, frozen=True, eq=False):
     """The log's time (us) from which the machine refuses all of the commands."""
     on_current: Callable[[int], None] | None = None
     """Set if the batch has only barriers. Instead of making an entry, the log may call this with
-    the number of the last delivered entry, if no later one existed when the batch was proposed."""
+    the number of the last delivered entry, if no later entry existed when the batch was proposed.
+    """
     on_sealed: Callable[[], None] | None = None
     """The log may call this instead of making an entry if the store is sealed, and no entry will
     ever contain the batch."""
@@ -54,7 +55,7 @@ class State(StrEnum):
     SHORT = "short"
     """It lacks entries that this node has applied, and no node has applied others instead."""
     DIVERGED = "diverged"
-    """It has other entries than this node has applied under the same numbers."""
+    """Its entries differ from those that this node has applied under the same numbers."""
 
 
 class Standing(NamedTuple):
@@ -62,13 +63,13 @@ class Standing(NamedTuple):
 
     state: State
     since: float = 0.0
-    """Since when (monotonic seconds)."""
+    """When this state began (monotonic seconds)."""
     error: PyesdbError | None = None
     """Why no further entry can be delivered on this node."""
 
 
 class Log(Protocol):
-    """Orders the commands of one store, for all nodes that have a copy of it."""
+    """Orders the commands of one store, for all nodes that have a replica of it."""
 
     def start(self, applied: int, clock: int, deliver: Deliver) -> None:
         """Deliver the entries after number `applied`: in order, without gaps, at least once.
@@ -78,7 +79,7 @@ class Log(Protocol):
         Entries are never delivered by two threads at once. `deliver` may take long, or raise
         `NotYetError`. It gets an empty sequence, on any thread, when the standing has changed, or a
         batch has expired before it was settled.
-        `start` may be called again, also from within `deliver`: to go on after another entry.
+        `start` may be called again, even from within `deliver`, to resume after another entry.
         """
         ...
 
@@ -87,7 +88,7 @@ class Log(Protocol):
         ...
 
     def settled(self, batch: Batch) -> None:
-        """Do not send a batch again. A copy that is on its way may still become an entry."""
+        """Stop resending a batch. A message that is in flight may still become an entry."""
         ...
 
     def remind(self, delay_s: float) -> None:

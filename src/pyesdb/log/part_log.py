@@ -96,7 +96,7 @@ class PartLogs:
         self.index = PartIndex()
 
     def held(self) -> dict[PartLog, Progress]:
-        """The logs that wait for a confirmation, each with the last entry that its store got."""
+        """Return the unconfirmed logs, each with the last entry offered to its store."""
         with self.mutex:
             return {log: log.offered for log in self.unconfirmed}
 
@@ -187,7 +187,7 @@ class PartLog:
         return Progress(last, clock)
 
     def decide(self, examined: Progress, state: State, error: PyesdbError | None = None) -> None:
-        """Set the state of a held log, unless it was started elsewhere since it was `examined`.
+        """Set the state of a held log, unless its progress has changed since it was `examined`.
 
         OPEN releases it. BEHIND and DIVERGED last until the next `start`. An error is not replaced
         by UNCONFIRMED.
@@ -198,9 +198,9 @@ class PartLog:
                 return
             if state not in (State.UNCONFIRMED, State.SHORT):
                 del logs.unconfirmed[self]
-            self.is_held, before = state is not State.OPEN, self._standing
-            is_new = (state, error is None) != (before.state, before.error is None)
-            if is_new and not (state is State.UNCONFIRMED and before.error):
+            self.is_held, previous = state is not State.OPEN, self._standing
+            is_new = (state, error is None) != (previous.state, previous.error is None)
+            if is_new and not (state is State.UNCONFIRMED and previous.error):
                 self._standing, self._must_notify = Standing(state, time.monotonic(), error), True
             self._fetched = {}  # they may be from a previous index
         if state is State.OPEN:
@@ -218,7 +218,7 @@ class PartLog:
             self.notify()
 
     def on_fetched(self, index: PartIndex, batches: dict[Location, bytes]) -> None:
-        """Take the result of `Carrier.fetch`."""
+        """Accept the result of `Carrier.fetch`."""
         with self._logs.mutex:
             self._is_fetching = False
             self._fetched = batches if index is self._logs.index and not self.is_held else {}

@@ -90,7 +90,7 @@ class PartSender:
         self._expected = 0
         """How many batches the next message waits for."""
         self._gathering = 0
-        """The mark of the message whose callers it waits for."""
+        """The mark of the last message. The next message waits for that message's callers."""
         self._will_flush = self._will_expire = False
 
     # -- from any thread
@@ -163,7 +163,7 @@ class PartSender:
         return encode_message(flight.mark, parts, prefix)
 
     def on_indexed(self, mark: int) -> None:
-        """Continue after a message of any node, whose deliveries have been scheduled."""
+        """Handle an indexed message from any node, after its deliveries have been scheduled."""
         if mark not in self._flights:
             return
         with self._mutex:

@@ -37,7 +37,7 @@ class Prefix(NamedTuple):
     time: int
     """The time of the last of these messages (us)."""
     checksum: int
-    """Covers the times of all of them."""
+    """A checksum of the times of all these messages."""
 
 
 _EMPTY = Prefix(0, 0, 0)
@@ -64,7 +64,7 @@ def _extend(checksum: int, time: int) -> int:
 
 
 class Location(NamedTuple):
-    """Where an entry is."""
+    """The location of an entry in a shared stream."""
 
     message: int
     place: int
@@ -100,7 +100,7 @@ class PartIndex:
         self.bytes = 0
         self._times = array("q")
         self._checksums = array("I", [_EMPTY.checksum])
-        """By the length of the prefix."""
+        """The checksum of each prefix, indexed by its length."""
         self._locations: dict[PeriodKey, array[int]] = {}
         self._newest, self._reread = _Cache(), _Cache()
 
@@ -128,7 +128,7 @@ class PartIndex:
         return Prefix(last, self.time_of(last), self._checksums[last]) if last else _EMPTY
 
     def contradicts(self, prefix: Prefix) -> bool:
-        """Whether another node has indexed one of these messages after different messages.
+        """Whether another node has indexed the same message, but different messages before it.
 
         A different last message proves nothing, because that node may have missed an election.
         """
@@ -138,10 +138,10 @@ class PartIndex:
 
     def leads_to(self, prefix: Prefix, times: Sequence[int]) -> bool:
         """Whether a prefix consists of indexed messages, and then of messages with these times."""
-        known = prefix.messages - len(times)
-        if not times or not 0 <= known <= self.messages:
+        indexed_count = prefix.messages - len(times)
+        if not times or not 0 <= indexed_count <= self.messages:
             return False
-        return reduce(_extend, times, self._checksums[known]) == prefix.checksum
+        return reduce(_extend, times, self._checksums[indexed_count]) == prefix.checksum
 
     def restore(self, number: int, time: int, body: bytes) -> None:
         """Cache a message that was read again, unless another one was indexed under its number."""

@@ -43,7 +43,7 @@ class End(NamedTuple):
 
 
 class Progress(NamedTuple):
-    """How far a replica is."""
+    """How much of its log a replica has applied."""
 
     entry: int = 0
     """Its last entry."""
@@ -83,7 +83,7 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def first(self) -> int:
-        """The number of the last entry that is in no stream any more."""
+        """The number of the last entry that is no longer in any stream."""
         return self.periods[0].after if self.periods else self.last or 0
 
     @property
@@ -99,18 +99,20 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
     def ended(self) -> dict[Period, int]:
         """The periods that have ended, with their last entries."""
         ends = [*[period.after for period in self.periods[1:]], self.last]
-        return {one: end for one, end in zip(self.periods, ends, strict=False) if end is not None}
+        return {
+            period: end for period, end in zip(self.periods, ends, strict=False) if end is not None
+        }
 
     def contradicts(self, entry: int, chain: bytes) -> bool:
-        """Whether a period has ended at an entry with another chain."""
+        """Whether a period has ended at this entry with a different chain."""
         chains = {period.after: period.chain for period in self.periods} | {self.last: self.chain}
         return bool(chain) and chains.get(entry, b"") not in (b"", chain)
 
     def period_after(self, applied: int, closed: int) -> Period | None:
         """The period with the entry that follows `applied`, for a file with a `Close` at `closed`.
 
-        After a power cut this record may be older than the file. Its open period has ended then,
-        and the later messages of that stream are no entries.
+        After a power cut, this record may be older than the file. Its open period has then ended,
+        and the later messages of that stream are not entries.
         """
         begun = [period for period in self.periods if period.after <= applied]
         if not begun or begun[-1].after < closed:
@@ -203,7 +205,7 @@ class PeriodLog:
         """The `Close` that was sent to the current stream."""
         self._deliverer = 0
         """The thread that is delivering entries, or 0."""
-        self._asks = False
+        self._has_request = False
         """Whether a request to the catalog is in flight."""
         self._standing = _OPEN
         """The state while there is no stream."""
@@ -250,10 +252,10 @@ class PeriodLog:
         """See `log.contract.Log`. A sleeping store accepts batches if the catalog does."""
         stream, period = self._stream, self._following[0]
         if stream is not None:
-            found = stream.standing
-            if found.state is State.GONE and period in self._source.record().ended():
-                return Standing(State.BEHIND, found.since)  # other nodes have its entries
-            return found
+            standing = stream.standing
+            if standing.state is State.GONE and period in self._source.record().ended():
+                return Standing(State.BEHIND, standing.since)  # other nodes have its entries
+            return standing
         if self._standing is _OPEN:
             state, since, _ = self._source.standing
             if state in (State.NO_LEADER, State.UNCONFIRMED, State.FULL, State.GONE):
@@ -298,23 +300,23 @@ class PeriodLog:
             return self._offered if self._starts else None
 
     def advance(self) -> None:
-        """Follow the period with the next entry. If there is none, attend to waiting batches."""
+        """Follow the period that has the next entry. If there is none, handle waiting batches."""
         with self._mutex:
-            if self._deliver is None or self._deliverer:  # a delivery ends with this call
+            if self._deliver is None or self._deliverer:  # each delivery calls `advance` at its end
                 return
             record, before = self._source.record(), (self._stream, self._standing)
             period = record.period_after(self._applied, self.end.entry)
             is_new = (period, self._starts) != self._following
             if is_new or period is None:
-                self._note_state(record)
+                self._update_standing(record)
             if is_new:
                 self._follow(period if self._standing.error is None else None)
             request = self._next_request(record)
             if before != (self._stream, self._standing):
                 self._source.later(0.0, self._notify)
-            former = before[0] if before[0] is not self._stream else None
-        if former is not None:
-            former.close()
+            old_stream = before[0] if before[0] is not self._stream else None
+        if old_stream is not None:
+            old_stream.close()
         if request is not None:
             request()
 
@@ -329,7 +331,7 @@ class PeriodLog:
         self._following, self._stream = (period, self._starts), stream
         if stream is not None:
             self._standing = _OPEN
-            stream.start(self._applied, self._clock, partial(self._pass_on, stream))
+            stream.start(self._applied, self._clock, partial(self._on_entries, stream))
             for batch in self._batches:
                 self._send(stream, batch)
 
@@ -344,29 +346,29 @@ class PeriodLog:
     def _send(self, stream: Log, batch: Batch) -> None:
         """Send a batch, with the settings that have changed since it was made.
 
-        A sleeping store gets no entry for new settings, so any batch may be the first one after.
+        A sleeping store gets no entry for new settings, so any batch may have to carry them.
         """
         due = [command for command in self._source.due() if command not in batch.commands]
         sent = Batch([*due, *batch.commands], batch.expires) if due else batch
         self._batches[batch] = sent
         stream.propose(sent)
 
-    def _pass_on(self, stream: Log, entries: Sequence[Entry]) -> None:
+    def _on_entries(self, stream: Log, entries: Sequence[Entry]) -> None:
         """Deliver the entries of a stream, up to its first `Close`."""
         with self._mutex:
             deliver = self._deliver
             if deliver is None or stream is not self._stream:
                 return
             before = self._applied, self._clock, self.end
-            found = self._take(entries) if self._following[1] == self._starts else []
-            if found:
+            new_entries = self._take(entries) if self._following[1] == self._starts else []
+            if new_entries:
                 self._deliverer = threading.get_ident()
-        if not found:
+        if not new_entries:
             deliver(())
             return
         starts = self._starts
         try:
-            deliver(found)
+            deliver(new_entries)
         except BaseException:  # the stream delivers them again
             if starts == self._starts:
                 self._applied, self._clock, self.end = before
@@ -379,15 +381,15 @@ class PeriodLog:
 
     def _take(self, entries: Sequence[Entry]) -> list[Entry]:
         """Select the new entries of the current period, and count them as delivered."""
-        found: list[Entry] = []
+        new_entries: list[Entry] = []
         for entry in entries:
             if entry.seq > self._applied and self._open_stream() is not None:
-                found.append(entry)
+                new_entries.append(entry)
                 self._applied, self._clock = entry.seq, max(self._clock, entry.time)
                 self._offered = max(self._offered, entry.seq)
                 if entry.commands and isinstance(last := entry.commands[-1], Close):
                     self.end = End(entry.seq, last.successor)
-        return found
+        return new_entries
 
     def _notify(self) -> None:
         if (deliver := self._deliver) is not None:
@@ -395,34 +397,36 @@ class PeriodLog:
 
     # -- without a stream
 
-    def _note_state(self, record: LogRecord) -> None:
+    def _update_standing(self, record: LogRecord) -> None:
         now = now_us()
         self._batches = {batch: batch for batch in self._batches if batch.expires >= now}
         if record.contradicts(self._applied, self._source.chain(self._applied)):
             if self._standing.state is not State.DIVERGED:
-                self._standing = Standing(State.DIVERGED, time.monotonic(), _other(self._applied))
+                self._standing = Standing(
+                    State.DIVERGED, time.monotonic(), _diverged_error(self._applied)
+                )
         elif self._applied < record.first:
             if self._standing.state is not State.BEHIND:
                 self._standing = Standing(State.BEHIND, time.monotonic())
         elif not self._batches or self._standing.state is not State.NO_LEADER:
-            self._standing = _OPEN  # otherwise no batch would come that ends an outage
+            self._standing = _OPEN  # without waiting batches, no retry would end the outage
 
     def _next_request(self, record: LogRecord) -> Callable[[], None] | None:
         """Return what the waiting batches need, which is usually a request to the catalog."""
         batches = list(self._batches)
-        if self._stream is not None or self._asks or not batches or self._standing.error:
+        if self._stream is not None or self._has_request or not batches or self._standing.error:
             return None
         if not record.ends_with(self._applied, self.end.entry):  # the catalog is not current
             return None
         if self._source.is_sealed() and not _has_new_seal(batches, self._source.sealing()):
-            self._batches = {}  # the copies in the trash would lack another period
+            self._batches = {}  # the replicas in the trash would miss a new period
             return partial(_refuse, batches)
-        self._asks = True
+        self._has_request = True
         if all(batch.on_current for batch in batches):
-            return partial(self._source.catch_up, partial(self._caught_up, batches))
-        return partial(self._source.open, record, self._applied, self._answered)
+            return partial(self._source.catch_up, partial(self._on_caught_up, batches))
+        return partial(self._source.open, record, self._applied, self._on_answer)
 
-    def _caught_up(self, batches: list[Batch], error: PyesdbError | None) -> None:
+    def _on_caught_up(self, batches: list[Batch], error: PyesdbError | None) -> None:
         """Answer barriers without an entry, if the store still sleeps."""
         with self._mutex:
             applied = self._applied
@@ -431,9 +435,9 @@ class PeriodLog:
         for batch in batches if is_current and error is None else ():
             if batch.on_current is not None:
                 batch.on_current(applied)
-        self._answered(error)
+        self._on_answer(error)
 
-    def _answered(self, error: PyesdbError | None) -> None:
+    def _on_answer(self, error: PyesdbError | None) -> None:
         """End a request to the catalog."""
         if error is not None:
             logger.debug("a sleeping store cannot be woken yet: %s", error)
@@ -443,13 +447,13 @@ class PeriodLog:
 
     def _resume(self, state: State) -> None:
         with self._mutex:
-            self._asks = False
+            self._has_request = False
             if self._standing.state not in (state, State.BEHIND, State.DIVERGED):
                 self._standing = _OPEN if state is State.OPEN else Standing(state, time.monotonic())
         self.advance()
 
 
-def _other(entry: int) -> StoreFailed:
+def _diverged_error(entry: int) -> StoreFailed:
     return StoreFailed(
         f"a period of the log ended with a different entry {entry} than the one that this node "
         "applied. This node keeps its copy, which may contain events that no other node has"
@@ -463,6 +467,9 @@ def _refuse(batches: list[Batch]) -> None:
 
 
 def _has_new_seal(batches: list[Batch], revision: int) -> bool:
-    """Every node seals a removed store, so a repeated `Seal` often lands after the `Close`."""
+    """Whether the batches contain a `Seal` that is newer than `revision`.
+
+    Every node seals a removed store, so a repeated `Seal` often lands after the `Close`.
+    """
     commands = [command for batch in batches for command in batch.commands]
-    return any(isinstance(one, Seal) and one.revision > revision for one in commands)
+    return any(isinstance(command, Seal) and command.revision > revision for command in commands)

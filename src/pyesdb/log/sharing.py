@@ -12,7 +12,7 @@ SHARED_SINCE = 4
 PERIODS_MAX = 1_000
 """How many stores a shared stream takes. Retiring it closes the periods of all of them."""
 OWN_STORES_MAX = 200
-"""With `raft_group = "auto"`, a cluster with no more stores than this shares no stream."""
+"""With `raft_group = "auto"`, a cluster shares streams only above this number of stores."""
 
 
 class SharedList(msgspec.Struct, frozen=True, array_like=True):
