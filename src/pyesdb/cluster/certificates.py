@@ -63,9 +63,9 @@ class CheckedCopy:
     """
 
     def __init__(self, given: Tls, host: str, folder: Path) -> None:
-        self._given, self._host = given, host
-        both = folder / "certificate.pem"  # one file, so certificate and key change atomically
-        self.tls = Tls(both, both, None if given.ca is None else folder / "authority.pem")
+        self._source, self._host = given, host
+        pem = folder / "certificate.pem"  # one file, so certificate and key change atomically
+        self.tls = Tls(pem, pem, None if given.ca is None else folder / "authority.pem")
         self._copied: dict[Path, str] = {}
         self._refused: dict[Path, str] | None = None
         self._retry_at = -inf
@@ -73,9 +73,9 @@ class CheckedCopy:
     def make(self) -> None:
         """Check the files and copy them. Raises RequestError."""
         texts = self._read()
-        check_tls(self._given, self._host)
+        check_tls(self._source, self._host)
         if texts != self._read():
-            raise RequestError(f"{self._given.cert} changed while it was checked. Try again")
+            raise RequestError(f"{self._source.cert} changed while it was checked. Try again")
         self._write(texts)
 
     def renew(self, validate: Callable[[], object]) -> bool:
@@ -83,15 +83,15 @@ class CheckedCopy:
 
         `validate` raises an error if nats-server cannot read the new copy.
         """
-        texts, former = self._read(), self._copied
-        if texts == former or (texts == self._refused and time.monotonic() < self._retry_at):
+        texts, previous = self._read(), self._copied
+        if texts == previous or (texts == self._refused and time.monotonic() < self._retry_at):
             return False
         try:
             self.make()
             validate()
         except PyesdbError as error:
-            if self._copied != former:
-                self._write(former)
+            if self._copied != previous:
+                self._write(previous)
             if texts != self._refused:
                 logger.warning("nats-server keeps its former certificate: %s", error)
             self._refused, self._retry_at = texts, time.monotonic() + RETRY_S
@@ -105,7 +105,7 @@ class CheckedCopy:
 
     def _read(self) -> dict[Path, str]:
         """Read the operator's files, and return the text for each file of the copy."""
-        cert, key, ca = self._given
+        cert, key, ca = self._source
         texts = {self.tls.cert: "\n".join([_text(file) for file in dict.fromkeys((cert, key))])}
         if ca is not None and self.tls.ca is not None:
             texts[self.tls.ca] = _text(ca)

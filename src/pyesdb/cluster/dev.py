@@ -78,8 +78,8 @@ class LocalNode:
 
     def log_servers(self) -> list[int]:
         """Return the pid of the node's log server as a list; empty if it is not running."""
-        found = [process_of(file.parent) for file in self.data.glob(f"*/{PID}")]
-        return [pid for pid in found if pid is not None]
+        pids = [process_of(file.parent) for file in self.data.glob(f"*/{PID}")]
+        return [pid for pid in pids if pid is not None]
 
     def last_words(self) -> str:
         """Return the last line of the node's log.
@@ -113,8 +113,8 @@ class LocalCluster:
     @property
     def url(self) -> str:
         """The address of the cluster, which lists all nodes."""
-        places = [f"{LOOPBACK}:{member.port}" for member in self.members]
-        return f"pyesdb://{','.join(places)}"
+        addresses = [f"{LOOPBACK}:{member.port}" for member in self.members]
+        return f"pyesdb://{','.join(addresses)}"
 
     def start(self) -> None:
         """Start all nodes, and wait until they are ready. Raises Fault if a node exits first."""
@@ -222,8 +222,8 @@ def _members(folder: Path, count: int | None) -> tuple[Member, ...]:
             f"{folder} has a cluster of {len(plan.ports)} nodes: omit --nodes, or specify another "
             "directory"
         )
-    taken = iter(free_ports(*[port for ports in plan.ports.values() for port in ports]))
-    plan.ports = {name: (next(taken), next(taken)) for name in plan.ports}
+    free = iter(free_ports(*[port for ports in plan.ports.values() for port in ports]))
+    plan.ports = {name: (next(free), next(free)) for name in plan.ports}
     members = check_members([Member(name, LOOPBACK, *plan.ports[name]) for name in plan.ports])
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_private(file, msgspec.json.encode(plan).decode())

@@ -111,13 +111,15 @@ def join(
     with ExitStack() as stack:
         _check_settings(config)
         base.mkdir(mode=0o700, parents=True, exist_ok=True)
-        known = directory.known(base)
-        taken = _take_over(cluster, base, known, config)
-        if taken is None:
-            _identify(cluster, base)
+        marker = directory.known(base)
+        takeover = _take_over(cluster, base, marker, config)
+        if takeover is None:
+            _claim_directory(cluster, base)
         else:
-            stack.callback(taken.close)
-        placement = Placement([one.name for one in cluster.members], cluster.node, cluster.replicas)
+            stack.callback(takeover.close)
+        placement = Placement(
+            [peer.name for peer in cluster.members], cluster.node, cluster.replicas
+        )
         peers = Peers(cluster, placement)
         stack.callback(peers.close)
         server = LogServer(cluster, base / "log")
@@ -131,15 +133,15 @@ def join(
         answer_others(connection, cluster, base)
         health = HealthWatch(connection, cluster, [base, server.folder], server.is_disabled)
         health.heartbeats.start()
-        if known is None or taken is not None or is_unfinished(base):
+        if marker is None or takeover is not None or is_unfinished(base):
             logger.info("waiting for the other nodes of cluster %s", cluster.name)
             server.wait_until_formed(FORMING_S, checks.check)
             checks.check_clock()
         replication = _replicate(server, connection, placement, peers, stack)
-        if taken is not None:
+        if takeover is not None:
             check_new(replication, connection, cluster, base)
-            taken.finish()
-            _identify(cluster, base)
+            takeover.finish()
+            _claim_directory(cluster, base)
         has_log = _find_logs(replication, connection, cluster, base)
         database = Database(
             open_directory(
@@ -162,20 +164,20 @@ def join(
         node.confirm_elsewhere = peers.confirm
         leadership = Leadership(server, connection, health.heartbeats)
         node.erasure = erasure = Erasure(node, server, replication, peers)
-        for name, duty, every_s in (
+        for name, task, every_s in (
             ("compare nodes", checks.report, EVERY_S),
             ("clock", partial(_watch_clock, checks, health, leadership), CLOCK_EVERY_S),
             ("move logs", moving.move, MOVE_EVERY_S),
             ("zones", zones.check, ZONE_EVERY_S),
             ("lost logs", recovery.report, REPORT_EVERY_S),
         ):
-            node.duties.add(name, duty, every_s)
+            node.duties.add(name, task, every_s)
         with (
             database,
             catalog.running(has_log=has_log),
             health.running(
                 node.duties,
-                MissingReplicas(node, cluster.others, peers, is_new=known is None),
+                MissingReplicas(node, cluster.others, peers, is_new=marker is None),
                 node.system.catch_up,
             ),
             truncation.running(node.duties),
@@ -188,13 +190,13 @@ def join(
             Trash(node, placement, peers).running(),
             overview.running(),
         ):
-            _record(node, replication, zones, is_new=known is None)
+            _record(node, replication, zones, is_new=marker is None)
             yield Joined(database, overview, peers, recovery, health, placement)
         catalog.raise_reason()
 
 
 def _record(node: Node, replication: Replication, zones: Zones, *, is_new: bool) -> None:
-    """Write what a starting node adds to the catalog."""
+    """Record this node's zone in the catalog. A new node also raises the machine version."""
     if is_new:
         begin_at_first_version(node, replication)
     zones.record()
@@ -236,10 +238,10 @@ def _check_settings(config: Config | None) -> None:
 
 
 def _take_over(
-    cluster: Cluster, base: Path, known: directory.Marker | None, config: Config | None
+    cluster: Cluster, base: Path, marker: directory.Marker | None, config: Config | None
 ) -> TakeOver | None:
     """Begin a take-over if the directory holds a standalone database. Otherwise return None."""
-    if known is None or known.format == directory.CLUSTERED:
+    if marker is None or marker.format == directory.CLUSTERED:
         return None
     if not cluster.take_over:
         raise InvalidTarget(
@@ -288,11 +290,11 @@ def _find_logs(
     replication: Replication, connection: NatsConnection, cluster: Cluster, base: Path
 ) -> bool:
     """Find the logs, or create them in a new cluster. Return False if they are unavailable."""
-    known = directory.known(base)
+    marker = directory.known(base)
     if is_unfinished(base):
         make_logs(base, replication)
-    elif known is not None:
-        return _compare(replication, known.database, base)
+    elif marker is not None:
+        return _check_identity(replication, marker.database, base)
     else:
         if (
             cluster.take_over
@@ -305,27 +307,27 @@ def _find_logs(
     return True
 
 
-def _identify(cluster: Cluster, base: Path) -> None:
+def _claim_directory(cluster: Cluster, base: Path) -> None:
     """Record which node owns the directory, or check the existing record."""
-    path, wanted = base / directory.CLUSTER_FILES[0], DirectoryOwner(cluster.name, cluster.node)
+    path, expected = base / directory.CLUSTER_FILES[0], DirectoryOwner(cluster.name, cluster.node)
     with typed_errors(path):
         with suppress(FileExistsError):
-            write_private(path, msgspec.json.encode(wanted).decode(), replace=False)
+            write_private(path, msgspec.json.encode(expected).decode(), replace=False)
         try:
-            found = msgspec.json.decode(path.read_bytes(), type=DirectoryOwner)
+            owner = msgspec.json.decode(path.read_bytes(), type=DirectoryOwner)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise Corrupt(
                 f"{path} is damaged ({error}): if this is the directory of node {cluster.node}, "
                 "delete the file, and the node will create it again at its next start"
             ) from None
-    if found != wanted:
+    if owner != expected:
         raise InvalidConfig(
-            f"{base} belongs to node {found.node!r} of cluster {found.cluster!r}, not to node "
-            f"{wanted.node!r} of {wanted.cluster!r}: use a separate directory for this node"
+            f"{base} belongs to node {owner.node!r} of cluster {owner.cluster!r}, not to node "
+            f"{expected.node!r} of {expected.cluster!r}: use a separate directory for this node"
         )
 
 
-def _compare(replication: Replication, database: str, base: Path) -> bool:
+def _check_identity(replication: Replication, database: str, base: Path) -> bool:
     """Raise InvalidConfig if the directory belongs to another cluster.
 
     Returns False if the catalog's log is lost or does not answer. The node can then only read.

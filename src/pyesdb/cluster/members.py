@@ -103,24 +103,24 @@ def cluster_of(
             "the cluster secret must be one line of letters, digits and ASCII punctuation: clients "
             "send it as an access token. `openssl rand -hex 32` generates a suitable secret"
         )
-    found = Cluster(name, node, checked, Secret(secret))
-    return found._replace(replicas=_replicas(replicas, len(checked)))
+    cluster = Cluster(name, node, checked, Secret(secret))
+    return cluster._replace(replicas=_replicas(replicas, len(checked)))
 
 
-def _replicas(wanted: int | None, nodes: int) -> int:
-    if wanted is None:
+def _replicas(count: int | None, nodes: int) -> int:
+    if count is None:
         return min(REPLICAS, nodes)
-    if wanted % 2 == 0 or not 0 < wanted <= REPLICAS_MAX:
+    if count % 2 == 0 or not 0 < count <= REPLICAS_MAX:
         raise RequestError(
-            f"a store has 1, 3 or 5 copies, not {wanted}: more than half of them must answer, so "
+            f"a store has 1, 3 or 5 copies, not {count}: more than half of them must answer, so "
             "an even number survives no more failures than the odd number below it"
         )
-    if wanted > nodes:
+    if count > nodes:
         raise RequestError(
-            f"a cluster of {nodes} nodes cannot have {wanted} copies of a store: add nodes, or use "
+            f"a cluster of {nodes} nodes cannot have {count} copies of a store: add nodes, or use "
             f"{min(REPLICAS, nodes)}"
         )
-    return wanted
+    return count
 
 
 def check_zone(zone: str) -> str:
@@ -192,43 +192,43 @@ def listen_host(host: str) -> str:
 def _needs_ipv6(name: str) -> bool:
     """True if other machines can reach this host name only over IPv6."""
     # the name of a new container may not be published yet
-    found = _addresses(name) or _addresses(socket.gethostname())
+    addresses = _addresses(name) or _addresses(socket.gethostname())
     # /etc/hosts often adds a loopback address, which other machines do not see
-    outside = [one for one in found if not (one.is_loopback or one.is_link_local)]
-    return {one.version for one in outside or found} == {6}
+    external = [ip for ip in addresses if not (ip.is_loopback or ip.is_link_local)]
+    return {ip.version for ip in external or addresses} == {6}
 
 
 def _addresses(name: str) -> list[IPv4Address | IPv6Address]:
     try:
-        found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+        results = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
         return []
-    return [ip_address(address[0]) for *_, address in found]
+    return [ip_address(address[0]) for *_, address in results]
 
 
 def _can_bind(address: str) -> bool:
     try:
-        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as trial:
-            trial.bind((address, 0))
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as probe:
+            probe.bind((address, 0))
     except OSError:
         return False
     return True
 
 
 def _member(text: str) -> Member:
-    found = _MEMBER.match(text)
-    if not found:
+    match = _MEMBER.match(text)
+    if not match:
         raise RequestError(f"{text!r:.80} is not a valid node: {_FORM}")
-    if found["ipv6"] is not None:
+    if match["ipv6"] is not None:
         try:
-            host = str(ip_address(found["ipv6"]))
+            host = str(ip_address(match["ipv6"]))
         except ValueError:
-            raise RequestError(f"{found['ipv6']!r:.80} is not an IPv6 address: {_FORM}") from None
+            raise RequestError(f"{match['ipv6']!r:.80} is not an IPv6 address: {_FORM}") from None
     else:
-        host = found["host"]
+        host = match["host"]
     return Member(
-        found["name"], host, _port(text, found["port"], PORT),
-        _port(text, found["log_port"], LOG_PORT),
+        match["name"], host, _port(text, match["port"], PORT),
+        _port(text, match["log_port"], LOG_PORT),
     )  # fmt: skip
 
 
@@ -270,23 +270,23 @@ def _check_distinct(members: tuple[Member, ...]) -> None:
     for name in names:
         if names.count(name) > 1:
             raise RequestError(f"two nodes have the name {name!r}: every node needs a unique name")
-    taken: dict[tuple[str, int], str] = {}
+    owners: dict[tuple[str, int], str] = {}
     for member in members:
         for port in (member.port, member.log_port):
-            place = member.host.lower(), port
-            if place in taken:
+            address = member.host.lower(), port
+            if address in owners:
                 raise RequestError(
-                    f"{in_url(member.host)}:{port} is given twice, for {taken[place]} and "
+                    f"{in_url(member.host)}:{port} is given twice, for {owners[address]} and "
                     f"{member.name}: every node needs two ports of its own, one for clients and "
                     "one for logs"
                 )
-            taken[place] = member.name
+            owners[address] = member.name
 
 
 def _check_reachable(members: tuple[Member, ...]) -> None:
-    here = [member for member in members if is_loopback(member.host)]
-    if here and len(here) < len(members):
+    local = [member for member in members if is_loopback(member.host)]
+    if local and len(local) < len(members):
         raise RequestError(
-            f"{here[0].host} can be reached only from the same machine, and other nodes are on "
-            f"other machines: specify the address at which they can reach {here[0].name}"
+            f"{local[0].host} can be reached only from the same machine, and other nodes are on "
+            f"other machines: specify the address at which they can reach {local[0].name}"
         )

@@ -31,15 +31,15 @@ T = TypeVar("T")
 _TIMEOUT_S = 15.0
 _SOON_S = 2.0
 _POLL_S = 0.05
-_LEFT_ALONE = 3
+_SKIP_FACTOR = 3
 """After a failed request, a node is skipped for this many times as long as the request took."""
 SILENT = f"it does not answer: {Remedy.START_NODE}"
 
 
 def peer_token(cluster: Cluster) -> Secret:
     """Derive the access token that nodes use with each other. It does not reveal the secret."""
-    made = blake2b(cluster.name.encode(), key=_key(cluster), person=b"pyesdb nodes").hexdigest()
-    return Secret(made)
+    digest = blake2b(cluster.name.encode(), key=_key(cluster), person=b"pyesdb nodes").hexdigest()
+    return Secret(digest)
 
 
 def _key(cluster: Cluster) -> bytes:
@@ -55,7 +55,7 @@ class Peers:
         self._token = peer_token(cluster)
         self._open: dict[str, SyncRemoteDatabase] = {}
         self._connecting = {member.name: threading.Lock() for member in cluster.others}
-        self._silent: dict[str, float] = {}
+        self._skip_until: dict[str, float] = {}
         """The time until which each disconnected node is skipped (monotonic seconds)."""
         self._closed = False
 
@@ -68,22 +68,22 @@ class Peers:
         store.
         """
         began = time.monotonic()
-        if began < self._silent.get(member.name, 0.0) and not self._is_connected(member):
+        if began < self._skip_until.get(member.name, 0.0) and not self._is_connected(member):
             raise Unavailable(f"node {member.name} does not answer: see its log")
         try:
             return self.database(member, timeout_s).ask_soon(request, timeout_s)
         except Unavailable:
             ended = time.monotonic()
-            self._silent[member.name] = ended + _LEFT_ALONE * (ended - began)
+            self._skip_until[member.name] = ended + _SKIP_FACTOR * (ended - began)
             raise
 
     def stop_skipping(self) -> None:
         """Send the next requests also to nodes that were down a moment ago."""
-        self._silent.clear()
+        self._skip_until.clear()
 
     def _is_connected(self, member: Member) -> bool:
-        found = self._open.get(member.name)
-        return found is not None and found.connection.link.connected
+        remote = self._open.get(member.name)
+        return remote is not None and remote.connection.link.connected
 
     def copies(self, member: Member, wanted: ListCopies) -> list[CopyState]:
         """List replicas of another node. Raises the same errors as `ask`."""
@@ -91,16 +91,18 @@ class Peers:
 
     def catalogs(self) -> dict[str, CopyState]:
         """Return the usable catalog of each other node that answers soon, by node."""
-        found = answers_of(self, self._cluster.others, ListCopies(SYSTEM), _SOON_S)
-        return {name: copy for name, copies in found.items() for copy in copies if not copy.problem}
+        answers = answers_of(self, self._cluster.others, ListCopies(SYSTEM), _SOON_S)
+        return {
+            name: copy for name, copies in answers.items() for copy in copies if not copy.problem
+        }
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
         """Write a backup of another node's replica into a new file; raises Unavailable."""
-        self._fetch(self._having(store_id, incarnation), store_id, path)
+        self._fetch(self._nodes_with_replica(store_id, incarnation), store_id, path)
 
     def confirm(self, store_id: str, incarnation: int, timeout_s: float) -> int | None:
         """See `node.replication.ConfirmElsewhere`."""
-        for member in self._having(store_id, incarnation):
+        for member in self._nodes_with_replica(store_id, incarnation):
             try:
                 store = self.database(member).find(store_id, None, timeout_s)
                 if store.incarnation == incarnation:
@@ -112,8 +114,8 @@ class Peers:
 
     def fetch_removed(self, store_id: str, incarnation: int, least: int, path: Path) -> None:
         """Like `fetch`, for a replica in the trash that has the entry `least`."""
-        having = self._having(store_id, incarnation, least, removed=True)
-        self._fetch(having, store_id, path, incarnation)
+        members = self._nodes_with_replica(store_id, incarnation, least, removed=True)
+        self._fetch(members, store_id, path, incarnation)
 
     def _fetch(self, members: list[Member], store_id: str, path: Path, removed: int = 0) -> None:
         for member in members:
@@ -136,14 +138,14 @@ class Peers:
         replica does not count: a node that was started with a different node list may be about to
         delete its replica.
         """
-        wanted = ListCopies(copy.store_id, durable=True, marks=True)
+        request = ListCopies(copy.store_id, durable=True, marks=True)
         for member in self._cluster.others:
             if member.name in hosts:
                 try:
-                    found = self.ask(member, wanted)
+                    replicas = self.ask(member, request)
                 except PyesdbError:
                     return False
-                if not any(each.kept and has_all(each, copy) for each in found):
+                if not any(replica.kept and has_all(replica, copy) for replica in replicas):
                     return False
         return True
 
@@ -151,34 +153,37 @@ class Peers:
         self, store_id: str, incarnation: int, hosts: Collection[str], count: int, wait_s: float
     ) -> None:
         """Wait until `count` of the other nodes in `hosts` have a replica; raises Unavailable."""
-        end = time.monotonic() + wait_s
-        while sum(one.name in hosts for one in self._having(store_id, incarnation)) < count:
-            if time.monotonic() >= end:
+        deadline = time.monotonic() + wait_s
+        while (
+            sum(peer.name in hosts for peer in self._nodes_with_replica(store_id, incarnation))
+            < count
+        ):
+            if time.monotonic() >= deadline:
                 raise Unavailable(
                     f"store {store_id!r} exists, and the other nodes have no copy of it yet: they "
                     "copy it when they are running"
                 )
             time.sleep(_POLL_S)
 
-    def _having(
+    def _nodes_with_replica(
         self, store_id: str, incarnation: int, least: int = 0, *, removed: bool = False
     ) -> list[Member]:
         """Return the other nodes that have a replica, with the most up-to-date replica first.
 
         The log may no longer contain the entries that an older replica needs.
         """
-        wanted = (
+        request = (
             ListCopies(removed=True, store_ids=(store_id,)) if removed else ListCopies(store_id)
         )
-        found: list[tuple[int, Member]] = []
+        candidates: list[tuple[int, Member]] = []
         for member in self._cluster.others:
             with suppress(PyesdbError):
-                found += [
+                candidates += [
                     (copy.entry, member)
-                    for copy in self.copies(member, wanted)
+                    for copy in self.copies(member, request)
                     if copy.incarnation == incarnation and copy.entry >= least and not copy.problem
                 ]
-        return [member for _, member in sorted(found, key=itemgetter(0), reverse=True)]
+        return [member for _, member in sorted(candidates, key=itemgetter(0), reverse=True)]
 
     def database(self, member: Member, timeout_s: float = _TIMEOUT_S) -> SyncRemoteDatabase:
         """Return the connection to another node, and open it if necessary.
@@ -190,15 +195,15 @@ class Peers:
         if not connecting.acquire(timeout=timeout_s):
             raise Unavailable(f"node {member.name} does not answer: see its log")
         try:
-            found = self._open.get(member.name)
-            if found is None or found.connection.link.ended:
-                if found is not None:  # the link gave up, but the cause may be gone by now
-                    found.close()
-                found = open_server(self._address(member), _TIMEOUT_S, read_only=False)
-                self._open[member.name] = found
+            remote = self._open.get(member.name)
+            if remote is None or remote.connection.link.ended:
+                if remote is not None:  # the link gave up, but the cause may be gone by now
+                    remote.close()
+                remote = open_server(self._address(member), _TIMEOUT_S, read_only=False)
+                self._open[member.name] = remote
                 if self._closed:
-                    found.close()
-            return found
+                    remote.close()
+            return remote
         finally:
             connecting.release()
 
@@ -224,7 +229,7 @@ class Peers:
         hosts = () if incarnation is None else self._placement.hosts(incarnation)
         last = len(hosts)
         order = {host: number for number, host in enumerate(hosts)}
-        members = sorted(self._cluster.others, key=lambda one: order.get(one.name, last))
+        members = sorted(self._cluster.others, key=lambda peer: order.get(peer.name, last))
         return [self._address(member) for member in members]
 
     def places(self, incarnation: int) -> list[tuple[str, int]]:
@@ -247,8 +252,8 @@ def answers_of(
     peers: Peers, members: Sequence[Member], request: Request[T], timeout_s: float
 ) -> dict[str, T]:
     """Send a request to all given nodes concurrently. Omit the nodes that fail to answer."""
-    found = ask_each(members, lambda one: peers.ask(one, request, timeout_s), timeout_s)
-    return {name: answer for name, answer in found.items() if not isinstance(answer, PyesdbError)}
+    answers = ask_each(members, lambda peer: peers.ask(peer, request, timeout_s), timeout_s)
+    return {name: answer for name, answer in answers.items() if not isinstance(answer, PyesdbError)}
 
 
 def ask_each(
@@ -263,14 +268,14 @@ def ask_each(
         except PyesdbError as error:
             answers.put((member.name, error))
 
-    found: dict[str, T | PyesdbError] = {member.name: Unavailable(SILENT) for member in members}
+    results: dict[str, T | PyesdbError] = {member.name: Unavailable(SILENT) for member in members}
     for member in members:
         start_thread(ask, member)
-    end = time.monotonic() + timeout_s
+    deadline = time.monotonic() + timeout_s
     for _ in members:
         try:
-            name, answer = answers.get(timeout=max(0.0, end - time.monotonic()))
+            name, answer = answers.get(timeout=max(0.0, deadline - time.monotonic()))
         except Empty:
             break
-        found[name] = answer
-    return found
+        results[name] = answer
+    return results

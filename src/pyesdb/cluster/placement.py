@@ -16,7 +16,7 @@ from hashlib import blake2b
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.node.replication import PlacementRules
 
-_KNOWN_MAX = 100_000
+_RANKINGS_MAX = 100_000
 
 
 class Placement:
@@ -48,20 +48,20 @@ class Placement:
 
     def replicas_of(self, incarnation: int) -> int:
         """Return the number of replicas that a store should have. Not valid for the catalog."""
-        wanted = self.rules.replicas.get(incarnation)
-        return self.replicas if wanted is None else self._possible(wanted)
+        count = self.rules.replicas.get(incarnation)
+        return self.replicas if count is None else self._cap_replicas(count)
 
     def counts(self) -> set[int]:
         """Return the distinct replica counts of all stores, including the default count."""
-        return {self.replicas, *map(self._possible, set(self.rules.replicas.values()))}
+        return {self.replicas, *map(self._cap_replicas, set(self.rules.replicas.values()))}
 
-    def _possible(self, wanted: int) -> int:
+    def _cap_replicas(self, count: int) -> int:
         """Limit a replica count to the largest odd number that the available nodes allow.
 
         A store from a backup or from the trash may request more replicas.
         """
-        most = len(self.taking)
-        return min(wanted, most - 1 + most % 2)
+        available = len(self.taking)
+        return min(count, available - 1 + available % 2)
 
     @property
     def taking(self) -> Sequence[str]:
@@ -75,24 +75,24 @@ class Placement:
 
     def _ranked(self, incarnation: int) -> tuple[str, ...]:
         """Rank the nodes that accept stores. A store with n replicas is placed on the first n."""
-        known = self._known  # read first, so that a stale ranking never enters the new cache
-        found = known.get(incarnation)
-        if found is None:
+        cache = self._known  # read first, so that a stale ranking never enters the new cache
+        ranking = cache.get(incarnation)
+        if ranking is None:
             ranked = sorted(self.taking, key=lambda node: _weight(node, incarnation), reverse=True)
-            found = self._spread(ranked)
-            if len(known) >= _KNOWN_MAX:
-                known.clear()
-            known[incarnation] = found
-        return found
+            ranking = self._spread(ranked)
+            if len(cache) >= _RANKINGS_MAX:
+                cache.clear()
+            cache[incarnation] = ranking
+        return ranking
 
     def _spread(self, nodes: Sequence[str]) -> tuple[str, ...]:
         """Interleave the nodes by zone: the first node of each zone, then the second, and so on."""
-        seen: Counter[str] = Counter()
+        counts: Counter[str] = Counter()
         turns: dict[str, int] = {}
         for node in nodes:
             zone = self._zone_of(node)
-            turns[node] = seen[zone]
-            seen[zone] += 1
+            turns[node] = counts[zone]
+            counts[zone] += 1
         return tuple(sorted(nodes, key=turns.__getitem__))
 
     def _zone_of(self, node: str) -> str:
@@ -118,7 +118,7 @@ class Placement:
 
     def shared_replicas(self, wanted: int) -> int:
         """Return the replica count of a stream that stores with `wanted` replicas share."""
-        count = wanted if wanted == self.replicas else self._possible(wanted)
+        count = wanted if wanted == self.replicas else self._cap_replicas(wanted)
         return max(count, self.log_replicas_min)
 
     @property
@@ -151,21 +151,21 @@ class Placement:
         """Return the reasons why the cluster may not survive a zone outage; empty without zones."""
         if not self.has_zones:
             return ()
-        found: list[str] = []
+        messages: list[str] = []
         if without := [node for node in self.nodes if node not in self.rules.zones]:
-            found.append(
+            messages.append(
                 f"no zone is known for {', '.join(without)}, so each counts as a zone of its own: "
                 f"{Remedy.GIVE_ZONES}"
             )
         zone, most = self._fullest(self.nodes)
         if 2 * most > len(self.nodes):
-            found.append(
+            messages.append(
                 f"the cluster does not survive the loss of {zone}, which has {most} of its "
                 f"{len(self.nodes)} nodes: {Remedy.USE_THREE_ZONES}"
             )
         else:
-            found += filter(None, map(self._weakness, sorted(self.counts())))
-        return tuple(found)
+            messages += filter(None, map(self._weakness, sorted(self.counts())))
+        return tuple(messages)
 
     def _weakness(self, count: int) -> str:
         """Explain why stores with `count` replicas cannot survive a zone outage; "" if they can."""

@@ -15,19 +15,19 @@ from pyesdb.node.node import Node
 
 def drain(node: Node, cluster: Cluster, placement: Placement, name: str, *, drained: bool) -> None:
     """Mark a node as drained, or undo that. Raises RequestError if too few nodes would remain."""
-    known = [other for other, found in node.catalog.nodes().items() if found.drained]
-    left = {one.name for one in cluster.members}.difference(known, [name])
+    already_drained = [other for other, state in node.catalog.nodes().items() if state.drained]
+    remaining = {member.name for member in cluster.members}.difference(already_drained, [name])
     replicas = max(cluster.replicas, placement.log_replicas_min)
-    if drained and len(left) < replicas:
+    if drained and len(remaining) < replicas:
         raise RequestError(
             f"some stores or their logs have {replicas} copies, and without node {name} only "
-            f"{len(left)} nodes are left: add nodes first"
+            f"{len(remaining)} nodes are left: add nodes first"
         )
     for record in node.catalog.records().values() if drained else ():
-        if record.exists and (count := node.config_of(record).replicas) > len(left):
+        if record.exists and (count := node.config_of(record).replicas) > len(remaining):
             raise RequestError(
                 f"store {record.store_id!r} has {count} copies, and without node {name} only "
-                f"{len(left)} nodes are left: add nodes first, or lower its setting replicas"
+                f"{len(remaining)} nodes are left: add nodes first, or lower its setting replicas"
             )
     set_drained(node, name, drained=drained)
 
@@ -45,8 +45,8 @@ def stores_left(
     assumed to hold every store that the other nodes have not copied yet. A shared stream
     without an open period counts as a store, because stores may wake into it.
     """
-    ready = {one.incarnation for one in node.catalog.records().values() if one.ready} | {0}
-    having = {
+    ready = {store.incarnation for store in node.catalog.records().values() if store.ready} | {0}
+    present = {
         (name, copy.incarnation)
         for name, answer in answers.items()
         if isinstance(answer, list)
@@ -57,10 +57,10 @@ def stores_left(
         incarnation
         for incarnation in ready - {0}
         for host in replication.placement.hosts(incarnation)
-        if (host, incarnation) not in having
+        if (host, incarnation) not in present
     }
-    found: dict[str, int] = {}
-    for name in [name for name, one in node.catalog.nodes().items() if one.drained]:
+    counts: dict[str, int] = {}
+    for name in [name for name, state in node.catalog.nodes().items() if state.drained]:
         answer = answers.get(name)
         if isinstance(answer, list):
             stores = {copy.incarnation for copy in answer if copy.incarnation}
@@ -68,8 +68,8 @@ def stores_left(
             stores = set(missing)
         stores |= {log.incarnation for log in logs.values() if name in log.nodes}
         stores |= ready - logs.keys()
-        found[name] = len(stores) or _count_shared(node, replication, name)
-    return found
+        counts[name] = len(stores) or _count_shared(node, replication, name)
+    return counts
 
 
 def _count_shared(node: Node, replication: Replication, name: str) -> int:

@@ -94,25 +94,25 @@ class Erasure:
 
         def finish() -> None:
             last = self._periods.end(runtime, time.monotonic() + WAIT_S)
-            self._empty(records.traced(incarnation, last))
+            self._drain_streams(records.traced(incarnation, last))
             self._erase_everywhere(EraseTraces(runtime.store_id, incarnation, last))
 
-        return self._succeeds(runtime.store_id, finish)
+        return self._try_finish(runtime.store_id, finish)
 
     def finish_purge(self, store_id: str) -> bool:
         """See `node.replication.Erasure`."""
 
         def finish() -> None:
             self._node.system.catch_up(WAIT_S)  # the purge may have come through another node
-            purged = self._purged(store_id)
-            self._empty(set[str]().union(*map(self._periods.records.traced, purged)))
+            purged = self._delete_purged(store_id)
+            self._drain_streams(set[str]().union(*map(self._periods.records.traced, purged)))
             if any(purged.values()):
                 _wait(self._catalog.drop_erased_texts, "the catalog's log has its description")
             self._erase_everywhere(EraseTraces(store_id))
 
-        return self._succeeds(store_id, finish)
+        return self._try_finish(store_id, finish)
 
-    def _succeeds(self, store_id: str, finish: Callable[[], None]) -> bool:
+    def _try_finish(self, store_id: str, finish: Callable[[], None]) -> bool:
         try:
             if not self._periods.is_on:
                 raise Unavailable("the logs keep it until you run `pyesdb cluster upgrade`")
@@ -127,11 +127,11 @@ class Erasure:
     def _check_all_answer(self) -> None:
         others = self._server.cluster.others
         self._peers.stop_skipping()
-        found = answers_of(self._peers, others, DescribeServer(), _ANSWER_S)
-        if away := [member.name for member in others if member.name not in found]:
+        answers = answers_of(self._peers, others, DescribeServer(), _ANSWER_S)
+        if away := [member.name for member in others if member.name not in answers]:
             raise Unavailable(f"no answer from node {' and '.join(away)}")
 
-    def _empty(self, streams: set[str]) -> None:
+    def _drain_streams(self, streams: set[str]) -> None:
         """Retire shared streams, and wait while their stores leave.
 
         Raises Unavailable if they stop leaving, or if a node does not answer.
@@ -144,9 +144,9 @@ class Erasure:
 
         retire_streams(records, streams)  # first, so that the upkeep finishes without a caller
         self._check_all_answer()
-        while left := count():
+        while steps := count():
             try:
-                _wait(lambda left=left: self._node.check() or count() < left, "")
+                _wait(lambda steps=steps: self._node.check() or count() < steps, "")
             except Unavailable:
                 stores = set[int]().union(*map(records.stores_in, streams))
                 ids = ", ".join(sorted(map(self._node.catalog.id_of, stores))[:_NAMED_MAX])
@@ -160,21 +160,21 @@ class Erasure:
                 return self.erase_traces(request)
             return self._peers.ask(member, request, 2 * WAIT_S)
 
-        for name, left in ask_each(cluster.members, ask, 2 * WAIT_S).items():
-            if left:
-                raise Unavailable(f"node {name}: {left}")
+        for name, obstacle in ask_each(cluster.members, ask, 2 * WAIT_S).items():
+            if obstacle:
+                raise Unavailable(f"node {name}: {obstacle}")
 
     # -- on each node
 
     def erase_traces(self, request: EraseTraces) -> str:
         """See `node.replication.Erasure`.
 
-        The order follows the data: from a log or a draft, it may still get into a copy.
+        Logs and staging folders are checked first, because their data may still reach a replica.
         """
         node = self._node
         try:
             node.system.catch_up(WAIT_S)
-            purged = {} if request.incarnation else self._purged(request.store_id)
+            purged = {} if request.incarnation else self._delete_purged(request.store_id)
             last = dict.fromkeys(purged, POSITION_MAX)
             self._wait_for_logs(last or {request.incarnation: request.last})
             self._wait_for_drafts()
@@ -191,7 +191,7 @@ class Erasure:
             return str(error)
         return ""
 
-    def _purged(self, store_id: str) -> dict[int, bool]:
+    def _delete_purged(self, store_id: str) -> dict[int, bool]:
         """Delete the files of the purged stores of an id; returns `Catalog.erased_under`."""
         node = self._node
         reconcile.reconcile(node, store_id, time.monotonic() + WAIT_S)
@@ -201,7 +201,7 @@ class Erasure:
     def _wait_for_logs(self, last: dict[int, int]) -> None:
         """Wait until the log server has no entry up to `last`, which is given by incarnation."""
         replication, server = self._replication, self._server
-        former = {
+        old_streams = {
             period.stream or str(incarnation)
             for incarnation, entry in last.items()
             for period in self._periods.records.of(incarnation).periods
@@ -212,19 +212,22 @@ class Erasure:
             """A recovery leaves streams that no record names, so they may belong to any store."""
             written = [name.rpartition("-")[2] for name in leftovers.written_streams(server)]
             for key in unused_streams(self._node, written, were_recorded=True):
-                former.add(key)
+                old_streams.add(key)
                 replication.delete_stream(key)
             return True
 
         _wait(delete_unrecorded, "")
-        _wait(lambda: former.isdisjoint(replication.stream_names()), "a stream is not deleted yet")
+        _wait(
+            lambda: old_streams.isdisjoint(replication.stream_names()),
+            "a stream is not deleted yet",
+        )
         left: dict[int, Path] | None = None  # the leftovers that every search has found
 
         def are_gone() -> bool:
             nonlocal left
             names = {replication.stream_of(0, Period(key, 0)) for key in replication.stream_names()}
-            if (now := leftovers.find(server, names)) is not None:
-                left = {key: path for key, path in now.items() if left is None or key in left}
+            if (files := leftovers.find(server, names)) is not None:
+                left = {key: path for key, path in files.items() if left is None or key in left}
             return left == {}
 
         try:
@@ -238,8 +241,8 @@ class Erasure:
         """Wait for the temporary copies that exist now. They may be copies of any store."""
         drafts.sweep(self._node)
         with typed_errors(self._node.layout.drafts):
-            found = [path for path in self._node.layout.drafts.iterdir() if path.is_dir()]
-        _wait(lambda: not any(map(os.path.exists, found)), "a backup or a copy is in progress")
+            folders = [path for path in self._node.layout.drafts.iterdir() if path.is_dir()]
+        _wait(lambda: not any(map(os.path.exists, folders)), "a backup or a copy is in progress")
 
     def _clean_copy(self, request: EraseTraces) -> bool:
         node = self._node
@@ -252,35 +255,35 @@ class Erasure:
         return runtime.peek(progress.applied) >= request.last and clean_copy(node, runtime)
 
     def _is_gone(self, store_id: str, purged: Collection[int]) -> bool:
-        """Whether no purged store is in the place of the id, which a new store may have taken."""
+        """Whether the id's path holds no purged store. A new store may have taken the id."""
         path = self._node.layout.file(store_id)
         return not path.exists() or commit.incarnation_of(path, None) not in (*purged, None)
 
     def _check_trash(self, names: dict[int, str]) -> None:
-        """Raise Unavailable if the trash has a copy of a store in `names`, by incarnation.
+        """Raise Unavailable if the trash has a replica of a store in `names`, by incarnation.
 
-        A copy that was set aside may have events that no other node has, so an operator decides.
+        A replica that was set aside may have events that no other node has, so an operator decides.
         """
         reconcile.sweep(self._node)
         with typed_errors(self._node.layout.trash):
-            places = list(self._node.layout.trash.iterdir())
+            folders = list(self._node.layout.trash.iterdir())
         prefixes = tuple(f"{name}." for name in names.values())
-        for place in places:
-            number = place.name.rpartition(".")[2]
+        for folder in folders:
+            number = folder.name.rpartition(".")[2]
             is_removed = number.isdecimal()
-            found = int(number) if is_removed else commit.incarnation_of(place / "store.db", None)
-            if found in names or (found is None and place.name.startswith(prefixes)):
-                raise Unavailable(f"it has a copy in {place}, which you must delete")
+            owner = int(number) if is_removed else commit.incarnation_of(folder / "store.db", None)
+            if owner in names or (owner is None and folder.name.startswith(prefixes)):
+                raise Unavailable(f"it has a copy in {folder}, which you must delete")
 
 
-def _wait(is_done: Callable[[], bool], otherwise: str) -> None:
+def _wait(is_done: Callable[[], bool], default_reason: str) -> None:
     """Repeat a step until it succeeds. Raises Unavailable with the last reason why it did not."""
     deadline = time.monotonic() + WAIT_S
     while True:
         try:
             if is_done():
                 return
-            reason = otherwise
+            reason = default_reason
         except Unavailable as error:  # for example, during an election
             reason = str(error)
         if time.monotonic() >= deadline:

@@ -107,7 +107,7 @@ class Recovery:
         self._replication = replication
         self._peers = peers
         self._database = database
-        self._reported = False
+        self._was_lost = False
         self._recovering = threading.Lock()
 
     @property
@@ -118,12 +118,12 @@ class Recovery:
     def report(self) -> None:
         """Log an error if all nodes are running but their log servers still have no majority."""
         lost = not self._server.group.missing() and not self._server.group.has_majority()
-        if lost and self._reported:  # wait for a second check, in case of an election
+        if lost and self._was_lost:  # wait for a second check, in case of an election
             logger.error(
                 "the log servers have no majority, though all nodes run, so nothing can be stored: "
                 "their logs are lost. `pyesdb cluster recover` makes new ones"
             )
-        self._reported = lost
+        self._was_lost = lost
 
     def handlers(self) -> tuple[Handler[Any], ...]:
         """The requests of an operator or of another node."""
@@ -157,8 +157,8 @@ class Recovery:
                 "directory"
             )
         records = self._records()
-        existing = self._existing()
-        return self._planned(records, existing or set(), all_anew=existing is None)
+        existing = self._existing_logs()
+        return self._build_plan(records, existing or set(), all_anew=existing is None)
 
     def recover(self) -> LogRecovery:
         """Create a log for each store that lacks one.
@@ -171,13 +171,13 @@ class Recovery:
             if plan.logs and plan.all_anew:
                 self._server.begin_again(generation + 1)  # a no-op if another operator was first
                 self._server.wait_until_formed(FORMING_S)
-                records, existing = self._records(), self._existing()
+                records, existing = self._records(), self._existing_logs()
                 if existing is None:
                     raise Unavailable(
                         "the new log servers have no majority at the moment: try again"
                     )
                 # entries may have arrived since
-                plan, lost = self._planned(records, existing, all_anew=True)
+                plan, lost = self._build_plan(records, existing, all_anew=True)
             elif plan.logs and self._delete_unusable():
                 plan, lost = self._plan()
             logs = [log for log in plan.logs if log.node]
@@ -187,7 +187,7 @@ class Recovery:
                 self._begin(log)
             return plan
 
-    def _unusable(self) -> set[str]:
+    def _unusable_streams(self) -> set[str]:
         """The shared streams that have lost a message, as far as this node knows."""
         periods = node_of(self._database).periods
         keys = periods.records.shared_streams() if periods else ()
@@ -195,7 +195,7 @@ class Recovery:
 
     def _delete_unusable(self) -> bool:
         """Make all nodes abandon the unusable streams, and delete them. False if there is none."""
-        keys = self._unusable()
+        keys = self._unusable_streams()
         for key in keys:
             request = AbandonSharedStream(key, ())
             abandon_shared_stream(node_of(self._database), request)
@@ -209,38 +209,38 @@ class Recovery:
     ) -> LogRecovery:
         """Give the catalog a new log, then record the other stores as asleep."""
         stores = [log for log in logs if log.store_id != SYSTEM]
-        for log in stores:  # first, because a node ends if its catalog is replaced
+        for log in stores:  # first, because a node exits if its catalog is replaced
             self._set_aside(log)
-        former: set[str] = set()
+        old_streams: set[str] = set()
         for log in [log for log in logs if log.store_id == SYSTEM]:
             if self._cluster.node in (*log.late, *log.differing):  # its records are not the newest
-                (member,) = [one for one in self._cluster.others if one.name == log.node]
-                found = self._peers.database(member).administer(RecoverLogs())
-                return replace(found, all_anew=plan.all_anew)
-            former = set(filter(is_shared, self._replication.written_streams()))
+                (member,) = [peer for peer in self._cluster.others if peer.name == log.node]
+                result = self._peers.database(member).administer(RecoverLogs())
+                return replace(result, all_anew=plan.all_anew)
+            old_streams = set(filter(is_shared, self._replication.written_streams()))
             self._begin(log)
         periods = node_of(self._database).periods
         assert periods is not None
         records = periods.records
-        if stores or former or (logs and records.listed.streams):
+        if stores or old_streams or (logs and records.listed.streams):
             self._wait_for_catalog()
             retire_streams(records, records.listed.streams)  # they may be lost, too
         for start in range(0, len(stores), _RECORDED_MAX):
             _record_asleep(records, stores[start : start + _RECORDED_MAX], lost)
-        self._delete_former(records, former)
+        self._delete_former(records, old_streams)
         return plan
 
-    def _delete_former(self, records: LogRecords, former: set[str]) -> None:
+    def _delete_former(self, records: LogRecords, old_streams: set[str]) -> None:
         """Delete retired streams as soon as their stores have left them. Raises Unavailable.
 
         The catalog may have lost the traces that would lead an erasure to these streams.
         """
         node, before, deadline = node_of(self._database), None, 0.0
-        while former:
-            for key in unused_streams(node, former, were_recorded=True):
+        while old_streams:
+            for key in unused_streams(node, old_streams, were_recorded=True):
                 self._replication.delete_stream(key)
-                former = former - {key}
-            stores = {store for key in former for store in records.stores_in(key)}
+                old_streams = old_streams - {key}
+            stores = {store for key in old_streams for store in records.stores_in(key)}
             if stores != before:
                 before, deadline = stores, time.monotonic() + _LEAVING_S
             elif time.monotonic() >= deadline:
@@ -249,17 +249,17 @@ class Recovery:
                     "former shared streams, where an erasure may miss data. Start all nodes, and "
                     "follow the advice of `pyesdb cluster status`."
                 )
-            if former:
+            if old_streams:
                 time.sleep(_AGAIN_S)
 
     def _wait_for_catalog(self) -> None:
         """Wait until this node has found the catalog's new log."""
-        end = time.monotonic() + _COPIES_S
+        deadline = time.monotonic() + _COPIES_S
         while True:
             try:
                 return node_of(self._database).system.catch_up(_ANSWER_S)
             except Unavailable:
-                if time.monotonic() >= end:
+                if time.monotonic() >= deadline:
                     raise
                 time.sleep(_AGAIN_S)
 
@@ -292,10 +292,11 @@ class Recovery:
         catalog = node_of(self._database).catalog
         stores = [*catalog.records().values(), *catalog.trash()]
         return {
-            one: self._replication.record_of(one) for one in {0, *[s.incarnation for s in stores]}
+            store: self._replication.record_of(store)
+            for store in {0, *[s.incarnation for s in stores]}
         }
 
-    def _existing(self) -> set[int] | None:
+    def _existing_logs(self) -> set[int] | None:
         """Return the incarnations whose open periods have streams; None without a majority."""
         began = time.monotonic()
         while True:
@@ -329,25 +330,25 @@ class Recovery:
             return True
         return self._replication.first_entry(log.incarnation) > log.entry + 1
 
-    def _planned(
+    def _build_plan(
         self, records: Mapping[int, LogRecord], existing: set[int], *, all_anew: bool
     ) -> tuple[LogRecovery, dict[int, _Records]]:
-        unusable = self._unusable()
+        unusable = self._unusable_streams()
         existing = existing - {
             store
             for store, log in records.items()
             if log.current and log.current.stream in unusable
         }
         copies: dict[tuple[str, int], dict[str, CopyState]] = {}
-        found = self._copies()
-        for node, all_ in found.items():
-            for copy in all_:
+        by_node = self._copies()
+        for node, replicas in by_node.items():
+            for copy in replicas:
                 if copy.incarnation not in existing:
                     copies.setdefault((copy.store_id, copy.incarnation), {})[node] = copy
         for record in node_of(self._database).catalog.records().values():
             if record.ready and record.incarnation not in existing:  # even if no node has a replica
                 copies.setdefault((record.store_id, record.incarnation), {})
-        empty = {member.name for member in self._cluster.members} - found.keys()
+        empty = {member.name for member in self._cluster.members} - by_node.keys()
         if 0 in existing and self._has_periods:  # a period may have begun or ended meanwhile
             node_of(self._database).system.catch_up(_ANSWER_S)
         logs: list[NewLog] = []
@@ -363,20 +364,20 @@ class Recovery:
 
     def _copies(self) -> dict[str, list[CopyState]]:
         """Return each node's store replicas, after the node has synced them to disk."""
-        wanted = ListCopies(durable=True, marks=True, removed=True)
-        having = others_with_stores(self._connection, self._cluster, _ANSWER_S)
+        request = ListCopies(durable=True, marks=True, removed=True)
+        nodes_with_stores = others_with_stores(self._connection, self._cluster, _ANSWER_S)
         self._peers.stop_skipping()
         answers = ask_each(
-            [member for member in self._cluster.others if member.name in having],
-            lambda member: self._peers.ask(member, wanted, _COPIES_S),
+            [member for member in self._cluster.others if member.name in nodes_with_stores],
+            lambda member: self._peers.ask(member, request, _COPIES_S),
             _COPIES_S,
         )
-        found = {self._cluster.node: list_copies(node_of(self._database), wanted)}
+        by_node = {self._cluster.node: list_copies(node_of(self._database), request)}
         for name, answer in answers.items():
             if isinstance(answer, PyesdbError):
                 raise Unavailable(f"the copies of node {name} are not known: {answer}")
-            found[name] = answer
-        return found
+            by_node[name] = answer
+        return by_node
 
 
 def _record_asleep(records: LogRecords, logs: list[NewLog], lost: Mapping[int, _Records]) -> None:
@@ -386,24 +387,24 @@ def _record_asleep(records: LogRecords, logs: list[NewLog], lost: Mapping[int, _
     while changes:
         recorded.update(write_records(records, changes))
         changes = {
-            store: replace(asleep, version=now.version)
+            store: replace(asleep, version=current.version)
             for store, asleep in changes.items()
-            if (now := records.of(store)).version > asleep.version
-            and has_same_end(lost[store][0], now, asleep.first)
+            if (current := records.of(store)).version > asleep.version
+            and has_same_end(lost[store][0], current, asleep.first)
         }
-    left: list[str] = []
+    failed: list[str] = []
     for log in logs:
-        before, now = lost[log.incarnation][0], records.of(log.incarnation)
+        before, current = lost[log.incarnation][0], records.of(log.incarnation)
         # `vanished_streams` may have been first
-        if log.incarnation in recorded or is_replaced(before, now, log.entry):
+        if log.incarnation in recorded or is_replaced(before, current, log.entry):
             logger.warning("store %s has a new log, after entry %d", log.store_id, log.entry)
             if log.lost:
                 logger.error("store %s has lost at least %d entries", log.store_id, log.lost)
         else:
-            left.append(log.store_id)
-    if left:
+            failed.append(log.store_id)
+    if failed:
         raise Unavailable(
-            f"The catalog has not recorded the new log of store {left[0]!r}. The logs before it "
+            f"The catalog has not recorded the new log of store {failed[0]!r}. The logs before it "
             "are recovered. Try again."
         )
 

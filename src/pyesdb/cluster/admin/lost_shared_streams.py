@@ -44,7 +44,7 @@ T = TypeVar("T")
 STORES_MAX = 200
 """How many stores one request covers."""
 TURN_ROUNDS = 3
-"""How many rounds without progress each node grants to the node before it."""
+"""How many rounds without progress each node waits for the preceding node."""
 LEADERLESS_ROUNDS = 20
 """After this many rounds without a leader, a stream takes no further stores."""
 _ASK_S = 5.0
@@ -58,15 +58,15 @@ def without_stream(
     `copies` are the synced replicas, by node. Returns None unless one of them has all of that
     period. The other replicas are then copied, because the record lacks their next entry.
     """
-    place = max(place for place, period in enumerate(record.periods) if period.stream == key)
-    if record.periods[place] == record.current:
+    index = max(index for index, period in enumerate(record.periods) if period.stream == key)
+    if record.periods[index] == record.current:
         return ended_record(record, copies)
-    rest, best = replace(record, periods=record.periods[place + 1 :]), chosen("", 0, copies)
+    rest, best = replace(record, periods=record.periods[index + 1 :]), chosen("", 0, copies)
     return rest if best.node and best.entry >= rest.first else None
 
 
 class LostSharedStreams:
-    """Finds such streams without visiting their stores. `others` are the other nodes."""
+    """Finds lost shared streams without visiting their stores. `others` are the other nodes."""
 
     def __init__(
         self, node: Context, replication: Replication, peers: Peers, others: Sequence[Member]
@@ -83,7 +83,7 @@ class LostSharedStreams:
         """The streams that were lost in the previous round."""
 
     def run(self) -> None:
-        """Take the next steps for the streams that are lost for the second time.
+        """Take the next steps for the streams that two consecutive rounds have found lost.
 
         Raises PyesdbError if the catalog or the log servers do not answer.
         """
@@ -157,8 +157,8 @@ class LostSharedStreams:
     def _groups(self, key: str) -> list[list[int]]:
         """Split the stores of a stream into requests. `upkeep.sleeping` removes erased stores."""
         stores = set(self._records.stores_in(key))
-        kept = sorted(stores.difference(self._node.catalog.erased_among(stores)))
-        return [kept[start : start + STORES_MAX] for start in range(0, len(kept), STORES_MAX)]
+        live = sorted(stores.difference(self._node.catalog.erased_among(stores)))
+        return [live[start : start + STORES_MAX] for start in range(0, len(live), STORES_MAX)]
 
     def _delete(self, key: str) -> None:
         """Delete a stream, unless that would lose entries. Raises Unavailable.

@@ -1,4 +1,4 @@
-"""The warnings of the status about shared streams: one for a stream, not for each of its stores."""
+"""Status warnings about shared streams: one per stream, instead of one per store."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def differing_defaults(defaults: Mapping[str, str]) -> Iterator[str]:
 
     `defaults` has the value of each node; "" for a release without the setting.
     """
-    known = {node: value for node, value in sorted(defaults.items()) if value}
-    if len(set(known.values())) > 1:
-        values = ", ".join([f"{node} has {value}" for node, value in known.items()])
+    by_node = {node: value for node, value in sorted(defaults.items()) if value}
+    if len(set(by_node.values())) > 1:
+        values = ", ".join([f"{node} has {value}" for node, value in by_node.items()])
         yield f"the nodes differ in raft_group ({values}): {Remedy.SAME_RAFT_GROUP}"

@@ -105,7 +105,7 @@ class Overview:
     def running(self) -> Generator[None]:
         """Poll the other nodes, for the duration of a block."""
         tasks, others = node_of(self._database).duties, self._cluster.others
-        with tasks.running("overview", lambda: ask_each(others, self._see, ASK_S), WATCH_S):
+        with tasks.running("overview", lambda: ask_each(others, self._poll, ASK_S), WATCH_S):
             tasks.run_soon("overview")
             yield
 
@@ -119,7 +119,7 @@ class Overview:
         )
 
     def drain(self, request: DrainNode) -> None:
-        """Move a node's stores to the other nodes, or take that back."""
+        """Move a node's stores to the other nodes, or undo that."""
         self._check_name(request.node)
         node, placement = node_of(self._database), self._replication.placement
         drain(node, self._cluster, placement, request.node, drained=request.drained)
@@ -135,19 +135,19 @@ class Overview:
         self, own: list[StoreFigures], visible: Callable[[str], bool]
     ) -> list[StoreFigures]:
         """Merge the statistics of visible stores from this node (`own`) and the other nodes."""
-        found = {each.store_id: each for each in own}
+        by_id = {statistics.store_id: statistics for statistics in own}
         if min(self._replication.placement.counts()) < len(self._cluster.members):
             answers = answers_of(self._peers, self._cluster.others, ListFigures(), ASK_S)
             for answer in answers.values():
-                for each in answer:
-                    if visible(each.store_id):
-                        found.setdefault(each.store_id, each)
-        return [found[store_id] for store_id in sorted(found)]
+                for statistics in answer:
+                    if visible(statistics.store_id):
+                        by_id.setdefault(statistics.store_id, statistics)
+        return [by_id[store_id] for store_id in sorted(by_id)]
 
     def samples(self, first_reads_s: float) -> list[StoreSample]:
-        """Return the samples that the reachable other nodes take of their copies."""
-        wanted = ListSamples(first_reads_s)
-        answers = answers_of(self._peers, self._cluster.others, wanted, COPIES_S)
+        """Return the samples that the other reachable nodes take of their replicas."""
+        request = ListSamples(first_reads_s)
+        answers = answers_of(self._peers, self._cluster.others, request, COPIES_S)
         return [sample for answer in answers.values() for sample in answer]
 
     def verify(self, node: str, store_id: str, on_progress: OnProgress | None) -> VerifyResult:
@@ -167,18 +167,20 @@ class Overview:
     def _check_name(self, node: str) -> None:
         names = [member.name for member in self._cluster.members]
         if node not in names:
-            known = ", ".join(names)
-            raise RequestError(f"{node!r:.80} is not one of the nodes of this cluster: {known}")
+            choices = ", ".join(names)
+            raise RequestError(f"{node!r:.80} is not one of the nodes of this cluster: {choices}")
 
     def describe(self, pattern: str) -> ClusterState:
         """Return the state of the nodes, and of the stores whose ids match a pattern."""
-        seen = ask_each(self._cluster.others, self._see, ASK_S)
-        running = [one for one in self._cluster.others if isinstance(seen[one.name], _Seen)]
+        reports = ask_each(self._cluster.others, self._poll, ASK_S)
+        running = [peer for peer in self._cluster.others if isinstance(reports[peer.name], _Seen)]
         logs: dict[int, LogSize] = {}
-        remedy = Remedy.RECOVER if len(running) == len(seen) else Remedy.START_ALL
+        remedy = Remedy.RECOVER if len(running) == len(reports) else Remedy.START_ALL
         problem, missing = "", f"it has no log. If that lasts, {remedy}"
-        before = self._ready()
-        periods = {one: self._replication.record_of(one).current for one in before}
+        before = self._ready_stores()
+        periods = {
+            incarnation: self._replication.record_of(incarnation).current for incarnation in before
+        }
         try:  # query the logs first, so that each replica should contain at least these entries
             logs = {log.incarnation: log for log in self._replication.sizes()}
         except Unavailable:
@@ -188,43 +190,46 @@ class Overview:
                 f"they do, and this lasts for a minute, the logs are lost: {remedy}"
             )
         copies = self._copies(running)
-        logs |= self._sleeping(periods, logs)
+        logs |= self._sleeping_logs(periods, logs)
         stores = self._stores(pattern, copies, logs, missing)
         trash = self._lacking_in_trash(running)
         if any(trash.values()) or any(copy.problem for store in stores for copy in store.copies):
             time.sleep(AGAIN_S)  # give lagging replicas time to catch up
             copies = self._copies(running)
-            logs |= self._sleeping(periods, logs)
+            logs |= self._sleeping_logs(periods, logs)
             stores = self._stores(pattern, copies, logs, missing)
             trash = self._lacking_in_trash(running)
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
-            changed = (before ^ self._ready()) - logs.keys()
+            changed = (before ^ self._ready_stores()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
         stores = tuple([_with_stream(store, periods.get(store.incarnation)) for store in stores])
-        nodes = [self._node(member, seen.get(member.name)) for member in self._cluster.members]
+        nodes = [self._node(member, reports.get(member.name)) for member in self._cluster.members]
         placement = self._replication.placement
-        left = stores_left(node_of(self._database), self._replication, copies, logs)
-        left = {
-            name: count + len(set[int]().union(*trash.values())) for name, count in left.items()
+        remaining = stores_left(node_of(self._database), self._replication, copies, logs)
+        remaining = {
+            name: count + len(set[int]().union(*trash.values()))
+            for name, count in remaining.items()
         }
-        certificates = self._certificates(seen)
+        certificates = self._certificates(reports)
         duplicates = find_duplicates(self._cluster, running, self._peers)
-        for place, node in enumerate(nodes):
-            if found := duplicates.get(node.name) or certificate_problem(
+        for index, node in enumerate(nodes):
+            if fault := duplicates.get(node.name) or certificate_problem(
                 certificates.get(node.name)
             ):
-                node = msgspec.structs.replace(node, problem=node.problem or found)
+                node = msgspec.structs.replace(node, problem=node.problem or fault)
             zone = placement.rules.zones.get(node.name, "")
-            nodes[place] = node = msgspec.structs.replace(node, left=left.get(node.name), zone=zone)
+            nodes[index] = node = msgspec.structs.replace(
+                node, left=remaining.get(node.name), zone=zone
+            )
             if isinstance(error := copies.get(node.name), PyesdbError):
-                what = f"its copies are not known: {error}"
-                nodes[place] = msgspec.structs.replace(node, problem=node.problem or what)
+                message = f"its copies are not known: {error}"
+                nodes[index] = msgspec.structs.replace(node, problem=node.problem or message)
             elif count := len(trash.get(node.name, ())):
-                lack = f"it has not copied {count:,} of the stores in the trash yet"
-                nodes[place] = msgspec.structs.replace(node, problem=node.problem or lack)
+                backlog = f"it has not copied {count:,} of the stores in the trash yet"
+                nodes[index] = msgspec.structs.replace(node, problem=node.problem or backlog)
         warnings = (
             *stream_problems(stores),
-            *self._sharing_warnings(seen, copies),
+            *self._sharing_warnings(reports, copies),
             *placement.warnings(),
             *self._short_of_nodes(),
             *certificate_warnings(certificates),
@@ -239,39 +244,47 @@ class Overview:
 
     def _sharing_warnings(
         self,
-        seen: Mapping[str, _Seen | PyesdbError],
+        reports: Mapping[str, _Seen | PyesdbError],
         copies: Mapping[str, list[CopyState] | PyesdbError],
     ) -> list[str]:
         periods = node_of(self._database).periods
         assert periods is not None
-        defaults = {name: node.raft_group for name, node in seen.items() if isinstance(node, _Seen)}
+        defaults = {
+            name: node.raft_group for name, node in reports.items() if isinstance(node, _Seen)
+        }
         answers = [answer for answer in copies.values() if isinstance(answer, list)]
         return [
             *held_streams(periods.records, chain.from_iterable(answers)),
             *differing_defaults(defaults | {self._cluster.node: periods.raft_group}),
         ]
 
-    def _sleeping(
+    def _sleeping_logs(
         self, periods: Mapping[int, Period | None], logs: Mapping[int, LogSize]
     ) -> dict[int, LogSize]:
         """Describe the logs that had no open period, or whose period has ended since."""
-        found: dict[int, LogSize] = {}
+        sizes: dict[int, LogSize] = {}
         for incarnation, period in periods.items():
-            record, known = self._replication.record_of(incarnation), logs.get(incarnation)
-            if (period is None or period != record.current) and not (known and known.is_asleep):
+            record, size = self._replication.record_of(incarnation), logs.get(incarnation)
+            if (period is None or period != record.current) and not (size and size.is_asleep):
                 last = record.closed
-                found[incarnation] = LogSize(
+                sizes[incarnation] = LogSize(
                     "", incarnation, last + 1, last, 0, 0, "", is_asleep=True
                 )
-        return found
+        return sizes
 
-    def _certificates(self, seen: Mapping[str, _Seen | PyesdbError]) -> dict[str, CertificateState]:
+    def _certificates(
+        self, reports: Mapping[str, _Seen | PyesdbError]
+    ) -> dict[str, CertificateState]:
         """Return the certificate of each node that has reported a certificate, by node name."""
-        found = {name: one.certificate for name, one in seen.items() if isinstance(one, _Seen)}
-        found[self._cluster.node] = self.own_certificate()
-        return {name: one for name, one in sorted(found.items()) if one is not None}
+        states = {
+            name: report.certificate
+            for name, report in reports.items()
+            if isinstance(report, _Seen)
+        }
+        states[self._cluster.node] = self.own_certificate()
+        return {name: state for name, state in sorted(states.items()) if state is not None}
 
-    def _ready(self) -> set[int]:
+    def _ready_stores(self) -> set[int]:
         """The incarnations of the stores that exist."""
         records = node_of(self._database).catalog.records().values()
         return {record.incarnation for record in records if record.ready}
@@ -280,35 +293,38 @@ class Overview:
         """Return a warning for each store that has fewer replicas than its setting requests."""
         placement = self._replication.placement
         return [
-            f"store {record.store_id} has {found} of its {wanted} copies, because there are too "
+            f"store {record.store_id} has {actual} of its {count} copies, because there are too "
             f"few nodes: {Remedy.ADD_NODES}, or {Remedy.LOWER_REPLICAS}"
             for record in node_of(self._database).catalog.records().values()
             if record.exists
-            and (wanted := placement.rules.replicas.get(record.incarnation, 0))
-            > (found := placement.replicas_of(record.incarnation))
+            and (count := placement.rules.replicas.get(record.incarnation, 0))
+            > (actual := placement.replicas_of(record.incarnation))
         ]
 
     def _lacking_in_trash(self, others: Sequence[Member]) -> dict[str, set[int]]:
         """Return the removed stores that each node has yet to copy from another node."""
         own = node_of(self._database)
-        removed = {one.incarnation: one.store_id for one in own.catalog.trash()}
+        removed = {store.incarnation: store.store_id for store in own.catalog.trash()}
         if not removed or not (own.periods and own.periods.is_on):
             return {}
-        asked = ListCopies(removed=True, store_ids=tuple(set(removed.values())))
+        request = ListCopies(removed=True, store_ids=tuple(set(removed.values())))
         copies = {
             name: [copy for copy in answer if copy.incarnation in removed]
-            for name, answer in self._copies(others, asked).items()
+            for name, answer in self._copies(others, request).items()
             if isinstance(answer, list)
         }
-        ends = {one: self._replication.record_of(one).closed for one in removed}
+        ends = {store: self._replication.record_of(store).closed for store in removed}
         return lacking(self._replication.placement, copies, ends)
 
     def _copies(
-        self, others: Sequence[Member], asked: ListCopies = _WITH_MARKS
+        self, others: Sequence[Member], request: ListCopies = _WITH_MARKS
     ) -> dict[str, list[CopyState] | PyesdbError]:
         """List the replicas of this node and of the nodes in `others`, by node."""
-        found = ask_each(others, lambda one: self._peers.ask(one, asked, COPIES_S), COPIES_S)
-        return {**found, self._cluster.node: self._backend(self._cluster.node).administer(asked)}
+        answers = ask_each(others, lambda peer: self._peers.ask(peer, request, COPIES_S), COPIES_S)
+        return {
+            **answers,
+            self._cluster.node: self._backend(self._cluster.node).administer(request),
+        }
 
     def _stores(
         self,
@@ -327,35 +343,35 @@ class Overview:
         copies: dict[tuple[str, int], dict[str, CopyState]] = {
             (record.store_id, record.incarnation): {} for record in records if record.ready
         }
-        found = {node: answer for node, answer in answers.items() if isinstance(answer, list)}
-        for node, all_ in found.items():
-            for copy in all_:
+        by_node = {node: answer for node, answer in answers.items() if isinstance(answer, list)}
+        for node, states in by_node.items():
+            for copy in states:
                 copies.setdefault((copy.store_id, copy.incarnation), {})[node] = copy
         stores: list[ReplicatedStore] = []
-        silent = {member.name for member in self._cluster.members} - found.keys()
+        silent = {member.name for member in self._cluster.members} - by_node.keys()
         for key in sorted(copies):
             if fnmatchcase(key[0], pattern):
-                hosts, having = self._replication.placement.hosts(key[1]), copies[key]
-                nodes = [node for node in sorted(found) if node in hosts or node in having]
+                hosts, replicas = self._replication.placement.hosts(key[1]), copies[key]
+                nodes = [node for node in sorted(by_node) if node in hosts or node in replicas]
                 if log := logs.get(key[1]):  # a silent node is reported once, not for each store
                     log = log._replace(late=log.late.difference(silent))
-                stores.append(compared(key, having, nodes, log, missing, tuple(sorted(hosts))))
+                stores.append(compared(key, replicas, nodes, log, missing, tuple(sorted(hosts))))
         return tuple(stores)
 
-    def _see(self, member: Member) -> _Seen:
+    def _poll(self, member: Member) -> _Seen:
         """Ask a node for its version and its clock."""
         began = now_us()
-        found = self._peers.ask(member, DescribeServer(), ASK_S)
+        state = self._peers.ask(member, DescribeServer(), ASK_S)
         ended = now_us()
-        middle, doubt = (began + ended) / 2, (ended - began) / 2
-        offset = (found.time - to_datetime(0)).total_seconds() * 1e6 - middle
-        certain = max(0.0, abs(offset) - doubt) / 1e6
-        ahead = certain if offset > 0 else -certain
-        seen = _Seen(
-            found.version, ahead, ended, found.machine, found.certificate, found.raft_group
+        middle, uncertainty = (began + ended) / 2, (ended - began) / 2
+        offset = (state.time - to_datetime(0)).total_seconds() * 1e6 - middle
+        min_offset = max(0.0, abs(offset) - uncertainty) / 1e6
+        ahead = min_offset if offset > 0 else -min_offset
+        report = _Seen(
+            state.version, ahead, ended, state.machine, state.certificate, state.raft_group
         )
-        self._seen[member.name] = seen
-        return seen
+        self._seen[member.name] = report
+        return report
 
     def _node(self, member: Member, answer: _Seen | PyesdbError | None) -> NodeState:
         address = f"{in_url(member.host)}:{member.port}"
@@ -363,21 +379,21 @@ class Overview:
             own = self._backend(member.name).administer(DescribeServer())
             return NodeState(member.name, address, None, own.version, 0.0, "", machine=own.machine)
         if isinstance(answer, PyesdbError):
-            seen = self._seen.get(member.name)
-            since = to_datetime(seen.answered if seen else self._began)
-            version, machine = (seen.version, seen.machine) if seen else ("", None)
-            why = SILENT if isinstance(answer, Unavailable) else str(answer)
-            return NodeState(member.name, address, since, version, 0.0, why, machine=machine)
-        off = answer.clock_offset
+            report = self._seen.get(member.name)
+            since = to_datetime(report.answered if report else self._began)
+            version, machine = (report.version, report.machine) if report else ("", None)
+            reason = SILENT if isinstance(answer, Unavailable) else str(answer)
+            return NodeState(member.name, address, since, version, 0.0, reason, machine=machine)
+        offset = answer.clock_offset
         problem = ""
-        if abs(off) > CLOCK_S:
-            way = "ahead" if off > 0 else "behind"
+        if abs(offset) > CLOCK_S:
+            direction = "ahead" if offset > 0 else "behind"
             problem = (
-                f"its clock is {abs(off):.0f} s {way} that of node {self._cluster.node}: "
+                f"its clock is {abs(offset):.0f} s {direction} that of node {self._cluster.node}: "
                 f"{Remedy.SYNCHRONIZE_CLOCKS}"
             )
         return NodeState(
-            member.name, address, None, answer.version, off, problem, machine=answer.machine
+            member.name, address, None, answer.version, offset, problem, machine=answer.machine
         )
 
 

@@ -66,7 +66,7 @@ Its list is emptied once all store logs exist, and the file exists until no log 
 """
 _ANSWER_S = 60.0
 """How long the other nodes may take to answer once their log servers are connected."""
-_SHOWN = 5
+_NAMED_MAX = 5
 STREAMS_MAX: int = EVERY["max_awake_stores"].default
 """The stores of a larger directory begin asleep."""
 
@@ -122,7 +122,7 @@ class TakeOver:
 
     def finish(self) -> None:
         """Turn the directory into a node's directory. The caller must then call `make_logs`."""
-        self._sync_appends()
+        self._require_fsync()
         plan = msgspec.json.encode(self._stores).decode()
         write_private(self._base / PLAN, plan)
         directory.set_format(self._base, self._database.identity, directory.CLUSTERED)
@@ -131,7 +131,7 @@ class TakeOver:
     def _find(self) -> list[Taken]:
         """List all stores, including removed stores in the trash. Raises InvalidTarget."""
         node = self._database.node
-        found: list[Taken] = []
+        stores: list[Taken] = []
         encrypted: list[str] = []
         broken: list[str] = []
         if read_check(node.layout.file(SYSTEM)):
@@ -148,7 +148,7 @@ class TakeOver:
             elif (record.exists and node.failure(record)) or not _can_be_read(path):
                 broken.append(record.store_id)
             file = str(path.relative_to(self._base))
-            found.append(Taken(record.store_id, record.incarnation, file))
+            stores.append(Taken(record.store_id, record.incarnation, file))
         if encrypted:
             raise InvalidTarget(
                 f"{self._base} has encrypted stores, and a cluster does not support them yet: "
@@ -162,7 +162,7 @@ class TakeOver:
                 "them from a backup, or remove them (with --purge if they are in the trash), then "
                 "start this node again"
             )
-        return found
+        return stores
 
     def _path(self, record: Record) -> Path:
         node = self._database.node
@@ -170,17 +170,19 @@ class TakeOver:
             return node.layout.file(record.store_id)
         return reconcile.trash_folder(node, record) / "store.db"
 
-    def _sync_appends(self) -> None:
+    def _require_fsync(self) -> None:
         """Set the durability of all stores to "fsync", because a cluster supports no other."""
         node = self._database.node
         records = [record for record in node.catalog.records().values() if record.exists]
-        found = [one.store_id for one in records if node.config_of(one).durability != "fsync"]
-        for store_id in found:
+        store_ids = [
+            store.store_id for store in records if node.config_of(store).durability != "fsync"
+        ]
+        for store_id in store_ids:
             self._database.administer(UpdateStore(store_id, {"durability": "fsync"}))
-        if found:
+        if store_ids:
             logger.warning(
                 'durability="os" was changed to "fsync", which a cluster always has: %s',
-                _names(found),
+                _names(store_ids),
             )
 
 
@@ -205,7 +207,7 @@ def make_logs(base: Path, replication: Replication) -> None:
     plan, marker = base / PLAN, directory.known(base)
     assert marker is not None
     database = marker.database
-    stores = _planned(base)
+    stores = _read_plan(base)
     logger.info("making the logs of %d stores", len(stores) + 1)
     if find_catalog(replication) is None:
         try:
@@ -222,10 +224,10 @@ def make_logs(base: Path, replication: Replication) -> None:
             raise
         write_private(plan, "[]")  # from now on, other nodes may copy the stores
     after = _last_state(directory.Layout(base).file(SYSTEM)).seq
-    found = replication.create(SYSTEM, 0, after, {DATABASE: database})
-    if found[DATABASE] != database:
+    metadata = replication.create(SYSTEM, 0, after, {DATABASE: database})
+    if metadata[DATABASE] != database:
         _give_back(base, database)
-        raise _has_stores(base)
+        raise _has_stores_error(base)
     plan.unlink()
     files.sync(base)
     logger.info("the stores of %s belong to the cluster now", base)
@@ -260,7 +262,7 @@ def give_back(base: Path) -> None:
     caller must hold the `LogServer` lock.
     """
     marker = directory.known(base)
-    if marker is None or not is_unfinished(base) or not _planned(base):
+    if marker is None or not is_unfinished(base) or not _read_plan(base):
         return
     _give_back(base, marker.database)
     raise InvalidTarget(
@@ -275,7 +277,7 @@ def _give_back(base: Path, database: str) -> None:
     (base / PLAN).unlink()
 
 
-def _planned(base: Path) -> list[Taken]:
+def _read_plan(base: Path) -> list[Taken]:
     """Read the list of stores whose logs must be created."""
     with typed_errors(base / PLAN):
         return msgspec.json.decode((base / PLAN).read_bytes(), type=list[Taken])
@@ -286,7 +288,7 @@ def check_new(
 ) -> None:
     """Raise InvalidConfig if the cluster, or another node, has stores."""
     if find_catalog(replication) is not None:
-        raise _has_stores(base)
+        raise _has_stores_error(base)
     if others := others_with_stores(connection, cluster, _ANSWER_S):
         raise InvalidConfig(
             f"there are stores on {' and '.join(others)}, too, and a cluster can take over the "
@@ -295,7 +297,7 @@ def check_new(
     delete_logs(replication, left_logs(replication))
 
 
-def _has_stores(base: Path) -> InvalidConfig:
+def _has_stores_error(base: Path) -> InvalidConfig:
     """Return the error for a cluster that already has stores."""
     return InvalidConfig(
         f"the cluster has stores already, so it cannot take over the stores of {base}. Start all "
@@ -325,6 +327,6 @@ def _last_state(path: Path) -> State:
     return commit.last_state(path, None)
 
 
-def _names(found: list[str]) -> str:
-    more = f" and {len(found) - _SHOWN:,} more" if len(found) > _SHOWN else ""
-    return ", ".join(found[:_SHOWN]) + more
+def _names(ids: list[str]) -> str:
+    more = f" and {len(ids) - _NAMED_MAX:,} more" if len(ids) > _NAMED_MAX else ""
+    return ", ".join(ids[:_NAMED_MAX]) + more

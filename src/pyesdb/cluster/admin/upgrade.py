@@ -38,19 +38,19 @@ def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrad
     Raises Unavailable if a node does not answer, and ConflictError if a node lacks that version.
     """
     node = node_of(database)
-    known = _ask_all(cluster, peers, database)
+    states = _ask_all(cluster, peers, database)
     node.system.catch_up(_TIMEOUT_S)
     before = node.machine()
-    newest = max(before, *[found.machine for found in known.values()])
-    if old := [name for name, found in known.items() if found.machine < newest]:
-        what = [f"node {name} supports only {known[name].machine}" for name in old]
+    newest = max(before, *[state.machine for state in states.values()])
+    if old := [name for name, state in states.items() if state.machine < newest]:
+        lags = [f"node {name} supports only {states[name].machine}" for name in old]
         raise ConflictError(
-            f"other nodes support machine version {newest}, but {' and '.join(what)}. Nothing was "
+            f"other nodes support machine version {newest}, but {' and '.join(lags)}. Nothing was "
             "changed. Install the new release on the older nodes, and try again when all nodes run "
             "it"
         )
     if newest > before:
-        _raise(node, newest)
+        _raise_version(node, newest)
     return ClusterUpgrade(before, newest)
 
 
@@ -59,14 +59,14 @@ def begin_at_first_version(node: Node, replication: Replication) -> None:
     try:
         version = int((find_catalog(replication) or {}).get(MACHINE, 0))
         if version > node.machine():
-            _raise(node, version)
+            _raise_version(node, version)
     except PyesdbError as error:
         logger.warning(
             "the machine version was not raised; run `pyesdb cluster upgrade`: %s", error
         )
 
 
-def _raise(node: Node, version: int) -> None:
+def _raise_version(node: Node, version: int) -> None:
     node.system.submit(required(RaiseMachine, (node.database, 0), version, version), _TIMEOUT_S)
     logger.info("the cluster follows machine version %d now", version)
 

@@ -39,7 +39,7 @@ _STUCK = State.GONE, State.NO_LEADER, State.FULL, State.SHORT
 
 
 class VanishedStreams:
-    """A task that finds such periods and ends them. `others` are the other nodes."""
+    """A task that ends the periods whose streams have vanished. `others` are the other nodes."""
 
     def __init__(
         self, node: Context, replication: Replication, peers: Peers, others: Sequence[Member]
@@ -62,7 +62,7 @@ class VanishedStreams:
         return self._node.duties.running("vanished", self.run, EVERY_S)
 
     def run(self) -> None:
-        """End the periods whose streams are missing for the second time. Raises Unavailable.
+        """End the periods whose streams are missing in two rounds in a row. Raises Unavailable.
 
         Once is not enough, because a busy server may not know a new stream yet. Short streams are
         replaced on the same thread, because they are missing for a moment.
@@ -71,7 +71,7 @@ class VanishedStreams:
         self._shared.run()
         before, self._missed = self._missed, set()
         logs = self._periods.needing_upkeep() if self._periods.is_on else {}
-        missing = self._missing({one: log.current for one, log in logs.items() if log.current})
+        missing = self._missing({store: log.current for store, log in logs.items() if log.current})
         if missing:  # another node may have ended the period, and deleted its stream
             self._node.system.catch_up(_ASK_S)
         for incarnation, period in missing.items():
@@ -84,15 +84,17 @@ class VanishedStreams:
     def _missing(self, periods: Mapping[int, Period]) -> dict[int, Period]:
         """Select the periods whose own streams are missing or abandoned.
 
-        A first period is left to the operator, because its stream may also not be created yet.
+        A first period is left to the operator, because its stream may not have been created yet.
         """
         periods = {store: own for store, own in periods.items() if not is_shared(own.stream)}
-        abandoned = {one: p for one, p in periods.items() if p.stream in self._records.abandoned}
-        stuck = {one: p for one, p in periods.items() if p != FIRST and self._is_stuck(one)}
+        abandoned = {
+            store: p for store, p in periods.items() if p.stream in self._records.abandoned
+        }
+        stuck = {store: p for store, p in periods.items() if p != FIRST and self._is_stuck(store)}
         listed = self._replication.stream_names() if stuck else []
         return abandoned | {
-            one: period
-            for one, period in stuck.items()
+            store: period
+            for store, period in stuck.items()
             if period.stream not in listed and self._replication.has_vanished(period.stream)
         }
 
@@ -114,19 +116,19 @@ class VanishedStreams:
                 )
 
     def _end(self, store_id: str, incarnation: int, record: LogRecord) -> None:
-        """Request the record that the open period has ended. Raises Unavailable."""
+        """Ask the catalog to record that the open period has ended. Raises Unavailable."""
         until = self._records.now() + ANSWER_US
         request = AbandonStream(store_id, incarnation, record.periods[-1].stream)
         answers = answers_of(self._peers, self._others, request, _ASK_S)
         answers[self._replication.placement.own] = abandon_stream(self._node, request)
-        if silent := [one.name for one in self._others if one.name not in answers]:
+        if silent := [peer.name for peer in self._others if peer.name not in answers]:
             raise Unavailable(f"it resumes when {' and '.join(silent)} can report on its copy")
         ended = ended_record(record, {name: copy for name, copy in answers.items() if copy})
         if ended is None:
             raise Unavailable("its copies differ. If that lasts, run `pyesdb cluster status`")
 
-        def written(found: bool | PyesdbError) -> None:  # noqa: FBT001
-            if found is True:
+        def on_written(result: bool | PyesdbError) -> None:  # noqa: FBT001
+            if result is True:
                 logger.warning(
                     "the log servers have deleted the stream of store %s, so it gets a new one, "
                     "after entry %d",
@@ -134,4 +136,4 @@ class VanishedStreams:
                     ended.last,
                 )
 
-        self._records.write(incarnation, ended, written, until)
+        self._records.write(incarnation, ended, on_written, until)

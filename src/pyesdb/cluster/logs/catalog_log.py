@@ -64,9 +64,9 @@ def left_logs(replication: Replication) -> list[LogSize]:
 
     Raises Unavailable if a log does not answer.
     """
-    found = replication.sizes(replication.streams(whole=True))
+    logs = replication.sizes(replication.streams(whole=True))
     # check the catalog last: a catalog created in the meantime may have logs with the same names
-    return found if find_catalog(replication) is None else []
+    return logs if find_catalog(replication) is None else []
 
 
 def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
@@ -81,14 +81,14 @@ def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
 
 def _make_catalog(replication: Replication, cluster: Cluster, others: list[Presence]) -> str:
     """Create the catalog's log for an empty database, and return the database identity."""
-    if left := left_logs(replication):
+    if leftovers := left_logs(replication):
         first = cluster.members[0].name
         if cluster.node != first:  # with two nodes, one could delete the other's new logs
             raise Unavailable(
                 f"node {first} has to delete the logs of an earlier cluster: see the log messages "
                 "of that node"
             )
-        delete_logs(replication, left)
+        delete_logs(replication, leftovers)
     machine = min([MACHINE_VERSION, *[other.machine for other in others]])
     facts = {DATABASE: str(uuid4()), BEGINS: str(random_beginning()), MACHINE: str(machine)}
     return replication.create(SYSTEM, 0, 1, facts)[DATABASE]  # each node writes entry 1 itself
@@ -101,31 +101,31 @@ def find_or_make_catalog(
 
     Raises Unavailable if other nodes have stores, but the catalog's log does not appear in time.
     """
-    end, patient = time.monotonic() + timeout_s, time.monotonic() + _PATIENCE_S
-    having: list[str] = []
-    said: list[str] = []
+    deadline, report_at = time.monotonic() + timeout_s, time.monotonic() + _PATIENCE_S
+    owners: list[str] = []
+    reported_nodes: list[str] = []
     while True:
         try:
-            if (found := find_catalog(replication)) is not None:
-                return found[DATABASE]
-            others = other_nodes(connection, cluster, end - time.monotonic())
-            having = [one.node for one in others if one.has_stores or one.takes_over]
-            if not having:
+            if (metadata := find_catalog(replication)) is not None:
+                return metadata[DATABASE]
+            others = other_nodes(connection, cluster, deadline - time.monotonic())
+            owners = [other.node for other in others if other.has_stores or other.takes_over]
+            if not owners:
                 return _make_catalog(replication, cluster, others)
-            if having != said and time.monotonic() >= patient:
+            if owners != reported_nodes and time.monotonic() >= report_at:
                 logger.info(
                     "waiting for the logs of the stores on %s. If they are lost, `pyesdb cluster "
                     "recover` makes new ones",
-                    " and ".join(having),
+                    " and ".join(owners),
                 )
-                said = having
+                reported_nodes = owners
         except Unavailable as error:
-            if time.monotonic() >= end:
+            if time.monotonic() >= deadline:
                 raise
             logger.debug("the log of the catalog: %s", error)
-        if time.monotonic() >= end:
+        if time.monotonic() >= deadline:
             raise Unavailable(
-                f"there are stores on {' and '.join(having)}, but their logs are missing: `pyesdb "
+                f"there are stores on {' and '.join(owners)}, but their logs are missing: `pyesdb "
                 "cluster recover` makes new ones"
             )
         time.sleep(_AGAIN_S)

@@ -35,23 +35,23 @@ def compared(
     `nodes` are the running nodes that should have a replica, and `copies` are the replicas found.
     `problem` is reported if `log` is None. `hosts` are all nodes of the store, running or not.
     """
-    last = log.last if log else max([copy.entry for copy in copies.values()], default=0)
-    found = [_compared(node, copies, last) for node in nodes]
-    is_complete = {one.node for one in found}.issuperset(hosts)
+    last = log.last if log else max([replica.entry for replica in copies.values()], default=0)
+    statuses = [_replica_status(node, copies, last) for node in nodes]
+    is_complete = {status.node for status in statuses}.issuperset(hosts)
     is_set_back = is_complete and log is not None and _is_set_back(copies.values(), log)
-    for place, one in enumerate(found):
-        if one.problem and one.node in copies:
-            remedy = _remedy_for(one, found, copies, hosts)
-            if is_set_back and remedy in ("", Remedy.RESTART_NODE.format(node=one.node)):
+    for index, status in enumerate(statuses):
+        if status.problem and status.node in copies:
+            remedy = _remedy_for(status, statuses, copies, hosts)
+            if is_set_back and remedy in ("", Remedy.RESTART_NODE.format(node=status.node)):
                 remedy = Remedy.ACCEPT_LOSS.value
-            found[place] = replace(one, remedy=remedy)
+            statuses[index] = replace(status, remedy=remedy)
     return ReplicatedStore(
         *store,
         log.leader if log else "",
         log.first if log else 0,
         last,
         log.bytes if log else 0,
-        tuple(found),
+        tuple(statuses),
         problem if log is None else _problem_of(log),
         hosts,
         asleep=log is not None and log.is_asleep,
@@ -60,7 +60,9 @@ def compared(
 
 def _is_set_back(copies: Iterable[CopyState], log: LogSize) -> bool:
     """Whether all replicas of a sleeping store can be read, and end before its log begins."""
-    return log.is_asleep and all(copy.chain and copy.entry + 1 < log.first for copy in copies)
+    return log.is_asleep and all(
+        replica.chain and replica.entry + 1 < log.first for replica in copies
+    )
 
 
 def _problem_of(log: LogSize) -> str:
@@ -93,51 +95,51 @@ def _problem_of(log: LogSize) -> str:
     return ""
 
 
-def _compared(node: str, copies: Mapping[str, CopyState], last: int) -> NodeCopy:
-    copy = copies.get(node)
-    if copy is None:
+def _replica_status(node: str, copies: Mapping[str, CopyState], last: int) -> NodeCopy:
+    replica = copies.get(node)
+    if replica is None:
         return NodeCopy(node, 0, last, None, "there is no copy yet")
-    lag = max(0, last - copy.entry)
-    same = {  # a replica that contradicts the log is no evidence against other replicas
-        name: same_history(copy, other)
+    lag = max(0, last - replica.entry)
+    comparisons = {  # a replica that contradicts the log is no evidence against other replicas
+        name: same_history(replica, other)
         for name, other in copies.items()
         if name != node and other.cause != CopyState.MISFIT
     }
-    differing = [other for other, found in same.items() if found is False]
-    agreeing = [other for other, found in same.items() if found]
+    differing = [other for other, is_same in comparisons.items() if is_same is False]
+    agreeing = [other for other, is_same in comparisons.items() if is_same]
     equal = len(agreeing) + 1 > len(differing) if differing else True if agreeing else None
-    problem = without_advice(copy.problem)
+    problem = without_advice(replica.problem)
     if not problem and equal is False:
         problem = f"its history differs from that of {' and '.join(differing)}"
     if not problem and lag:
         problem = f"it lacks {lag:,} of the log's entries"
-    return NodeCopy(node, copy.entry, lag, equal, problem)
+    return NodeCopy(node, replica.entry, lag, equal, problem)
 
 
 def _remedy_for(
-    one: NodeCopy,
-    found: Collection[NodeCopy],
+    status: NodeCopy,
+    statuses: Collection[NodeCopy],
     copies: Mapping[str, CopyState],
     hosts: Collection[str],
 ) -> str:
-    """Choose the remedy for a replica. `found` covers the nodes that answer."""
-    silent = len(set(hosts) - {other.node for other in found})
-    cause = copies[one.node].cause
-    has_whole = any(not other.problem for other in found)
+    """Choose the remedy for a replica. `statuses` covers the nodes that answer."""
+    silent = len(set(hosts) - {other.node for other in statuses})
+    cause = copies[status.node].cause
+    has_healthy = any(not other.problem for other in statuses)
     if cause == NewerFormat.code:
         remedy = Remedy.UPGRADE_NODE
-    elif cause == CopyState.AHEAD and one.equal is not False:
+    elif cause == CopyState.AHEAD and status.equal is not False:
         remedy = Remedy.AWAIT_NEW_LOG
-    elif cause not in (Corrupt.code, CopyState.MISFIT) and one.equal is not False:
+    elif cause not in (Corrupt.code, CopyState.MISFIT) and status.equal is not False:
         remedy = Remedy.RESTART_NODE if cause == StoreFailed.code else ""
-    elif not has_whole and silent:
+    elif not has_healthy and silent:
         remedy = Remedy.KEEP_COPY
     elif cause == Corrupt.code:
         is_lost = all(other.cause == Corrupt.code for other in copies.values())
         remedy = Remedy.RESTORE_BACKUP if is_lost else Remedy.AWAIT_COPY
     else:
-        return _remedy_for_history(one.node, copies, silent)
-    return remedy.format(node=one.node)
+        return _remedy_for_history(status.node, copies, silent)
+    return remedy.format(node=status.node)
 
 
 def _remedy_for_history(node: str, copies: Mapping[str, CopyState], silent: int) -> str:
@@ -165,23 +167,25 @@ def chosen(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> 
 
     A replica that does not fit its log counts like any other, because the log may be wrong.
     """
-    readable = {node: copy for node, copy in copies.items() if copy.chain}
+    readable = {node: replica for node, replica in copies.items() if replica.chain}
     if not readable:
         return NewLog(store_id, incarnation, "", 0)
-    whole = {node: copy for node, copy in readable.items() if not _is_damaged(copy)} or readable
+    intact = {
+        node: replica for node, replica in readable.items() if not _is_damaged(replica)
+    } or readable
 
     def rank(node: str) -> tuple[int, bool, int]:
-        copy = whole[node]
-        return _votes(copy, readable), not copy.problem, copy.entry
+        replica = intact[node]
+        return _votes(replica, readable), not replica.problem, replica.entry
 
-    best = max(sorted(whole), key=rank)
-    newest = whole[best]
+    best = max(sorted(intact), key=rank)
+    newest = intact[best]
     late = {
-        node: newest.entry - copy.entry
-        for node, copy in readable.items()
-        if _leads_to(copy, newest) and copy.entry < newest.entry
+        node: newest.entry - replica.entry
+        for node, replica in readable.items()
+        if _leads_to(replica, newest) and replica.entry < newest.entry
     }
-    differing = [node for node, copy in readable.items() if not _leads_to(copy, newest)]
+    differing = [node for node, replica in readable.items() if not _leads_to(replica, newest)]
     return NewLog(store_id, incarnation, best, newest.entry, late, tuple(differing))
 
 
@@ -197,25 +201,25 @@ def ended_record(record: LogRecord, copies: Mapping[str, CopyState]) -> LogRecor
     return LogRecord(record.version, (), best.entry, bytes.fromhex(copies[best.node].chain))
 
 
-def _is_damaged(copy: CopyState) -> bool:
+def _is_damaged(replica: CopyState) -> bool:
     """Whether a replica's file may be damaged. Early releases report a problem without a cause."""
-    return bool(copy.problem) and copy.cause in ("", Corrupt.code)
+    return bool(replica.problem) and replica.cause in ("", Corrupt.code)
 
 
 def _votes(candidate: CopyState, copies: Mapping[str, CopyState]) -> int:
     """Count the replicas that have a prefix of the candidate's history, or all of it."""
-    return sum(_leads_to(copy, candidate) for copy in copies.values() if copy.chain)
+    return sum(_leads_to(replica, candidate) for replica in copies.values() if replica.chain)
 
 
-def _leads_to(copy: CopyState, other: CopyState) -> bool:
-    """True if the history of `copy` may be a prefix of the history of `other`, or equal to it.
+def _leads_to(replica: CopyState, other: CopyState) -> bool:
+    """True if the history of `replica` may be a prefix of the history of `other`, or equal to it.
 
     If only one of the two fits the log, their histories count as different without a proof.
     """
-    needs_proof = (copy.cause == CopyState.MISFIT) != (other.cause == CopyState.MISFIT)
-    if needs_proof and copy.entry and copy.entry not in other.marks:
+    needs_proof = (replica.cause == CopyState.MISFIT) != (other.cause == CopyState.MISFIT)
+    if needs_proof and replica.entry and replica.entry not in other.marks:
         return False
-    return copy.entry <= other.entry and same_history(copy, other) is not False
+    return replica.entry <= other.entry and same_history(replica, other) is not False
 
 
 def has_all(one: CopyState, other: CopyState) -> bool:

@@ -1,7 +1,7 @@
 """Decides whether a stream contains everything that the replicas of its store have applied.
 
 Raft assumes that a server keeps what it has synced. A server that restarts with a damaged file can
-instead elect a leader that lacks committed entries. Only the files of the store show that.
+instead elect a leader that lacks committed entries. Only the files of the store reveal that.
 
 An entry is identified by its number and by the time that its leader gave it.
 """
@@ -37,7 +37,7 @@ class Verdict(Enum):
     SHORT = auto()
     """It waits, because the stream lacks entries of a replica whose history must be kept."""
     DIVERGED = auto()
-    """It stops, because another replica has applied other entries than its own replica."""
+    """It stops, because its replica and another replica have applied different entries."""
 
 
 def within(progress: Progress, after: int, end: int | None) -> Progress:
@@ -55,7 +55,9 @@ def within(progress: Progress, after: int, end: int | None) -> Progress:
 async def find_missing(extent: Extent, replicas: Mapping[str, Progress]) -> dict[str, Progress]:
     """Select the replicas whose last entry is not in the stream. Raises Unavailable."""
     distinct = set(replicas.values())
-    contained = [each for each in sorted(distinct) if await _contains(extent, each, distinct)]
+    contained = [
+        replica for replica in sorted(distinct) if await _contains(extent, replica, distinct)
+    ]
     return {node: progress for node, progress in replicas.items() if progress not in contained}
 
 
@@ -77,11 +79,11 @@ async def _contains(extent: Extent, replica: Progress, replicas: Collection[Prog
         if other.clock < replica.clock and other.entry <= replica.entry and not other.closed
     ]
     first = max(earlier, default=-1) + 1
-    searched = max(first, extent.first, replica.entry - _SEARCH_MAX)
-    for number in reversed(range(searched, replica.entry)):
+    search_from = max(first, extent.first, replica.entry - _SEARCH_MAX)
+    for number in reversed(range(search_from, replica.entry)):
         if await extent.time_of(number) in (replica.clock, None):
             return True
-    return searched > first
+    return search_from > first
 
 
 def judge(
@@ -108,7 +110,7 @@ def judge(
 
 
 def _has_passed(replica: Progress, other: Progress) -> bool:
-    """Whether a replica is too far, or too new, to have only the beginning of another's history."""
+    """Whether a replica's entry or clock proves that it is not simply lagging behind `other`."""
     return replica.entry >= other.entry or 0 < other.clock < replica.clock
 
 

@@ -44,7 +44,7 @@ class FullServers:
     def nodes(self) -> frozenset[str]:
         """The nodes whose servers are full now."""
         since = time.monotonic() - VALID_S
-        return frozenset([node for node, heard in self._heard.copy().items() if heard > since])
+        return frozenset([node for node, at in self._heard.copy().items() if at > since])
 
     async def _receive(self, message: Msg) -> None:
         self._heard[message.data.decode(errors="replace")] = time.monotonic()

@@ -55,21 +55,21 @@ def answer_others(connection: NatsConnection, cluster: Cluster, base: Path) -> N
 
 def others_with_stores(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[str]:
     """Return the other nodes that have stores. Raises Unavailable unless all answer in time."""
-    return [one.node for one in other_nodes(connection, cluster, timeout_s) if one.has_stores]
+    return [peer.node for peer in other_nodes(connection, cluster, timeout_s) if peer.has_stores]
 
 
 def other_nodes(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[Presence]:
     """Collect the reports of all other nodes, sorted by name."""
     names = {member.name for member in cluster.members}
-    end = time.monotonic() + timeout_s
+    deadline = time.monotonic() + timeout_s
     while True:
-        asked = ask_presence(connection, len(names), _ANSWER_S)
-        answers = connection.call(asked, len(names) * _ANSWER_S + API_S)
-        found = {presence.node: presence for presence in answers}
-        silent = names - found.keys()
+        request = ask_presence(connection, len(names), _ANSWER_S)
+        answers = connection.call(request, len(names) * _ANSWER_S + API_S)
+        by_node = {presence.node: presence for presence in answers}
+        silent = names - by_node.keys()
         if not silent:
-            return [found[member.name] for member in cluster.others]
-        if time.monotonic() >= end:
+            return [by_node[member.name] for member in cluster.others]
+        if time.monotonic() >= deadline:
             raise Unavailable(
                 f"no answer from {' and '.join(sorted(silent))}: see the log of each node that "
                 "does not answer"

@@ -80,7 +80,7 @@ An election takes less time.
 """
 _UNRECORDED_MAX = 1000
 _READS_MAX = 12
-"""After this many empty reads, each from a random replica, no replica has further messages."""
+"""After this many empty reads from random replicas, assume that there are no further messages."""
 _ELECTED = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*"
 
 
@@ -190,7 +190,7 @@ class Replication:
         self._entry_listeners: list[Callable[[int], None]] = []
         self._check_at = 0.0
         """When the logs are next checked for missed entries (monotonic seconds)."""
-        self._checked = now_us()
+        self._last_check = now_us()
         """When the last check for missed entries began."""
         self._outages: dict[str, _Outage] = {}
         """The logs that had no majority at the last check, by stream name."""
@@ -200,8 +200,8 @@ class Replication:
     def start(self) -> None:
         """Subscribe to the entries that the servers republish."""
         self._connection.on_connected = self._reconnected
-        for subject, take in (f"{self._prefix}.new.*", self._arrived), (_ELECTED, self._elected):
-            self._connection.call(self._connection.subscribe(subject, take), API_S)
+        for subject, handler in (f"{self._prefix}.new.*", self._arrived), (_ELECTED, self._elected):
+            self._connection.call(self._connection.subscribe(subject, handler), API_S)
         self._connection.call(self._roll_call.listen(), API_S)
         self._connection.call(self.shared.listen(), API_S)
         self._connection.start(self._check_always())
@@ -238,16 +238,16 @@ class Replication:
         with.
         """
         name, key = self.stream_of(incarnation, period), period.stream or str(incarnation)
-        wanted = self._config(key, self.placement.log_replicas(incarnation), incarnation)
-        wanted["description"] = f"the log of store {store_id}"
-        wanted["metadata"] = {"store": store_id, **facts}
+        config = self._config(key, self.placement.log_replicas(incarnation), incarnation)
+        config["description"] = f"the log of store {store_id}"
+        config["metadata"] = {"store": store_id, **facts}
         if after > period.after:
-            wanted["first_seq"] = after - period.after + 1
-        return self._connection.call(self._create(name, wanted), 4 * API_S)
+            config["first_seq"] = after - period.after + 1
+        return self._connection.call(self._create(name, config), 4 * API_S)
 
     def _config(self, key: str, replicas: int, placed_as: int) -> dict[str, Any]:
         """The settings of a new stream. With zones, it gets the nodes of the store `placed_as`."""
-        wanted: dict[str, Any] = {
+        config: dict[str, Any] = {
             "name": f"{self._prefix}-{key}",
             "description": "a period of a log",
             "subjects": [f"{self._prefix}.log.{key}"],
@@ -262,13 +262,13 @@ class Replication:
         }
         if self.placement.has_zones:
             hosts = self.placement.log_hosts(placed_as, replicas)
-            wanted["placement"] = only_on(hosts, self.placement.nodes)
-        return wanted
+            config["placement"] = only_on(hosts, self.placement.nodes)
+        return config
 
     def follow_records(self, records: LogRecords) -> None:
         """See `node.replication.Replication`."""
         self._records = records
-        records.listeners.append(partial(self._connection.soon, self._recorded))
+        records.listeners.append(partial(self._connection.soon, self._on_records_changed))
         self.shared.follow(records)
 
     def record_of(self, incarnation: int) -> LogRecord:
@@ -293,8 +293,8 @@ class Replication:
 
         Raises StreamError if the stream does not exist.
         """
-        found = self._ask("INFO", self.stream_of(incarnation, period or self._newest(incarnation)))
-        return dict(found["config"].get("metadata", {}))
+        info = self._ask("INFO", self.stream_of(incarnation, period or self._newest(incarnation)))
+        return dict(info["config"].get("metadata", {}))
 
     def first_entry(self, incarnation: int, record: LogRecord | None = None) -> int:
         """See `node.replication.Replication`."""
@@ -311,8 +311,8 @@ class Replication:
 
     def begins_after(self, incarnation: int, period: Period) -> int:
         """Return the entry before the first one that a period's stream has. Raises Unavailable."""
-        asking = ask_leader(self._connection, self.stream_of(incarnation, period))
-        info = self._connection.call(asking, 2 * API_S)
+        request = ask_leader(self._connection, self.stream_of(incarnation, period))
+        info = self._connection.call(request, 2 * API_S)
         if is_shared(period.stream):  # it is never truncated
             return period.after
         first: int = info["state"]["first_seq"]
@@ -364,8 +364,8 @@ class Replication:
 
     def stale_since(self, incarnation: int) -> int | None:
         """See `node.replication.Replication`. The settings of a store are in the catalog's log."""
-        periods = {each: self.record_of(each).current for each in (0, incarnation)}
-        names = [self.stream_of(each, period) for each, period in periods.items() if period]
+        periods = {owner: self.record_of(owner).current for owner in (0, incarnation)}
+        names = [self.stream_of(owner, period) for owner, period in periods.items() if period]
         outages = [self._outages.get(name) for name in names]
         times = [outage.since for outage in outages if outage and outage.is_long]
         period = periods[incarnation]
@@ -375,8 +375,8 @@ class Replication:
         return min(times, default=None)
 
     def _ask(self, verb: str, name: str, body: Any = None) -> dict[str, Any]:
-        asking = self._connection.ask(f"STREAM.{verb}.{name}", body)
-        return self._connection.call(asking, 2 * API_S)
+        request = self._connection.ask(f"STREAM.{verb}.{name}", body)
+        return self._connection.call(request, 2 * API_S)
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
         """See `node.replication.Replication`."""
@@ -406,58 +406,58 @@ class Replication:
         hosts = self.placement.hosts(copy.incarnation)
         return self.placement.own not in hosts and self._peers.have_all(copy, hosts)
 
-    async def _create(self, name: str, wanted: dict[str, Any]) -> dict[str, str]:
-        end = asyncio.get_running_loop().time() + 3 * API_S
+    async def _create(self, name: str, config: dict[str, Any]) -> dict[str, str]:
+        deadline = asyncio.get_running_loop().time() + 3 * API_S
         while True:
             try:
-                found = await self._find_or_make(name, wanted)
-                return dict(found["config"].get("metadata", {}))
+                info = await self._find_or_make(name, config)
+                return dict(info["config"].get("metadata", {}))
             except Unavailable as error:  # the leader changed, or another node created the log
-                if asyncio.get_running_loop().time() > end:
+                if asyncio.get_running_loop().time() > deadline:
                     raise
                 logger.debug("creating the log %s: %s", name, error)
                 await asyncio.sleep(0.05)
 
-    async def _find_or_make(self, name: str, wanted: dict[str, Any]) -> dict[str, Any]:
+    async def _find_or_make(self, name: str, config: dict[str, Any]) -> dict[str, Any]:
         try:
             return await self._connection.ask(f"STREAM.INFO.{name}", timeout_s=_LEADER_S)
         except StreamError as error:
             if error.number != NO_STREAM:
                 raise
-        return await self._make_placed(wanted)
+        return await self._make_placed(config)
 
-    async def _make_placed(self, wanted: dict[str, Any]) -> dict[str, Any]:
-        if "placement" in wanted:
-            if found := await self._make(wanted):
-                return found
+    async def _make_placed(self, config: dict[str, Any]) -> dict[str, Any]:
+        if "placement" in config:
+            if info := await self._make(config):
+                return info
             # some chosen nodes are down: use any nodes, and let `moving_logs` spread the log later
-            wanted = {**wanted, "placement": None}
-        return await self._make_anywhere(wanted)
+            config = {**config, "placement": None}
+        return await self._make_anywhere(config)
 
-    async def _make_anywhere(self, wanted: dict[str, Any]) -> dict[str, Any]:
+    async def _make_anywhere(self, config: dict[str, Any]) -> dict[str, Any]:
         """Create a log with as many replicas as possible, and at least a majority of those wanted.
 
         JetStream assigns a replica to a server that is down only if its leader has seen that server
         since it started. `moving_logs` adds the other replicas later.
         """
-        count = wanted["num_replicas"]
-        if found := await self._make(wanted):
+        count = config["num_replicas"]
+        if info := await self._make(config):
             self._refused_since.pop(count, None)
-            return found
+            return info
         now = time.monotonic()
         if now - self._refused_since.setdefault(count, now) >= _SERVERS_S:
             for fewer in range(count - 1, count // 2, -1):
-                if found := await self._make({**wanted, "num_replicas": fewer}):
+                if info := await self._make({**config, "num_replicas": fewer}):
                     logger.log(
-                        logging.WARNING if "metadata" in wanted else logging.DEBUG,
+                        logging.WARNING if "metadata" in config else logging.DEBUG,
                         "%s has %d of its %d replicas until the missing nodes are back",
-                        wanted["description"],
+                        config["description"],
                         fewer,
                         count,
                     )
-                    return found
+                    return info
         raise Unavailable(
-            f"Too few nodes are available for {wanted['description']}, which needs "
+            f"Too few nodes are available for {config['description']}, which needs "
             f"{count // 2 + 1} that are not drained. Start the nodes that are down."
         )
 
@@ -559,7 +559,7 @@ class Replication:
 
         async def delete_all() -> list[int]:
             deleted = await asyncio.gather(*map(delete, periods))
-            return [one for one, is_deleted in zip(periods, deleted, strict=True) if is_deleted]
+            return [owner for owner, is_deleted in zip(periods, deleted, strict=True) if is_deleted]
 
         return self._connection.call(delete_all(), 4 * API_S) if periods else []
 
@@ -575,9 +575,9 @@ class Replication:
         names: list[str] = []
         while True:
             body = {"offset": len(names), "subject": f"{self._prefix}.log.*"}
-            found = self._connection.call(self._connection.ask("STREAM.NAMES", body), 2 * API_S)
-            names += found["streams"] or []
-            if not found["streams"] or len(names) >= found["total"]:
+            page = self._connection.call(self._connection.ask("STREAM.NAMES", body), 2 * API_S)
+            names += page["streams"] or []
+            if not page["streams"] or len(names) >= page["total"]:
                 return [name.rpartition("-")[2] for name in names]
 
     def sizes(self, streams: Iterable[dict[str, Any]] | None = None) -> list[LogSize]:
@@ -600,7 +600,7 @@ class Replication:
         return sizes
 
     def size_of(self, stream: Mapping[str, Any]) -> LogSize:
-        """Describe a stream, with the numbers of messages. A shared one has the incarnation -1."""
+        """Describe a stream in message numbers. A shared stream gets the incarnation -1."""
         config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
         nodes, shares = nodes_of(stream), is_shared(key_of(stream))
         return LogSize(
@@ -656,8 +656,8 @@ class Replication:
 
     def numbers_from(self, key: str, first: int) -> list[int]:
         """Read some messages from one replica of a stream, and return their numbers."""
-        reading = self._connection.read(f"{self._prefix}-{key}", first)
-        return [message.number for message in self._connection.call(reading, 4 * API_S)]
+        request = self._connection.read(f"{self._prefix}-{key}", first)
+        return [message.number for message in self._connection.call(request, 4 * API_S)]
 
     def read_parts(self, key: str) -> PartIndex:
         """Index a shared stream, skipping its lost messages. Raises Unavailable.
@@ -701,8 +701,8 @@ class Replication:
             return progress
         if (read := self._read_progress) is not None:
             with suppress(RuntimeError):  # the pool is shut down
-                reading = self._pool.call(read, question.store_id, question.incarnation)
-                return await asyncio.wrap_future(reading)
+                future = self._pool.call(read, question.store_id, question.incarnation)
+                return await asyncio.wrap_future(future)
         raise Unavailable("this node is starting or stopping")
 
     def _report_entry(self, incarnation: int) -> None:
@@ -720,7 +720,7 @@ class Replication:
             self._last_entries[incarnation] = period.after + message
             self._report_entry(incarnation)
 
-    def _recorded(self, incarnations: Iterable[int]) -> None:
+    def _on_records_changed(self, incarnations: Iterable[int]) -> None:
         """Correct the last entries of logs whose periods have changed."""
         for incarnation in incarnations:
             if self.record_of(incarnation).last is not None:
@@ -738,12 +738,12 @@ class Replication:
         """
         try:
             key = message.subject.rpartition(".")[2]
-            name, found = f"{self._prefix}-{key}", stored(message)
+            name, entry = f"{self._prefix}-{key}", stored(message)
             log = self._logs.get(name)
             if log is not None:
-                log.arrived(found._replace(number=log.after + found.number) if log.after else found)
+                log.arrived(entry._replace(number=log.after + entry.number) if log.after else entry)
             if not is_shared(key):
-                self._heard_of(name, found.number)
+                self._heard_of(name, entry.number)
         except Exception:  # noqa: BLE001
             logger.exception("taking an entry of %s", message.subject)
 
@@ -779,7 +779,7 @@ class Replication:
         self._check_at = time.monotonic() + len(self._logs) / _CHECKED_PER_S
         unchecked = dict(self._logs)
         without_majority = set(unchecked)
-        outage, began = _Outage(self._checked, time.monotonic()), now_us()
+        outage, began = _Outage(self._last_check, time.monotonic()), now_us()
         try:
             for stream in await self._list():
                 name = stream["config"]["name"]
@@ -800,7 +800,7 @@ class Replication:
                         log.works()
         finally:
             self._note(without_majority, outage)
-            self._checked = began
+            self._last_check = began
             if unchecked or without_majority:
                 self._check_at = 0.0
 
@@ -818,10 +818,10 @@ class Replication:
 
     def _note(self, without_majority: Iterable[str], new: _Outage) -> None:
         """Record a new or continuing outage for each of these logs, and clear all other outages."""
-        found = {name: self._outages.get(name, new) for name in without_majority}
+        outages = {name: self._outages.get(name, new) for name in without_majority}
         self._outages = {
-            name: one._replace(is_long=one.is_long or new.noticed - one.noticed >= STALE_S)
-            for name, one in found.items()
+            name: old._replace(is_long=old.is_long or new.noticed - old.noticed >= STALE_S)
+            for name, old in outages.items()
         }
         for name, outage in self._outages.items():
             if outage.is_long and name in self._logs:
@@ -832,10 +832,10 @@ class Replication:
         streams: list[dict[str, Any]] = []
         offset = 0
         while True:
-            found = await self._connection.ask("STREAM.LIST", {"offset": offset})
-            streams += found["streams"] or []
-            if whole and found.get("missing"):
+            page = await self._connection.ask("STREAM.LIST", {"offset": offset})
+            streams += page["streams"] or []
+            if whole and page.get("missing"):
                 raise Unavailable("some logs do not answer at the moment")
-            offset += found["limit"]  # a page omits the streams that did not answer
-            if offset >= found["total"]:
+            offset += page["limit"]  # a page omits the streams that did not answer
+            if offset >= page["total"]:
                 return streams

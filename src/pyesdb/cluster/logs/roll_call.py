@@ -1,4 +1,4 @@
-"""Asks the other nodes how far their replicas of a store are, and answers their questions.
+"""Asks the other nodes for the progress of their replicas, and answers their questions.
 
 The questions travel through the log servers, because the catalog must be confirmed before a node
 accepts connections.
@@ -31,7 +31,10 @@ _ANSWER_S = 2.0
 _STRAGGLER_S = 0.25
 """How long to wait for the remaining nodes after a majority has answered."""
 UNKNOWN = Progress(-1)
-"""Stands for a node of an earlier release, which cannot answer. Every stream contains it."""
+"""The progress assumed for a node of an earlier release, which cannot answer.
+
+Every stream contains it, so that a rolling upgrade does not stop the stores.
+"""
 
 
 class Question(msgspec.Struct, frozen=True):
@@ -86,7 +89,7 @@ class RollCall:
     async def gather(
         self, topic: str, question: msgspec.Struct, kind: type[T], voters: Sequence[str]
     ) -> dict[str, T]:
-        """Ask all other nodes. After a majority of `voters`, the rest get only a moment."""
+        """Ask all other nodes. Once a majority of `voters` has answered, wait only briefly."""
         nodes, body, answers = self._placement.nodes, msgspec.json.encode(question), dict[str, T]()
 
         async def ask_node(node: str, deadline: asyncio.Timeout) -> None:

@@ -37,7 +37,7 @@ class SharedQuestion(msgspec.Struct, frozen=True):
 
     key: str
     periods: list[tuple[PeriodKey, str, dict[str, Progress]]]
-    """Each with the id of its store, and with `Question.missing`."""
+    """The periods, each with the id of its store and with `Question.missing`."""
 
 
 class _Doubt:
@@ -55,7 +55,7 @@ class _Doubt:
 
 
 class SharedCheck:
-    """Decides about the held logs of a stream. It runs on the connection's thread.
+    """Decides which held logs of a stream may continue. It runs on the connection's thread.
 
     `recorded_end(period)` returns the period's last entry, if the catalog has recorded one.
     """
@@ -109,7 +109,7 @@ class SharedCheck:
         held, own = self._logs.held(), self._roll_call.own
         periods = {log.period for log in held}
         self._doubts = {key: doubt for key, doubt in self._doubts.items() if key in periods}
-        if has_first_leader(info):  # it has all that it committed
+        if has_first_leader(info):  # a first leader cannot have lost committed entries
             for log in [log for log in held if log.period not in self._doubts]:
                 if not await find_missing(self._extent(log.period), {own: held[log]}):
                     log.decide(held.pop(log), State.OPEN)
@@ -118,7 +118,9 @@ class SharedCheck:
         answers, is_outdated = await self._ask(list(held)), False
         for log, progress in held.items():
             period, check = log.period, self._doubts[log.period].check
-            replicas = {node: known[period] for node, known in answers.items() if period in known}
+            replicas = {
+                node: answer[period] for node, answer in answers.items() if period in answer
+            }
             needed = check.note(replicas, progress)
             is_outdated |= bool(check.missing) or needed > self._logs.index.last_entry(period)
         if is_outdated:

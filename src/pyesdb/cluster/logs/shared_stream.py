@@ -39,7 +39,7 @@ _READ_S = 1.0
 _FETCHES_MAX = 8
 """How many late stores read from the stream at once."""
 _FETCHED_BYTES = 64 << 10
-"""A late store applies what it has read when it has this much."""
+"""A lagging store stops fetching and applies its batches after this many bytes."""
 _SPAN_MAX = 32
 """Messages that are this close together are read with one request."""
 
@@ -77,7 +77,7 @@ class SharedStream(StreamLink[Flight]):
         self._fetch_slots = asyncio.Semaphore(_FETCHES_MAX)
         self._is_malformed = False
         self._gap = 0
-        """A message that no server could supply when it was the next one."""
+        """The number of a message that no server could supply when this node needed it next."""
         self._unreadable: dict[int, float] = {}
         """Since when no server has supplied an indexed message (monotonic seconds), by number."""
 
@@ -200,7 +200,7 @@ class SharedStream(StreamLink[Flight]):
         super()._confirm_again()
 
     async def _check_once(self) -> bool:
-        """Return whether the index is known to be the beginning of the leader's stream."""
+        """Return whether the index is known to be a prefix of the leader's stream."""
         short_since, self._short_since = self._short_since, None
         self._early, self._last = {}, 0  # the stream may have lost these messages
         try:
@@ -225,7 +225,7 @@ class SharedStream(StreamLink[Flight]):
             self._gap, self._unreadable = 0, {}
             self.check.interrupt()
         self._resume(info)
-        self._judging = start_task(self._judge_always(info))
+        self._judging = start_task(self._judge_held_logs(info))
         return True
 
     async def _has_last_indexed(self) -> bool:
@@ -244,7 +244,7 @@ class SharedStream(StreamLink[Flight]):
                 raise
             return None
 
-    async def _judge_always(self, info: Info) -> None:
+    async def _judge_held_logs(self, info: Info) -> None:
         """Judge the held logs, and those that start later, for as long as the leader stays."""
         await self._wait_for_index(info)
         self.indexed_since = time.monotonic()
@@ -258,10 +258,10 @@ class SharedStream(StreamLink[Flight]):
                 self.resend()
                 return
             self._may_send.set()
-            left = len(self.logs.unconfirmed)
-            pause = min(_AGAIN_MAX_S, 2 * pause) if 0 < before <= left else _AGAIN_S
+            remaining = len(self.logs.unconfirmed)
+            pause = min(_AGAIN_MAX_S, 2 * pause) if 0 < before <= remaining else _AGAIN_S
             with suppress(TimeoutError):
-                async with asyncio.timeout(pause if before or left else None):
+                async with asyncio.timeout(pause if before or remaining else None):
                     await self._has_new_log.wait()
 
     async def _catch_up(self) -> Info:

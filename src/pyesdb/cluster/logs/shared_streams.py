@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pyesdb.node.log_records import LogRecords
 
 _FILES_S = 0.15
-"""How long a node reads files for one roll call. It is asked again if the others are needed."""
+"""How long a node reads files for one roll call. A repeated roll call covers further files."""
 
 
 class SharedStreams:

@@ -65,7 +65,7 @@ class PeriodCheck:
         return State.SHORT if self.lacks_own_entries else State.UNCONFIRMED
 
     def note(self, answers: dict[str, Progress], own: Progress) -> int:
-        """Take the answers to a roll call, and return the last entry that the stream must have."""
+        """Record the answers to a roll call, and return the last entry that the stream needs."""
         self._end = self._recorded_end()
         self.replicas = {
             node: within(progress, self.after, self._end)
@@ -128,7 +128,7 @@ class StreamCheck(PeriodCheck):
     async def run(self, info: Mapping[str, Any], own: Progress) -> Verdict:
         """Judge the stream, given the info from its leader. Raises Unavailable."""
         extent = self._extent(info)
-        is_trusted = has_first_leader(info) and not self.missing  # it has all that it committed
+        is_trusted = has_first_leader(info) and not self.missing  # it cannot have lost entries
         if is_trusted and not await find_missing(extent, {self._roll_call.own: own}):
             return Verdict.CONFIRMED
         answers = await self._roll_call.ask(replace(self.question, missing=self.warning()))

@@ -51,7 +51,7 @@ def nodes_of(stream: Mapping[str, Any]) -> frozenset[str]:
     """Return the nodes whose servers hold a replica of a log."""
     group = stream.get("cluster", {})
     others: list[dict[str, Any]] = group.get("replicas") or []
-    names = [group.get("leader"), *[each["name"] for each in others]]
+    names = [group.get("leader"), *[replica["name"] for replica in others]]
     return frozenset([node_of(name) for name in names if name])
 
 
@@ -59,13 +59,13 @@ def late_nodes(stream: Mapping[str, Any]) -> frozenset[str]:
     """Return the nodes whose log replica does not answer the leader, or lags far behind."""
     replicas: list[dict[str, Any]] = stream.get("cluster", {}).get("replicas") or []
     return frozenset(
-        node_of(each["name"])
-        for each in replicas
-        if each.get("offline") or not _is_heard(each) or each.get("lag", 0) > _LAG_MAX
+        node_of(replica["name"])
+        for replica in replicas
+        if replica.get("offline") or not _is_responsive(replica) or replica.get("lag", 0) > _LAG_MAX
     )
 
 
-def _is_heard(replica: Mapping[str, Any]) -> bool:
+def _is_responsive(replica: Mapping[str, Any]) -> bool:
     return 0 < replica.get("active", 0) < _ANSWERED_NS
 
 
@@ -78,8 +78,8 @@ def has_majority(stream: Mapping[str, Any]) -> bool:
     if group is None:  # a single-node cluster
         return True
     replicas: list[dict[str, Any]] = group.get("replicas") or []
-    heard = sum(map(_is_heard, replicas))
-    return bool(group.get("leader")) and 2 * (1 + heard) > 1 + len(replicas)
+    responsive = sum(map(_is_responsive, replicas))
+    return bool(group.get("leader")) and 2 * (1 + responsive) > 1 + len(replicas)
 
 
 def leadership_of(stream: Mapping[str, Any]) -> tuple[str, str] | None:

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from pyesdb.cluster.logs.stream_check import StreamCheck
     from pyesdb.concurrency.relay import Relay
 
-_ACKNOWLEDGED_S = 1.0
+_ACK_TIMEOUT_S = 1.0
 """How long to wait for an acknowledgement before a batch is sent again."""
 _READ_S = 1.0
 """How long to wait for a replica before reading again. It may be on a server that is cut off."""
@@ -125,7 +125,7 @@ class StreamLink(ABC, Generic[_Sent]):
 
     @abstractmethod
     def _is_started(self) -> bool:
-        """Whether entries are wanted."""
+        """Whether this link is accepting entries."""
 
     @abstractmethod
     async def _check_once(self) -> bool:
@@ -150,7 +150,7 @@ class StreamLink(ABC, Generic[_Sent]):
     # -- confirmation
 
     def expect_election(self) -> None:
-        """Record that the leader is out of reach. The news of its successor may come too late."""
+        """Record that the leader is unreachable. The notice of an election may come too late."""
         if self._confirmed.is_set():
             self._confirm_again()
 
@@ -201,14 +201,14 @@ class StreamLink(ABC, Generic[_Sent]):
 
     async def _info(self) -> dict[str, Any]:
         """Fetch JetStream's stream info; raises Unavailable."""
-        found = await ask_leader(self._connection, self.stream)
-        is_changing = "desired" in found.get("cluster", {})
-        self._may_be_alone = is_changing or found.get("config", {}).get("num_replicas") == _PAIR
-        return found
+        info = await ask_leader(self._connection, self.stream)
+        is_changing = "desired" in info.get("cluster", {})
+        self._may_be_alone = is_changing or info.get("config", {}).get("num_replicas") == _PAIR
+        return info
 
     async def _read_one(self, number: int) -> c.Stored:
-        found = await self._connection.read_one(self.stream, number - self.after)
-        return found._replace(number=number)
+        message = await self._connection.read_one(self.stream, number - self.after)
+        return message._replace(number=number)
 
     def arrived(self, message: c.Stored) -> None:
         """Accept a message that a server has republished."""
@@ -216,14 +216,14 @@ class StreamLink(ABC, Generic[_Sent]):
         if not self._is_started():
             return
         if message.number < self._next:  # the entry was already read from the stream
-            if self._is_other(message) and self._confirmed.is_set():
+            if self._is_conflicting(message) and self._confirmed.is_set():
                 self.resend()
             return
         if len(self._ready) + len(self._early) < _WAITING_MAX:
             self._early[message.number] = message
         self._advance()
 
-    def _is_other(self, message: c.Stored) -> bool:
+    def _is_conflicting(self, message: c.Stored) -> bool:
         """True if this node applied a different entry with this number.
 
         That means that the log has lost entries.
@@ -253,8 +253,8 @@ class StreamLink(ABC, Generic[_Sent]):
         self._call()
 
     def _read_missing(self) -> None:
-        waits = self._confirmed.is_set() and self._is_started() and self._next <= self._last
-        if waits and (self._reading is None or self._reading.done()):
+        is_behind = self._confirmed.is_set() and self._is_started() and self._next <= self._last
+        if is_behind and (self._reading is None or self._reading.done()):
             self._reading = start_task(self._read())
 
     async def _read(self) -> None:
@@ -262,16 +262,16 @@ class StreamLink(ABC, Generic[_Sent]):
         pause = _AGAIN_S
         while self._confirmed.is_set() and self._is_started() and self._next <= self._last:
             if len(self._ready) >= _WAITING_MAX:
-                return  # `_called` resumes reading
+                return  # `_on_delivered` resumes reading
             before = self._next
-            found = await self._connection.read(self.stream, before - self.after, wait_s=_READ_S)
+            messages = await self._connection.read(self.stream, before - self.after, wait_s=_READ_S)
             if not self._has_first_leader:
-                found = await self._reread_from_leader(found)
-            for message in found:
+                messages = await self._reread_from_leader(messages)
+            for message in messages:
                 number = self.after + message.number
                 if message.time >= self._oldest_time:
                     self._early.setdefault(number, message._replace(number=number))
-            self._early = {n: found for n, found in self._early.items() if n >= self._next}
+            self._early = {n: early for n, early in self._early.items() if n >= self._next}
             self._advance()
             if self._next == before:  # the replica that answered may be behind, or damaged
                 if pause >= _AGAIN_MAX_S and not await self._ask_leader():
@@ -334,9 +334,9 @@ class StreamLink(ABC, Generic[_Sent]):
         During a long outage all batches expire, so no batch is left whose resend would detect the
         new leader.
         """
-        refuses = self.standing.state in (State.NO_LEADER, State.FULL)
+        is_refusing = self.standing.state in (State.NO_LEADER, State.FULL)
         if (
-            refuses
+            is_refusing
             and self._confirmed.is_set()
             and all(task.done() for task in self._sending.values())
         ):
@@ -377,20 +377,20 @@ class StreamLink(ABC, Generic[_Sent]):
                 if self._may_be_alone:
                     await self._check_replicas()
                 body = self._encode(batch)
-                answer = await self._connection.request(self._subject, body, _ACKNOWLEDGED_S)
-                found = msgspec.json.decode(answer)
+                answer = await self._connection.request(self._subject, body, _ACK_TIMEOUT_S)
+                ack = msgspec.json.decode(answer)
             except LeaderUnavailable:
                 self._set_refused()
                 self.expect_election()
             except Unavailable as error:  # the batch may be stored, but resending is harmless
                 logger.debug("%s: %s", self.stream, error)
             else:
-                if "error" not in found:
+                if "error" not in ack:
                     self._set_state(State.OPEN)
                     await asyncio.sleep(_LATE_S)
-                    self.seen(self.after + found["seq"])
+                    self.seen(self.after + ack["seq"])
                     return
-                self._refused(found["error"])
+                self._on_refusal(ack["error"])
             await asyncio.sleep(pause)
             pause = min(_AGAIN_MAX_S, 2 * pause)
         self._sending.pop(batch, None)
@@ -407,11 +407,11 @@ class StreamLink(ABC, Generic[_Sent]):
         except Unavailable as error:
             raise LeaderUnavailable(str(error)) from None
         others: list[dict[str, Any]] = group.get("replicas") or []
-        has_second = group.get("leader") and any(each.get("active") for each in others)
+        has_second = group.get("leader") and any(replica.get("active") for replica in others)
         if self._may_be_alone and not has_second:
             raise LeaderUnavailable("the log has no second replica at the moment")
 
-    def _refused(self, error: dict[str, object]) -> None:
+    def _on_refusal(self, error: dict[str, object]) -> None:
         if error.get("err_code") == c.LOG_FULL:
             self._full_refusals += 1
         else:
@@ -431,9 +431,9 @@ class StreamLink(ABC, Generic[_Sent]):
         An error or a mismatch with the log (`_MISFITS`) persists until the stream is confirmed.
         """
         if not self._confirmed.is_set():
-            error, known = error or self.standing.error, self.standing.state
-            if known is State.BEHIND or (known in _MISFITS and state not in _MISFITS):
-                state = known
+            error, current = error or self.standing.error, self.standing.state
+            if current is State.BEHIND or (current in _MISFITS and state not in _MISFITS):
+                state = current
         if (state, error) != (self.standing.state, self.standing.error):
             self.standing = Standing(state, time.monotonic(), error)
             self._notify()
@@ -586,12 +586,12 @@ class StreamLog(StreamLink[Batch]):
         if self._delivering or deliver is None or not (self._ready or self._must_notify):
             return
         # Limited, because entries that must be delivered again would otherwise pile up.
-        found, self._ready = self._ready[:_WAITING_MAX], self._ready[_WAITING_MAX:]
+        messages, self._ready = self._ready[:_WAITING_MAX], self._ready[_WAITING_MAX:]
         self._must_notify = False
         self._delivering = True
         self._idle.clear()
         try:
-            self._pool.submit(self._hand_over, deliver, found)
+            self._pool.submit(self._hand_over, deliver, messages)
         except RuntimeError:  # the node is closing
             self._delivering = False
             self._idle.set()
@@ -606,13 +606,13 @@ class StreamLog(StreamLink[Batch]):
             self._reminder.cancel()
         self._reminder = asyncio.get_running_loop().call_later(delay_s, self._notify)
 
-    def _hand_over(self, deliver: Deliver, found: list[c.Stored]) -> None:
+    def _hand_over(self, deliver: Deliver, messages: list[c.Stored]) -> None:
         """Call `deliver`. Runs on a pool thread."""
         self._deliverer = threading.get_ident()
         delay_s = None
         try:
             if self._deliver is deliver:
-                entries = [_entry(message) for message in found]
+                entries = [_entry(message) for message in messages]
                 deliver(entries)
         except NotYetError as pause:
             delay_s = pause.delay_s
@@ -625,21 +625,23 @@ class StreamLog(StreamLink[Batch]):
             self._deliverer = 0
             self._idle.set()
             if delay_s is None:
-                self._connection.soon(self._called, deliver, [])
+                self._connection.soon(self._on_delivered, deliver, [])
             else:
-                self._connection.soon(self._call_again, delay_s, deliver, found)
+                self._connection.soon(self._redeliver_later, delay_s, deliver, messages)
 
-    def _call_again(self, delay_s: float, deliver: Deliver, again: list[c.Stored]) -> None:
-        asyncio.get_running_loop().call_later(delay_s, self._called, deliver, again)
+    def _redeliver_later(
+        self, delay_s: float, deliver: Deliver, undelivered: list[c.Stored]
+    ) -> None:
+        asyncio.get_running_loop().call_later(delay_s, self._on_delivered, deliver, undelivered)
 
-    def _called(self, deliver: Deliver, again: list[c.Stored]) -> None:
+    def _on_delivered(self, deliver: Deliver, undelivered: list[c.Stored]) -> None:
         """Finish a delivery and start the next.
 
-        `again` holds entries to redeliver after an error.
+        After an error, `undelivered` holds the entries to deliver again.
         """
         self._delivering = False
         if self._deliver is deliver:
-            self._ready[:0] = again
+            self._ready[:0] = undelivered
         self._call()
         self._read_missing()
 

@@ -28,9 +28,9 @@ def step_down(kept: Kept, successor: str) -> str:
     return _change(kept, "META.LEADER.STEPDOWN", {"placement": {"preferred": successor}})
 
 
-def _change(kept: Kept, what: str, body: dict[str, Any]) -> str:
+def _change(settings: Kept, endpoint: str, body: dict[str, Any]) -> str:
     try:
-        answer = asyncio.run(_ask(kept, what, body))
+        answer = asyncio.run(_ask(settings, endpoint, body))
     except (OSError, Error, ValueError) as error:
         return str(error) or type(error).__name__
     return "" if answer.get("success") else str(answer.get("error"))
@@ -47,44 +47,44 @@ def clocks(kept: Kept, count: int) -> dict[str, float]:
         return {}
 
 
-async def _clocks(kept: Kept, count: int) -> dict[str, float]:
-    client = await _connect(kept)
-    found: dict[str, float] = {}
+async def _clocks(settings: Kept, count: int) -> dict[str, float]:
+    client = await _connect(settings)
+    offsets: dict[str, float] = {}
     try:
         inbox = client.new_inbox()
         answers = await client.subscribe(inbox)
         before = now_us()
         await client.publish("$SYS.REQ.SERVER.PING", b"", reply=inbox)
-        while len(found) < count:
+        while len(offsets) < count:
             server = json.loads((await answers.next_msg(TIMEOUT_S)).data)["server"]
             time, after = microseconds(server["time"]), now_us()
-            found[server["name"]] = (min(0, time - before) + max(0, time - after)) / 1e6
+            offsets[server["name"]] = (min(0, time - before) + max(0, time - after)) / 1e6
     except TimeoutError:
         pass  # a server has stopped in the meantime
     finally:
         await client.close()
-    return found
+    return offsets
 
 
-async def _connect(kept: Kept) -> Any:
+async def _connect(settings: Kept) -> Any:
     async def on_error(error: Exception) -> None:
         """Replace the library's default, which logs a traceback for each attempt."""
         logger.debug("the system user's connection to the log's server: %r", error)
 
     return await nats.connect(  # pyright: ignore[reportUnknownMemberType]
-        kept.url,
+        settings.url,
         user=SYSTEM_USER,
-        password=kept.system_password,
+        password=settings.system_password,
         allow_reconnect=False,
         connect_timeout=2,
         error_cb=on_error,
     )
 
 
-async def _ask(kept: Kept, what: str, body: dict[str, Any]) -> dict[str, Any]:
-    client = await _connect(kept)
+async def _ask(settings: Kept, endpoint: str, body: dict[str, Any]) -> dict[str, Any]:
+    client = await _connect(settings)
     try:
-        answer = await client.request(f"$JS.API.{what}", json.dumps(body).encode(), TIMEOUT_S)
+        answer = await client.request(f"$JS.API.{endpoint}", json.dumps(body).encode(), TIMEOUT_S)
         return json.loads(answer.data)
     finally:
         await client.close()

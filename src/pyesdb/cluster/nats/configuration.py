@@ -99,15 +99,15 @@ def configuration(cluster: Cluster, kept: Kept, folder: Path, streams: Path) -> 
     """Return the text of the configuration file, which contains passwords."""
     text = f"""\
 # Written by pyesdb at each start: changes are lost.
-server_name: {_text(kept.server_name)}
+server_name: {_quote(kept.server_name)}
 listen: "{LOOPBACK}:{kept.port}"
 http: "{LOOPBACK}:{kept.monitor_port}"
 # the monitoring port has no password, and it shows the ids of stores
 http_base_path: "{kept.monitor.base_path}"
-pid_file: {_text(folder / PID)}
+pid_file: {_quote(folder / PID)}
 
 # three files of this size at most
-log_file: {_text(folder / "nats-server.log")}
+log_file: {_quote(folder / "nats-server.log")}
 logfile_size_limit: 8MB
 logfile_max_num: 3
 
@@ -117,12 +117,12 @@ ping_max: 2
 
 system_account: SYSTEM
 accounts {{
-  SYSTEM {{ users: [{{user: "{SYSTEM_USER}", password: {_text(kept.system_password)}}}] }}
-  PYESDB {{ jetstream: enabled, users: [{{user: "{USER}", password: {_text(kept.password)}}}] }}
+  SYSTEM {{ users: [{{user: "{SYSTEM_USER}", password: {_quote(kept.system_password)}}}] }}
+  PYESDB {{ jetstream: enabled, users: [{{user: "{USER}", password: {_quote(kept.password)}}}] }}
 }}
 
 jetstream {{
-  store_dir: {_text(streams)}
+  store_dir: {_quote(streams)}
   # an entry is on the disk before it is acknowledged
   sync_interval: always
   max_file: {kept.max_file}
@@ -143,7 +143,7 @@ def _routes(cluster: Cluster, generation: int) -> str:
     )
     return f"""
 cluster {{
-  name: {_text(name)}
+  name: {_quote(name)}
   listen: "{in_url(listen_host(own.host))}:{own.log_port}"
   advertise: "{in_url(own.host)}:{own.log_port}"
   # clients use the server of their own node only
@@ -162,17 +162,17 @@ def _tls(tls: Tls | None) -> str:
     """Return the TLS block for the routes. nats-server requires a certificate from both sides."""
     if tls is None:
         return ""
-    ca = "" if tls.ca is None else f"    ca_file: {_text(tls.ca.absolute())}\n"
+    ca = "" if tls.ca is None else f"    ca_file: {_quote(tls.ca.absolute())}\n"
     return f"""\
   tls {{
-    cert_file: {_text(tls.cert.absolute())}
-    key_file: {_text(tls.key.absolute())}
+    cert_file: {_quote(tls.cert.absolute())}
+    key_file: {_quote(tls.key.absolute())}
 {ca}\
     timeout: 5
   }}
 """
 
 
-def _text(value: object) -> str:
+def _quote(value: object) -> str:
     """Quote a value as a string in nats-server's configuration syntax."""
     return json.dumps(str(value), ensure_ascii=False)

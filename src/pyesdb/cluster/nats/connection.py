@@ -89,15 +89,15 @@ class NatsConnection:
         self._loop.close()
 
     async def _connect(self, timeout_s: float) -> None:
-        async def lost() -> None:
+        async def on_disconnected() -> None:
             if not self._closing:
                 logger.warning("the connection to the log's server is lost")
 
-        async def back() -> None:
+        async def on_reconnected() -> None:
             logger.info("the connection to the log's server is back")
             self.on_connected()
 
-        async def failed(error: Exception) -> None:
+        async def on_error(error: Exception) -> None:
             logger.debug("the connection to the log's server: %r", error)
 
         await self._client.connect(
@@ -110,9 +110,9 @@ class NatsConnection:
             ping_interval=5,
             max_outstanding_pings=2,
             pending_size=0,  # otherwise buffered requests are sent long after their timeout
-            disconnected_cb=lost,
-            reconnected_cb=back,
-            error_cb=failed,
+            disconnected_cb=on_disconnected,
+            reconnected_cb=on_reconnected,
+            error_cb=on_error,
         )
 
     # -- from other threads
@@ -123,11 +123,11 @@ class NatsConnection:
 
     def call(self, work: Coroutine[Any, Any, T], timeout_s: float) -> T:
         """Run a coroutine and return its result; raises Unavailable if it takes too long."""
-        found = self.start(work)
+        future = self.start(work)
         try:
-            return found.result(timeout_s)
+            return future.result(timeout_s)
         except TimeoutError:
-            found.cancel()
+            future.cancel()
             raise Unavailable("the log server does not answer: try again") from None
         except CancelledError:
             raise Unavailable("the node is shutting down: use another node") from None
@@ -159,7 +159,7 @@ class NatsConnection:
     def close(self) -> None:
         """Close the connection and stop its thread."""
 
-        async def end() -> None:
+        async def shut_down() -> None:
             await self._client.close()
             others = asyncio.all_tasks() - {asyncio.current_task()}
             for task in others:
@@ -170,7 +170,7 @@ class NatsConnection:
             return
         self._closing = True
         try:
-            self.call(end(), API_S)
+            self.call(shut_down(), API_S)
         except PyesdbError as error:
             logger.warning("closing the connection to the log's server: %s", error)
         self.soon(self._loop.stop)
@@ -222,18 +222,18 @@ class NatsConnection:
         """
         inbox = self._client.new_inbox()
         answers = await self._client.subscribe(inbox)
-        found: list[bytes] = []
+        bodies: list[bytes] = []
         try:
             await self._client.publish(subject, body, reply=inbox)
-            while len(found) < count:
+            while len(bodies) < count:
                 answer = (await answers.next_msg(timeout=timeout_s)).data
                 if is_wanted(answer):
-                    found.append(answer)
+                    bodies.append(answer)
         except (nats.errors.Error, TimeoutError, OSError):
             pass
         finally:
             await answers.unsubscribe()
-        return found
+        return bodies
 
     async def subscribe(self, subject: str, arrived: Callable[[Msg], Awaitable[None]]) -> None:
         """Call `arrived` for each message, for as long as the connection exists."""
@@ -251,7 +251,7 @@ class NatsConnection:
         """
         inbox = self._client.new_inbox()
         answers = await self._client.subscribe(inbox)
-        found: list[Stored] = []
+        messages: list[Stored] = []
         try:
             body = {"seq": first, "batch": count, "max_bytes": size}
             subject = f"$JS.API.DIRECT.GET.{stream}"
@@ -259,10 +259,10 @@ class NatsConnection:
             while True:
                 message = await answers.next_msg(timeout=wait_s)
                 if "Status" in (message.headers or {}):
-                    return found
-                found.append(stored(message))
+                    return messages
+                messages.append(stored(message))
         except (nats.errors.Error, TimeoutError, OSError):
-            return found
+            return messages
         finally:
             await answers.unsubscribe()
 
@@ -271,19 +271,19 @@ class NatsConnection:
 
         A server whose replica has failed refuses the request, and may always be first.
         """
-        what, body = f"STREAM.MSG.GET.{stream}", {"seq": number}
+        endpoint, body = f"STREAM.MSG.GET.{stream}", {"seq": number}
         try:
-            answer = await self.ask(what, body)
+            answer = await self.ask(endpoint, body)
         except StreamError as error:
             if error.number in (NO_MESSAGE, NO_STREAM):
                 raise
             data = msgspec.json.encode(body)
-            answers = await self.ask_all(f"$JS.API.{what}", 1, LEADER_S, _is_from_leader, data)
+            answers = await self.ask_all(f"$JS.API.{endpoint}", 1, LEADER_S, _is_from_leader, data)
             if not answers:
                 raise
             answer = _decode_answer(answers[0])
-        found = answer["message"]
-        return Stored(number, microseconds(found["time"]), b64decode(found.get("data", "")))
+        message = answer["message"]
+        return Stored(number, microseconds(message["time"]), b64decode(message.get("data", "")))
 
 
 def _decode_answer(data: bytes) -> dict[str, Any]:

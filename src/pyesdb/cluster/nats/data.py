@@ -85,11 +85,11 @@ class ServerData:
         """Read or create server.json. If the server has lost its streams, assign it a new name."""
         path = self._folder / "server.json"
         try:
-            kept = msgspec.json.decode(path.read_bytes(), type=Kept)
+            settings = msgspec.json.decode(path.read_bytes(), type=Kept)
         except FileNotFoundError:
-            kept = Kept("", 0, 0, secrets.token_urlsafe(32), secrets.token_urlsafe(32), 0)
-            found = map(_GENERATION.fullmatch, os.listdir(self._folder))
-            kept.generation = max([1, *(int(name[1]) for name in found if name)])
+            settings = Kept("", 0, 0, secrets.token_urlsafe(32), secrets.token_urlsafe(32), 0)
+            matches = map(_GENERATION.fullmatch, os.listdir(self._folder))
+            settings.generation = max([1, *(int(name[1]) for name in matches if name)])
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             message = (
                 f"{path} is damaged ({error}): delete the file, and the node will create it again "
@@ -97,39 +97,39 @@ class ServerData:
             )
             raise Fault(message) from error
         is_alone = len(self._cluster.members) == 1
-        if kept.is_alone not in (None, is_alone):  # the change would make the streams unreadable
+        if settings.is_alone not in (None, is_alone):  # the streams would become unreadable
             raise InvalidConfig(
                 (
                     f"the cluster {self._cluster.name} was started with one node, and the logs "
                     f"of a single node cannot be replicated to others: delete {self._folder}, "
                     "start all nodes, then create new logs with `pyesdb cluster recover`"
                 )
-                if kept.is_alone
+                if settings.is_alone
                 else (
                     f"the cluster {self._cluster.name} was started with several nodes, and cannot "
                     "shrink to one node: start a new cluster, and restore this cluster's backups "
                     "into it"
                 )
             )
-        kept.is_alone = is_alone
-        self.generation = kept.generation = max(kept.generation, self.generation)
+        settings.is_alone = is_alone
+        self.generation = settings.generation = max(settings.generation, self.generation)
         streams, name = self.streams, ""
         if (streams / "jetstream").is_dir():
             with suppress(FileNotFoundError):
                 name = (streams / "server_name").read_text("utf-8")
-        if not name or name != kept.server_name:
-            if kept.server_name:
+        if not name or name != settings.server_name:
+            if settings.server_name:
                 logger.warning(
-                    "the streams of %s are lost: it rejoins under a new name", kept.server_name
+                    "the streams of %s are lost: it rejoins under a new name", settings.server_name
                 )
-            kept.server_name = name = new_server_name(self._cluster.node)
+            settings.server_name = name = new_server_name(self._cluster.node)
             (streams / "jetstream").mkdir(mode=0o700, parents=True, exist_ok=True)
             write_private(streams / "server_name", name)
-            self._save(kept)
-        return kept
+            self._save(settings)
+        return settings
 
-    def _save(self, kept: Kept) -> None:
-        write_private(self._folder / "server.json", msgspec.json.encode(kept).decode())
+    def _save(self, settings: Kept) -> None:
+        write_private(self._folder / "server.json", msgspec.json.encode(settings).decode())
 
     @property
     def streams(self) -> Path:
@@ -140,19 +140,22 @@ class ServerData:
         return self._folder / ("streams" if generation == 1 else f"streams-{generation}")
 
     def find_damage(self, start: int) -> str:
-        """Return the damage that stopped the server or a replica after offset `start`, or ""."""
+        """Return the damage that stopped the server or a replica after offset `start`, or "".
+
+        Only the server's log reports damage. If its wording changes, no data is discarded.
+        """
         return next(reversed(_DAMAGE.findall(self.logged(start))), "")
 
     def discard_streams(self) -> None:
-        """Give up all streams in one step. The server must have stopped; `load` then renames it."""
+        """Discard all streams atomically. The server must have stopped; `load` then renames it."""
         (self.streams / "jetstream").rename(self.streams / _DISCARDED)
 
     def make_room(self, kept: Kept) -> None:
-        """Delete the streams that were given up, and raise the size limit if space allows."""
-        for former in *map(self._streams, range(1, self.generation)), self.streams / _DISCARDED:
+        """Delete the discarded streams, and raise the size limit if space allows."""
+        for folder in *map(self._streams, range(1, self.generation)), self.streams / _DISCARDED:
             # delete only these folders: an operator's copies may be beside them
-            if former.exists():
-                shutil.rmtree(former.resolve())
+            if folder.exists():
+                shutil.rmtree(folder.resolve())
         free = shutil.disk_usage(self._folder).free
         used = sum(map(size_of, self.streams.rglob("*")))
         kept.max_file = max(kept.max_file, MAX_FILE_MIN, used + free // 4 * 3)
@@ -173,20 +176,20 @@ class ServerData:
     def validate(self, program: Path) -> str:
         """Check the configuration with nats-server, and return its digest. Raises InvalidConfig."""
         command = [program, "-t", "-c", self.file]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        said = f"{done.stdout}{done.stderr}".strip()
-        found = re.search(r"sha256:[0-9a-f]{64}", said)
-        if done.returncode or not found:
-            raise InvalidConfig(f"nats-server refuses its configuration: {said:.500}")
-        return found[0]
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        output = f"{result.stdout}{result.stderr}".strip()
+        digest = re.search(r"sha256:[0-9a-f]{64}", output)
+        if result.returncode or not digest:
+            raise InvalidConfig(f"nats-server refuses its configuration: {output:.500}")
+        return digest[0]
 
     def reason(self, start: int = 0) -> str:
         """Return why the server exited: its last error after log offset `start`, or its output."""
         if errors := re.findall(r"\[(?:FTL|ERR)\] (.*)", self.logged(start)):
             return errors[-1]
         with suppress(OSError):
-            if said := self.out.read_text("utf-8", "replace").strip():
-                return said[:500]
+            if output := self.out.read_text("utf-8", "replace").strip():
+                return output[:500]
         return f"see {self.log}"
 
     def logged(self, start: int) -> str:

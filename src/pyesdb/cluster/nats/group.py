@@ -39,7 +39,7 @@ class ServerGroup:
             return True
         group = self._state()
         others: list[dict[str, Any]] = group.get("replicas") or []
-        running = 1 + sum(1 for each in others if not each.get("offline"))
+        running = 1 + sum(1 for server in others if not server.get("offline"))
         return bool(group.get("leader")) and 2 * running > int(group.get("cluster_size", 0))
 
     def is_formed(self, state: dict[str, Any]) -> bool:
@@ -78,26 +78,30 @@ class ServerGroup:
         (`emptied`) need not be connected.
         """
         replicas: list[dict[str, Any]] = group.get("replicas") or []
-        online = sorted([node_of(str(one["name"])) for one in replicas if not one.get("offline")])
-        left = self.emptied.difference(online)
-        if online != [member.name for member in self._cluster.others if member.name not in left]:
+        online = sorted(
+            [node_of(str(peer["name"])) for peer in replicas if not peer.get("offline")]
+        )
+        departed = self.emptied.difference(online)
+        if online != [
+            member.name for member in self._cluster.others if member.name not in departed
+        ]:
             return
-        if any(member.name not in left for member in self.missing()):
+        if any(member.name not in departed for member in self.missing()):
             return
-        for former in replicas:
-            if former.get("offline"):
-                why = remove_server(self._kept, str(former["peer"]))
-                logger.info("removing the server %s: %s", former["name"], why or "done")
+        for server in replicas:
+            if server.get("offline"):
+                error = remove_server(self._kept, str(server["peer"]))
+                logger.info("removing the server %s: %s", server["name"], error or "done")
 
     def step_down(self, successor: str) -> None:
         """Make another server the leader of the group."""
-        why = step_down(self._kept, successor)
-        logger.debug("handing over the group of log servers to %s: %s", successor, why or "done")
+        error = step_down(self._kept, successor)
+        logger.debug("handing over the group of log servers to %s: %s", successor, error or "done")
 
     def missing(self) -> tuple[Member, ...]:
         """Return the other members whose servers are not connected to this node's server."""
-        found = set(map(node_of, self.connected()))
-        return tuple([member for member in self._cluster.others if member.name not in found])
+        nodes = set(map(node_of, self.connected()))
+        return tuple([member for member in self._cluster.others if member.name not in nodes])
 
     def connected(self) -> set[str]:
         """Return the names of the servers that are connected to this node's server."""
@@ -109,17 +113,17 @@ class ServerGroup:
         Two may have the same name.
         """
         routes: list[Any] = (self._kept.monitor.ask("/routez") or {}).get("routes") or []
-        found = {
+        servers = {
             route.get("remote_id"): RemoteLogServer(str(route["remote_name"]), str(route.get("ip")))
             for route in routes
             if route.get("remote_name")  # the name is missing until the handshake is complete
         }
-        return list(found.values())
+        return list(servers.values())
 
     def clocks(self) -> dict[str, float]:
         """Return how many seconds the clock of each answering node is ahead of the local clock."""
-        found = clocks(self._kept, len(self.connected()) + 1)
-        return {node_of(name): seconds for name, seconds in found.items()}
+        offsets = clocks(self._kept, len(self.connected()) + 1)
+        return {node_of(name): seconds for name, seconds in offsets.items()}
 
     def has_met_its_name(self) -> bool:
         """True if a second server with this server's name has connected since the node started."""
@@ -127,23 +131,23 @@ class ServerGroup:
 
     def refusing(self) -> list[Member]:
         """Return the other members whose servers use a different cluster name or secret."""
-        places = set(_REFUSED.findall(self._data.logged(self._data.began)))
-        return [member for member in self.missing() if places & _places(member)]
+        addresses = set(_REFUSED.findall(self._data.logged(self._data.began)))
+        return [member for member in self.missing() if addresses & _addresses(member)]
 
     def why_unformed(self, state: dict[str, Any] | None, timeout_s: float) -> str:
         """Explain why the group has not formed in time. `state` is the answer to /jsz."""
         name, log = self._cluster.name, self._data.log
-        late = f"the log servers of the cluster {name!r} were not ready within {timeout_s:g} s: "
+        prefix = f"the log servers of the cluster {name!r} were not ready within {timeout_s:g} s: "
         if state is None:
-            return f"{late}this node's log server does not answer; see {log}"
+            return f"{prefix}this node's log server does not answer; see {log}"
         if state.get("disabled"):
-            return f"{late}this node's log server cannot use its disk: {self._data.reason()}"
+            return f"{prefix}this node's log server cannot use its disk: {self._data.reason()}"
         if missing := self.missing():
-            return late + no_connection(missing)
+            return prefix + no_connection(missing)
         group: dict[str, Any] = state.get("meta_cluster") or {}
         size, leader = group.get("cluster_size"), group.get("leader")
         return (
-            f"{late}all are connected; their group has {size} servers and "
+            f"{prefix}all are connected; their group has {size} servers and "
             f"{f'the leader {leader}' if leader else 'no leader'}. See {log}. If most nodes "
             "have lost their logs, `pyesdb cluster recover` makes new ones. If no node has stores "
             f"yet, stop all and delete the directory {log.parent.name} of each"
@@ -152,16 +156,16 @@ class ServerGroup:
 
 def no_connection(missing: tuple[Member, ...]) -> str:
     """Return the error message for members whose servers are not connected."""
-    places = ", ".join([f"{each.name} ({in_url(each.host)}:{each.log_port})" for each in missing])
+    hosts = ", ".join([f"{peer.name} ({in_url(peer.host)}:{peer.log_port})" for peer in missing])
     return (
-        f"no connection to {places}. Start these nodes with the same cluster name, secret and list "
+        f"no connection to {hosts}. Start these nodes with the same cluster name, secret and list "
         "of nodes, and check that the ports can be reached"
     )
 
 
-def _places(member: Member) -> set[str]:
+def _addresses(member: Member) -> set[str]:
     """Resolve the addresses of a member's server, in the format that nats-server logs."""
     with suppress(OSError):
-        found = socket.getaddrinfo(member.host, member.log_port, type=socket.SOCK_STREAM)
-        return {f"{in_url(str(address[0]))}:{member.log_port}" for *_, address in found}
+        results = socket.getaddrinfo(member.host, member.log_port, type=socket.SOCK_STREAM)
+        return {f"{in_url(str(address[0]))}:{member.log_port}" for *_, address in results}
     return set()

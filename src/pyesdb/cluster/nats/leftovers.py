@@ -1,10 +1,10 @@
-"""Finds the files in a nats-server's storage directory that belong to nothing that it still has.
+"""Finds the files that deleted streams have left in a nats-server's storage directory.
 
 JetStream confirms a deletion when one server has carried it out. The other servers follow later,
-and each deletes the files in the background. No request reports that, so this module looks at the
-files. It opens none, and does not know where the server puts them: a file is in use if a folder
-above it is named after a stream or Raft group that the monitoring port lists. Every other file is
-a leftover. So with a layout that this rule does not fit, an erasure is never confirmed.
+and each deletes the files in the background. No request reports that, so this module lists the
+files, without opening them. Their layout is not documented, so a file counts as in use only if a
+folder above it is named after a stream or Raft group that the monitoring port lists. Every other
+file is a leftover. If a layout does not fit this rule, an erasure is never confirmed.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def find(server: LogServer, existing: Collection[str]) -> dict[int, Path] | None
     folder, in_use = server.data.streams / "jetstream", _names_in_use(server, existing)
     with typed_errors(folder):
         try:
-            return {one.inode(): Path(one) for one in _files(folder, in_use)}
+            return {file.inode(): Path(file) for file in _files(folder, in_use)}
         except FileNotFoundError:
             return None
 
@@ -44,12 +44,12 @@ def written_streams(server: LogServer) -> list[str]:
 
 def _files(folder: Path, skipped: Collection[str]) -> Iterator[os.DirEntry[str]]:
     with os.scandir(folder) as entries:
-        found = [one for one in entries if one.name not in skipped]
-    for one in found:
-        if one.is_dir():
-            yield from _files(Path(one), skipped)
+        children = [entry for entry in entries if entry.name not in skipped]
+    for entry in children:
+        if entry.is_dir():
+            yield from _files(Path(entry), skipped)
         else:
-            yield one
+            yield entry
 
 
 def _names_in_use(server: LogServer, existing: Collection[str]) -> set[str]:

@@ -1,7 +1,8 @@
 """Reads the state of a nats-server through its monitoring port on loopback.
 
 The port has no authentication, and it exposes the ids of all stores. The server therefore answers
-only under a secret path, which other users of the machine do not know.
+only under a secret path, which other users of the machine do not know. The ids must stay in the
+streams' metadata, because nodes of older releases read them there.
 """
 
 import http.client
@@ -12,7 +13,7 @@ from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.model.access import Secret
 
 TIMEOUT_S = 5.0
-_ANSWERED = http.client.OK, http.client.SERVICE_UNAVAILABLE
+_JSON_STATUSES = http.client.OK, http.client.SERVICE_UNAVAILABLE
 """/healthz reports its errors with the status SERVICE_UNAVAILABLE."""
 
 
@@ -28,12 +29,12 @@ class Monitor(NamedTuple):
         try:
             connection.request("GET", self.base_path + path)
             answer = connection.getresponse()
-            found = json.loads(answer.read()) if answer.status in _ANSWERED else None
+            body = json.loads(answer.read()) if answer.status in _JSON_STATUSES else None
         except (OSError, http.client.HTTPException, ValueError):
             return None
         finally:
             connection.close()
-        return found if isinstance(found, dict) else None  # pyright: ignore[reportUnknownVariableType]
+        return body if isinstance(body, dict) else None  # pyright: ignore[reportUnknownVariableType]
 
 
 def streams_in(state: dict[str, Any]) -> list[dict[str, Any]]:

@@ -28,7 +28,7 @@ def wait_for_log_port(cluster: Cluster) -> None:
     """
     host, port = listen_host(cluster.own.host), cluster.own.log_port
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    end = time.monotonic() + PORT_S
+    deadline = time.monotonic() + PORT_S
     while cluster.others:
         try:
             socket.create_server((host, port), family=family).close()
@@ -36,23 +36,23 @@ def wait_for_log_port(cluster: Cluster) -> None:
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 return
-        if time.monotonic() >= end:
+        if time.monotonic() >= deadline:
             raise Fault(f"nats-server did not start: {in_use(host, port)}")
         time.sleep(0.05)
 
 
 def in_use(host: str, port: int) -> str:
     """Return the error message for an address on which another process listens."""
-    what = f"{in_url(host)}:{port}: address already in use"
+    prefix = f"{in_url(host)}:{port}: address already in use"
     pids = holders_of(host, port)
     if not pids:
         return (
-            f"{what} by a process that this user cannot see. Find it as root with "
+            f"{prefix} by a process that this user cannot see. Find it as root with "
             f"`lsof -iTCP:{port}`, and stop it"
         )
     holders = " and ".join([f"process {pid} ({command_of(pid)})" for pid in pids])
     return (
-        f"{what} by {holders}. A nats-server keeps running when its node is killed, even if the "
+        f"{prefix} by {holders}. A nats-server keeps running when its node is killed, even if the "
         "directory is deleted. If the process is not needed, stop it: `kill "
         f"{' '.join(map(str, pids))}`"
     )
@@ -72,15 +72,15 @@ def holders_of(host: str, port: int) -> list[int]:
 
 def _sockets(host: str, port: int) -> set[str]:
     """Return the listening sockets that conflict with an address, named as in /proc/PID/fd."""
-    found: set[str] = set()
+    sockets: set[str] = set()
     for table in ("tcp", "tcp6"):
         with suppress(OSError):  # the kernel may have no IPv6
             for line in Path("/proc/net", table).read_text().splitlines()[1:]:
                 fields = line.split()
                 (digits, number), state, inode = fields[1].split(":"), fields[3], fields[9]
                 if state == _LISTENING and int(number, 16) == port and _overlap(host, digits):
-                    found.add(f"socket:[{inode}]")
-    return found
+                    sockets.add(f"socket:[{inode}]")
+    return sockets
 
 
 def _overlap(host: str, digits: str) -> bool:
@@ -92,18 +92,18 @@ def _overlap(host: str, digits: str) -> bool:
 
 
 def _open_files(pid: int) -> set[str]:
-    found: set[str] = set()
+    targets: set[str] = set()
     with suppress(OSError):  # the process has ended, or belongs to another user
         for name in os.listdir(f"/proc/{pid}/fd"):
             with suppress(OSError):  # closed meanwhile
-                found.add(os.readlink(f"/proc/{pid}/fd/{name}"))
-    return found
+                targets.add(os.readlink(f"/proc/{pid}/fd/{name}"))
+    return targets
 
 
 def _from_lsof(port: int) -> list[int]:
     command = ["lsof", "-nP", "-t", f"-iTCP:{port}", "-sTCP:LISTEN"]
     try:
-        done = subprocess.run(command, capture_output=True, timeout=_LSOF_S, check=False)
+        result = subprocess.run(command, capture_output=True, timeout=_LSOF_S, check=False)
     except (OSError, subprocess.TimeoutExpired):
         return []
-    return sorted({int(word) for word in done.stdout.split() if word.isdigit()})
+    return sorted({int(word) for word in result.stdout.split() if word.isdigit()})

@@ -17,23 +17,23 @@ def free_ports(*wanted: int, among: range = OF_NODES) -> list[int]:
     with ExitStack() as stack:
         ports: list[int] = []
         for port in wanted:
-            trial = stack.enter_context(socket.socket())
-            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe = stack.enter_context(socket.socket())
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             others = [choice(among) for _ in range(_TRIES)]
-            for one in (port, *others) if port else others:
-                if one not in ports and _is_free(trial, one):
-                    ports.append(one)
+            for candidate in (port, *others) if port else others:
+                if candidate not in ports and _is_free(probe, candidate):
+                    ports.append(candidate)
                     break
             else:
-                trial.bind((LOOPBACK, 0))
-                ports.append(trial.getsockname()[1])
+                probe.bind((LOOPBACK, 0))
+                ports.append(probe.getsockname()[1])
         return ports
 
 
-def _is_free(trial: socket.socket, port: int) -> bool:
+def _is_free(probe: socket.socket, port: int) -> bool:
     """Bind a socket to a port. Returns False if the port is taken."""
     try:
-        trial.bind((LOOPBACK, port))
+        probe.bind((LOOPBACK, port))
     except OSError:
         return False
     return True

@@ -45,8 +45,8 @@ def end_process(folder: Path, pid: int) -> None:
         with suppress(ProcessLookupError):
             os.kill(pid, number)
             os.kill(pid, signal.SIGCONT)  # a paused process cannot handle SIGTERM
-        end = time.monotonic() + patience_s
-        while time.monotonic() < end:
+        deadline = time.monotonic() + patience_s
+        while time.monotonic() < deadline:
             if not runs_in(folder, pid):
                 return
             time.sleep(_POLL_S)
@@ -69,5 +69,5 @@ def _arguments(pid: int) -> list[bytes]:
         except OSError:
             return []
     command = ["ps", "-ww", "-o", "args=", "-p", str(pid)]
-    done = subprocess.run(command, capture_output=True, check=False)
-    return done.stdout.strip().split(b" -c ")
+    result = subprocess.run(command, capture_output=True, check=False)
+    return result.stdout.strip().split(b" -c ")

@@ -30,30 +30,30 @@ def find_program(given: str | os.PathLike[str] | None = None) -> tuple[Path, str
     """
     path = _path(given)
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             [path, "--version"], capture_output=True, text=True, timeout=30, check=False
         )
-        said = f"{done.stdout}{done.stderr}".strip()
+        output = f"{result.stdout}{result.stderr}".strip()
     except (OSError, subprocess.TimeoutExpired) as error:
         raise InvalidConfig(f"{path} cannot be started ({error}): {_REMEDY}") from error
-    found = _VERSION.search(said)
-    if not found:
-        raise InvalidConfig(f"{path} is not a nats-server: it printed {said!r:.80}; {_REMEDY}")
-    numbers, is_prerelease = tuple(map(int, found.groups()[:3])), found[4] is not None
+    match = _VERSION.search(output)
+    if not match:
+        raise InvalidConfig(f"{path} is not a nats-server: it printed {output!r:.80}; {_REMEDY}")
+    numbers, is_prerelease = tuple(map(int, match.groups()[:3])), match[4] is not None
     if numbers < OLDEST or (numbers == OLDEST and is_prerelease):
         raise InvalidConfig(
-            f"{path} is nats-server {found[0]}, which can lose acknowledged events: {_REMEDY}"
+            f"{path} is nats-server {match[0]}, which can lose acknowledged events: {_REMEDY}"
         )
-    return path, found[0].removeprefix("v")
+    return path, match[0].removeprefix("v")
 
 
-def _path(given: str | os.PathLike[str] | None) -> Path:
-    wanted = given or os.environ.get(VARIABLE)
-    if wanted:
-        path = shutil.which(wanted)
+def _path(program: str | os.PathLike[str] | None) -> Path:
+    name = program or os.environ.get(VARIABLE)
+    if name:
+        path = shutil.which(name)
         if path is None:
-            origin = "" if given else f" ({VARIABLE})"
-            raise InvalidConfig(f"{wanted}{origin} is not a program: {_REMEDY}")
+            origin = "" if program else f" ({VARIABLE})"
+            raise InvalidConfig(f"{name}{origin} is not a program: {_REMEDY}")
     else:
         scripts = sysconfig.get_path("scripts")
         path = shutil.which("nats-server", path=scripts) or shutil.which("nats-server")

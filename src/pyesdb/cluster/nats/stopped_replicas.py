@@ -5,7 +5,7 @@ until it is restarted. The server keeps running, and only /healthz shows the err
 
 Invariant: a restart never causes the loss of a majority. The other servers must therefore form a
 majority without this server. One error can affect all nodes at once, so each node restarts only in
-its own time slot.
+its own time slot. A lock would depend on the failed logs.
 """
 
 from __future__ import annotations
@@ -87,8 +87,8 @@ class StoppedReplicas:
 
         A replica that is catching up has not stopped.
         """
-        found: list[dict[str, Any]] = (monitor.ask("/healthz?details=true") or {}).get("errors", [])
-        errors = [str(each.get("error")) for each in found]
+        items: list[dict[str, Any]] = (monitor.ask("/healthz?details=true") or {}).get("errors", [])
+        errors = [str(item.get("error")) for item in items]
         self._since = {error: self._since.get(error, now) for error in errors}
         for error, since in self._since.items():
             is_lasting = now - since >= LASTING_S
@@ -102,10 +102,10 @@ class StoppedReplicas:
         if answer is None:
             return False
         routes: list[dict[str, Any]] = answer.get("routes") or []
-        others, before = {one.name for one in self._cluster.others}, now_us() - CONNECTED_S * 1e6
-        began = [(node_of(one.get("remote_name", "")), one["start"]) for one in routes]
-        connected = others.intersection(node for node, _ in began)
-        steady = others.intersection(node for node, at in began if microseconds(at) <= before)
+        others, cutoff = {peer.name for peer in self._cluster.others}, now_us() - CONNECTED_S * 1e6
+        starts = [(node_of(route.get("remote_name", "")), route["start"]) for route in routes]
+        connected = others.intersection(node for node, _ in starts)
+        steady = others.intersection(node for node, at in starts if microseconds(at) <= cutoff)
         majority = len(self._cluster.members) // 2 + 1
         if not others or len(steady) >= majority or len(connected) + 1 < majority:
             return True

@@ -50,7 +50,7 @@ STATE_S = 2.0
 
 The server starts an election no earlier than 3 s after losing its peers.
 """
-_CERTAIN = 2
+_DISABLED_CHECKS = 2
 """How many consecutive checks must find the server disabled.
 
 One check is not enough, because the server is briefly disabled at startup.
@@ -82,7 +82,7 @@ class LogServer:
     def __init__(
         self, cluster: Cluster, folder: Path, program: str | os.PathLike[str] | None = None
     ) -> None:
-        self.cluster, self.folder, self._given = cluster, Path(folder).resolve(), program
+        self.cluster, self.folder, self._program = cluster, Path(folder).resolve(), program
         self.data = ServerData(cluster, self.folder)
         self.server_name = ""
         self.url, self.user, self.password = "", USER, Secret("")
@@ -117,47 +117,47 @@ class LogServer:
         error. Raises InvalidConfig if no suitable nats-server is found, DatabaseLocked if another
         process uses the folder, and Fault if the server does not start.
         """
-        program, version = find_program(self._given)
+        program, version = find_program(self._program)
         self.data.lock()
         try:
-            kept = self._adopt_or_launch(program, version, check)
+            settings = self._adopt_or_launch(program, version, check)
         except BaseException:
             self.data.unlock()
             raise
-        self.server_name, self.monitor = kept.server_name, kept.monitor
-        self.url, self.password = kept.url, Secret(kept.password)
-        self.group = ServerGroup(self.cluster, kept, self.data)
+        self.server_name, self.monitor = settings.server_name, settings.monitor
+        self.url, self.password = settings.url, Secret(settings.password)
+        self.group = ServerGroup(self.cluster, settings, self.data)
         self._stopping = threading.Event()
         self._watcher = threading.Thread(target=self._watch, name="pyesdb-log-server", daemon=True)
         self._watcher.start()
 
     def _adopt_or_launch(self, program: Path, version: str, check: Callable[[], None]) -> Kept:
-        kept = self.data.load()
+        settings = self.data.load()
         self._launch_offset = self.data.began = size_of(self.data.log)
         if self.data.certificate is not None:
             self.data.certificate.make()
         self.adopted = False
         if (pid := self._pid()) is not None:
-            digest = self.data.configure(program, kept, save=False)
-            self.adopted = _answers(kept, digest, version)
+            digest = self.data.configure(program, settings, save=False)
+            self.adopted = _is_answering(settings, digest, version)
             if not self.adopted:
                 logger.info("replacing the nats-server that was left, process %d", pid)
                 end_process(self.folder, pid)
         if not self.adopted:
             wait_for_log_port(self.cluster)  # first, so that the error names a local process
             check()
-            self._launch(program, version, kept)
+            self._launch(program, version, settings)
         elif self.data.certificate is not None:  # the server may use an older certificate
             self._reload()
-        return kept
+        return settings
 
     def take_no_logs(self, *, yes: bool) -> None:
         """Stop (`yes`) or resume placing new logs on this server. Used to drain a node."""
         with self._changing:
-            kept = self.data.load()
-            if kept.takes_no_logs != yes and self._pid() is not None:
-                kept.takes_no_logs = yes
-                self.data.configure(find_program(self._given)[0], kept)
+            settings = self.data.load()
+            if settings.takes_no_logs != yes and self._pid() is not None:
+                settings.takes_no_logs = yes
+                self.data.configure(find_program(self._program)[0], settings)
                 self._reload()
 
     def begin_again(self, generation: int) -> bool:
@@ -174,16 +174,16 @@ class LogServer:
             logger.warning(
                 "the logs of this node are deleted, and generation %d begins", generation
             )
-            self._end()
+            self._stop_process()
             self.data.began = size_of(self.data.log)
             self._start_again()
             return True
 
     def wait_until_started(self) -> None:
         """Wait until the server accepts clients, which may need a repair. Raises Fault."""
-        end = time.monotonic() + START_S
+        deadline = time.monotonic() + START_S
         while not self.group.accepts_clients():
-            if time.monotonic() >= end or (self._damage and not self.cluster.others):
+            if time.monotonic() >= deadline or (self._damage and not self.cluster.others):
                 reason = self.data.reason(self.data.began)
                 raise Fault(self._damage or f"nats-server did not start: {reason}")
             time.sleep(POLL_S)
@@ -212,17 +212,17 @@ class LogServer:
         Fault if the server has stopped, and InvalidConfig if it would acknowledge entries before an
         fsync.
         """
-        began = checked = reported = time.monotonic()
+        began = checked_at = reported_at = time.monotonic()
         awaited: tuple[Member, ...] = ()
         while True:
-            if time.monotonic() > checked + CHECK_S:
+            if time.monotonic() > checked_at + CHECK_S:
                 if check is not None:
                     check()
                 before, awaited = awaited, self.group.missing()
-                if awaited and (awaited != before or time.monotonic() > reported + REMIND_S):
+                if awaited and (awaited != before or time.monotonic() > reported_at + REMIND_S):
                     logger.info("the cluster is not complete: %s", no_connection(awaited))
-                    reported = time.monotonic()
-                checked = time.monotonic()
+                    reported_at = time.monotonic()
+                checked_at = time.monotonic()
             state = self.monitor.ask("/jsz")
             if state is not None and self.group.is_formed(state):
                 self.check_sync()
@@ -239,10 +239,10 @@ class LogServer:
         self._stopping.set()
         if self._watcher is not None:
             self._watcher.join()
-        self._end()
+        self._stop_process()
         self.data.unlock()
 
-    def _end(self) -> None:
+    def _stop_process(self) -> None:
         if (pid := self._pid()) is not None:
             end_process(self.folder, pid)
         if self._process is not None:
@@ -255,23 +255,23 @@ class LogServer:
             return self._process.pid  # it may not have written its pid yet
         return process_of(self.folder)
 
-    def _launch(self, program: Path, version: str, kept: Kept, *, move: bool = True) -> None:
+    def _launch(self, program: Path, version: str, settings: Kept, *, move: bool = True) -> None:
         """Start nats-server on its previous ports if they are free, or else on other ports.
 
         If `move` is false, raises Fault instead of changing a port.
         """
         self._had_others = False
         wait_for_log_port(self.cluster)
-        self.data.make_room(kept)
+        self.data.make_room(settings)
         reason = ""
         for _ in range(ATTEMPTS):
-            ports = free_ports(kept.port, kept.monitor_port, among=OF_LOG_SERVERS)
-            if not move and ports != [kept.port, kept.monitor_port]:
-                taken = kept.port if ports[0] != kept.port else kept.monitor_port
-                raise Fault(in_use(LOOPBACK, taken))
-            kept.port, kept.monitor_port = ports
-            digest = self.data.configure(program, kept)
-            logged = self._launch_offset = size_of(self.data.log)
+            ports = free_ports(settings.port, settings.monitor_port, among=OF_LOG_SERVERS)
+            if not move and ports != [settings.port, settings.monitor_port]:
+                port = settings.port if ports[0] != settings.port else settings.monitor_port
+                raise Fault(in_use(LOOPBACK, port))
+            settings.port, settings.monitor_port = ports
+            digest = self.data.configure(program, settings)
+            log_offset = self._launch_offset = size_of(self.data.log)
             with open(self.data.out, "wb") as out:
                 process = self._process = subprocess.Popen(
                     [program, "-c", self.data.file],
@@ -281,11 +281,11 @@ class LogServer:
                     env=_ENVIRONMENT | os.environ,
                     start_new_session=True,
                 )
-            end = time.monotonic() + START_S
+            deadline = time.monotonic() + START_S
             while process.poll() is None:
-                if _answers(kept, digest, version):
+                if _is_answering(settings, digest, version):
                     return
-                if time.monotonic() >= end:
+                if time.monotonic() >= deadline:
                     end_process(self.folder, process.pid)
                     process.wait()
                     raise Fault(
@@ -293,25 +293,25 @@ class LogServer:
                         f"{self.data.log}"
                     )
                 time.sleep(POLL_S)
-            if self.data.find_damage(logged):
+            if self.data.find_damage(log_offset):
                 return  # `_watch` repairs it, as if the server had answered before it ended
-            reason = self.data.reason(logged)
+            reason = self.data.reason(log_offset)
             if not _PORT_TAKEN.search(reason):  # another program may have just taken the port
                 break
         raise Fault(f"nats-server did not start: {reason}")
 
     def _watch(self) -> None:
         """Restart the server if it exits or stops working; remove former servers from the group."""
-        tidied = asked = -inf
+        tidied_at = polled_at = -inf
         replicas = StoppedReplicas(self.cluster)
         while not self._stopping.wait(WATCH_S):
             try:
-                if time.monotonic() > asked + STATE_S:
+                if time.monotonic() > polled_at + STATE_S:
                     state = self.monitor.ask("/jsz") or {}
-                    self._note_if_full(state)
-                    self._end_if_disabled(state)
-                    self._start_again_if_alone()
-                    asked = time.monotonic()
+                    self._check_full(state)
+                    self._stop_if_disabled(state)
+                    self._restart_if_alone()
+                    polled_at = time.monotonic()
                 if replicas.needs_restart(self.monitor):
                     self._restart_replicas()
                 if not self._repair():
@@ -321,14 +321,14 @@ class LogServer:
                 with self._changing:
                     if self._pid() is None:
                         code = self._process.returncode if self._process else None
-                        why = f": {self.data.reason()}" if code and code > 0 else ""
-                        logger.warning("nats-server has ended, and is started again%s", why)
+                        reason = f": {self.data.reason()}" if code and code > 0 else ""
+                        logger.warning("nats-server has ended, and is started again%s", reason)
                         self._start_again()
-                        tidied = -inf
+                        tidied_at = -inf
                         continue
                 self._renew_certificate()
-                if (now := time.monotonic()) > tidied + TIDY_S and self.group.tidy():
-                    tidied = now
+                if (now := time.monotonic()) > tidied_at + TIDY_S and self.group.tidy():
+                    tidied_at = now
             except (PyesdbError, OSError) as error:
                 logger.warning("watching nats-server: %s", error)
             except Exception:  # noqa: BLE001  (this thread must keep running)
@@ -338,7 +338,7 @@ class LogServer:
         """Restart the server. If a restart cannot help, only stop it, and leave it to `_repair`."""
         with self._changing:
             if self.data.find_damage(self._launch_offset):
-                self._end()
+                self._stop_process()
             else:
                 self._start_again()
 
@@ -346,7 +346,8 @@ class LogServer:
         """Discard the data of a damaged server that has ended. Return False if that is not safe.
 
         The server rejoins under a new name. Deleting only the damaged file would let it vote under
-        its old name, without entries that it has acknowledged.
+        its old name, without entries that it has acknowledged. The data is not set aside, because
+        no erasure would reach it there.
         """
         with self._changing:
             process = self._process
@@ -383,7 +384,7 @@ class LogServer:
             self._damage = message
             logger.error("%s", message)
 
-    def _note_if_full(self, state: dict[str, Any]) -> None:
+    def _check_full(self, state: dict[str, Any]) -> None:
         settings: dict[str, Any] = state.get("config") or {}
         was_full, limit = self.is_full, settings.get("max_storage", inf)
         self.is_full = state.get("storage", 0) > limit
@@ -403,39 +404,39 @@ class LogServer:
         """
         return self._disabled > 0 or time.monotonic() < self._caught_up_at
 
-    def _end_if_disabled(self, state: dict[str, Any]) -> None:
+    def _stop_if_disabled(self, state: dict[str, Any]) -> None:
         """Stop a server that a full disk has disabled, once space is available.
 
         The server would never resume by itself. `_watch` starts it again.
         """
         self._disabled = self._disabled + 1 if state.get("disabled") else 0
-        if self._disabled < _CERTAIN:
+        if self._disabled < _DISABLED_CHECKS:
             return
         self._caught_up_at = time.monotonic() + CATCH_UP_S
         if shutil.disk_usage(self.folder).free >= ROOM_BYTES:
-            why = self.data.reason(self.data.began)
-            logger.warning("nats-server takes no entries, and is started again: %s", why)
+            reason = self.data.reason(self.data.began)
+            logger.warning("nats-server takes no entries, and is started again: %s", reason)
             with self._changing:
-                self._end()
+                self._stop_process()
             self._disabled = 0
-        elif self._disabled == _CERTAIN:
+        elif self._disabled == _DISABLED_CHECKS:
             logger.error(
                 "the disk with %s is full, so this node takes no entries. The others continue. "
                 "Make room, and this node resumes by itself",
                 self.folder,
             )
 
-    def _start_again_if_alone(self) -> None:
+    def _restart_if_alone(self) -> None:
         """Restart a server that has lost all its peers, so that it holds no elections while alone.
 
         Each election increments the server's term. With a higher term, it would later depose the
         first leaders that its peers elect, which doubles the outage. A new process waits for a
         connection before it starts an election.
         """
-        asked = self._process
+        process = self._process
         routes = self.monitor.ask("/routez") if self.cluster.others else None
         with self._changing:
-            if routes is None or asked is not self._process:  # `begin_again` replaced the process
+            if routes is None or process is not self._process:  # `begin_again` replaced the process
                 return
             had_others, self._had_others = self._had_others, bool(routes.get("routes"))
             if had_others and not self._had_others:
@@ -444,10 +445,10 @@ class LogServer:
 
     def _start_again(self) -> None:
         """Restart the server on the same ports, because the node's connections use them."""
-        self._end()
-        kept = self.data.load()
-        self._launch(*find_program(self._given), kept, move=False)
-        self.server_name = kept.server_name
+        self._stop_process()
+        settings = self.data.load()
+        self._launch(*find_program(self._program), settings, move=False)
+        self.server_name = settings.server_name
 
     def _reload(self) -> None:
         """Signal the server to reload its configuration and its certificate."""
@@ -458,7 +459,7 @@ class LogServer:
         """Make the server reload its certificate if the files have changed."""
         copy = self.data.certificate
         with self._changing:
-            if copy and copy.renew(lambda: self.data.validate(find_program(self._given)[0])):
+            if copy and copy.renew(lambda: self.data.validate(find_program(self._program)[0])):
                 self._reload()
                 logger.info("nats-server reads its certificate again")
 
@@ -470,8 +471,8 @@ def end_left_server(folder: Path) -> None:
             end_process(folder, pid)
 
 
-def _answers(kept: Kept, digest: str, version: str) -> bool:
+def _is_answering(settings: Kept, digest: str, version: str) -> bool:
     """True if a server with this name, configuration and release answers."""
-    found = kept.monitor.ask("/varz") or {}
-    expected = {"server_name": kept.server_name, "config_digest": digest, "version": version}
-    return expected.items() <= found.items()
+    state = settings.monitor.ask("/varz") or {}
+    expected = {"server_name": settings.server_name, "config_digest": digest, "version": version}
+    return expected.items() <= state.items()

@@ -82,13 +82,13 @@ class CatalogPeriods:
 
     def _is_synced(self, entry: int) -> bool:
         """Whether enough nodes have synced a `Close`, by the rule for the streams of stores."""
-        wanted, placement = (
+        request, placement = (
             ListCopies(SYSTEM, durable=True, marks=True),
             self._replication.placement,
         )
-        answers = answers_of(self._peers, self._others, wanted, _ASK_S)
-        answers[placement.own] = list_copies(self._node, wanted)
-        copies = {name: found[0] for name, found in answers.items() if found}
+        answers = answers_of(self._peers, self._others, request, _ASK_S)
+        answers[placement.own] = list_copies(self._node, request)
+        copies = {name: states[0] for name, states in answers.items() if states}
         since = self._waiting_since.get(entry, time.monotonic())
         self._waiting_since = {entry: since}
         needs_all = time.monotonic() - since < sleeping.AWAY_S

@@ -54,7 +54,7 @@ class CatalogWatch:
         self._node = node
         self._others = others
         self._peers = peers
-        self._reason: PyesdbError | None = None
+        self._fatal_error: PyesdbError | None = None
         """The error that requires the process to exit."""
         self._catalogs: dict[str, CopyState] = {}
         """The catalog of each other node at the previous check."""
@@ -66,41 +66,41 @@ class CatalogWatch:
 
         If an error requires the node to exit, raises that error before the node serves any client.
         """
-        if has_log and not self._catches_up_at_start():
+        if has_log and not self._try_catch_up_at_start():
             self._catalogs = self._peers.catalogs()  # they may have deleted this node's stream
-        if reason := self._reason_to_end():
+        if reason := self._find_fatal_error():
             raise reason
         with repeating(self.check, "pyesdb-catalog", EVERY_S, level=logging.WARNING):
             yield
 
     def check(self) -> None:
         """Decide whether the node may serve clients. After a fatal error, terminate the process."""
-        if self._reason is not None:
+        if self._fatal_error is not None:
             return
-        if reason := self._reason_to_end():
-            self._reason = reason
+        if reason := self._find_fatal_error():
+            self._fatal_error = reason
             logger.error("this node cannot follow the catalog, so it ends: %s", reason)
             os.kill(os.getpid(), signal.SIGTERM)
             return
         node = self._node
         node.has_removed_tokens = self._has_removed_tokens()
-        followed, self._follows = self._follows, node.follows_catalog
-        if followed and not self._follows:
-            why = node.system.problem or "it cannot reach the log, and access tokens have changed"
+        was_following, self._follows = self._follows, node.follows_catalog
+        if was_following and not self._follows:
+            cause = node.system.problem or "it cannot reach the log, and access tokens have changed"
             logger.error(
                 "this node cannot follow the catalog, so it refuses clients: %s. If that lasts, "
                 "run `pyesdb cluster status` with the cluster secret",
-                why,
+                cause,
             )
-        elif self._follows and not followed:
+        elif self._follows and not was_following:
             logger.info("this node follows the catalog again")
 
     def raise_reason(self) -> None:
         """If `check` terminated the process, raise the error that caused it."""
-        if self._reason is not None:
-            raise self._reason
+        if self._fatal_error is not None:
+            raise self._fatal_error
 
-    def _reason_to_end(self) -> PyesdbError | None:
+    def _find_fatal_error(self) -> PyesdbError | None:
         """Return the error that permanently stops this node from following the catalog, if any."""
         node, system = self._node, self._node.system
         if newer := system.newer_entry:
@@ -142,25 +142,25 @@ class CatalogWatch:
         earlier, self._catalogs = self._catalogs, self._peers.catalogs()
         applied = self._node.system.peek(answers.applied)
         names = {name for name, copy in earlier.items() if copy.entry > applied}
-        ahead = [one for one in self._others if one.name in names]
+        ahead = [member for member in self._others if member.name in names]
         suspected = self._node.has_removed_tokens or (bool(ahead) and self._differs_from(ahead))
-        return suspected and not self._catches_up()
+        return suspected and not self._try_catch_up()
 
     def _differs_from(self, others: Sequence[Member]) -> bool:
         """True if this node accepts a token that any of the given nodes has removed or changed."""
         own = set(list_tokens(self._node))
-        found = answers_of(self._peers, others, ListTokens(), ASK_S)
-        return any(own.difference(tokens) for tokens in found.values())
+        tokens_by_node = answers_of(self._peers, others, ListTokens(), ASK_S)
+        return any(own.difference(tokens) for tokens in tokens_by_node.values())
 
-    def _catches_up_at_start(self) -> bool:
-        end = time.monotonic() + START_S
-        while self._node.follows_catalog and time.monotonic() < end:
-            if self._catches_up():
+    def _try_catch_up_at_start(self) -> bool:
+        deadline = time.monotonic() + START_S
+        while self._node.follows_catalog and time.monotonic() < deadline:
+            if self._try_catch_up():
                 return True
             time.sleep(0.1)
         return False
 
-    def _catches_up(self) -> bool:
+    def _try_catch_up(self) -> bool:
         """Try to apply all entries that are now in the catalog's log. Return True on success."""
         with suppress(PyesdbError):
             self._node.system.catch_up(ASK_S)

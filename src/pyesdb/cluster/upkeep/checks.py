@@ -32,7 +32,7 @@ EVERY_S = 60.0
 """How often to repeat the checks after startup."""
 CLOCK_EVERY_S = 10.0
 """How often to run the clock check alone."""
-_REACHED_S = 1.0
+_PROBE_S = 1.0
 _POLL_S = 0.1
 
 
@@ -54,16 +54,16 @@ class Checks:
 
         Raises InvalidConfig if this node does not match the other nodes.
         """
-        end = time.monotonic() + CONNECTED_S
-        looked = time.monotonic()  # most nodes connect at once and need no probe
-        while time.monotonic() < end:
+        deadline = time.monotonic() + CONNECTED_S
+        probed_at = time.monotonic()  # most nodes connect at once and need no probe
+        while time.monotonic() < deadline:
             silent = set(self.server.group.missing()) - set(self.server.group.refusing())
             if not silent:
                 break
-            if time.monotonic() - looked > _REACHED_S:
+            if time.monotonic() - probed_at > _PROBE_S:
                 if not any(map(_is_reached, silent)):
                     break
-                looked = time.monotonic()
+                probed_at = time.monotonic()
             time.sleep(_POLL_S)
         self.check()
         self.check_clock()
@@ -79,7 +79,7 @@ class Checks:
         cluster = self.server.cluster
         refusing = self.server.group.refusing()
         if refusing and not self._follow():
-            self._differ(
+            self._report_mismatch(
                 refusing,
                 f"{_names(refusing)} and this node have different secrets or cluster names",
                 "give all nodes the same --cluster and the same content of --cluster-secret-file. "
@@ -93,10 +93,10 @@ class Checks:
     def check_clock(self) -> None:
         """Raise InvalidConfig if the clock of this node differs from most other clocks."""
         ahead = self.server.group.clocks()
-        differing = [each for each in self._others if abs(ahead.get(each.name, 0)) > CLOCK_S]
+        differing = [peer for peer in self._others if abs(ahead.get(peer.name, 0)) > CLOCK_S]
         if differing:
             seconds = ahead[differing[0].name]
-            self._differ(
+            self._report_mismatch(
                 differing,
                 f"the clock of this node is {abs(seconds):.0f} s "
                 f"{'behind' if seconds > 0 else 'ahead of'} that of {_names(differing)}",
@@ -106,7 +106,7 @@ class Checks:
     def is_clock_wrong(self) -> bool:
         """Whether a majority of all nodes agrees on a time that differs from this node's."""
         ahead = self.server.group.clocks()
-        return is_outvoted([ahead.get(each.name, 0.0) for each in self._others])
+        return is_outvoted([ahead.get(peer.name, 0.0) for peer in self._others])
 
     def report(self) -> None:
         """Run the startup checks again, and log the error instead of raising it."""
@@ -116,10 +116,10 @@ class Checks:
         except InvalidConfig as error:
             logger.error("%s", error)
 
-    def _differ(self, nodes: list[Member], what: str, remedy: str) -> None:
+    def _report_mismatch(self, nodes: list[Member], problem: str, remedy: str) -> None:
         if 2 * len(nodes) > len(self._others):
-            raise InvalidConfig(f"{what}: {remedy}")
-        logger.warning("%s: %s", what, remedy)
+            raise InvalidConfig(f"{problem}: {remedy}")
+        logger.warning("%s: %s", problem, remedy)
 
 
 def is_outvoted(ahead: list[float]) -> bool:
@@ -129,13 +129,13 @@ def is_outvoted(ahead: list[float]) -> bool:
     outvoted. Otherwise the nodes would keep handing their work to each other.
     """
     differing = [seconds for seconds in ahead if abs(seconds) > CLOCK_S]
-    agreeing = (sum(0 <= other - one <= CLOCK_S for other in differing) for one in differing)
+    agreeing = (sum(0 <= other - offset <= CLOCK_S for other in differing) for offset in differing)
     return 2 * max(agreeing, default=0) > len(ahead) + 1
 
 
 def _is_reached(member: Member) -> bool:
     try:
-        socket.create_connection((member.host, member.log_port), _REACHED_S).close()
+        socket.create_connection((member.host, member.log_port), _PROBE_S).close()
     except OSError:
         return False
     return True

@@ -85,23 +85,23 @@ class Scrubbing:
         if self._stopped.wait(PAUSE_S):
             raise DatabaseClosed
 
-    def _scrub(self, copies: list[StoreRuntime]) -> None:
-        for copy in copies:
-            is_due = self._due.get(copy.incarnation, 0.0) <= time.monotonic()
-            if copy.ended is not None or copy.needs_copy or not is_due:
+    def _scrub(self, replicas: list[StoreRuntime]) -> None:
+        for replica in replicas:
+            is_due = self._due.get(replica.incarnation, 0.0) <= time.monotonic()
+            if replica.ended is not None or replica.needs_copy or not is_due:
                 continue
-            self._due[copy.incarnation] = time.monotonic() + AGAIN_S
+            self._due[replica.incarnation] = time.monotonic() + AGAIN_S
             try:
-                self._check(copy)
-                self._due[copy.incarnation] = time.monotonic() + EVERY_S
+                self._check(replica)
+                self._due[replica.incarnation] = time.monotonic() + EVERY_S
             except DatabaseClosed:
                 raise
             except PyesdbError as error:
-                if copy.ended is None and copy.path.exists():
-                    logger.warning("store %s cannot be checked: %s", copy.store_id, error)
+                if replica.ended is None and replica.path.exists():
+                    logger.warning("store %s cannot be checked: %s", replica.store_id, error)
 
     def _check(self, copy: StoreRuntime) -> None:
-        def go_on(*_: int) -> None:
+        def check_active(*_: int) -> None:
             if self._stopped.is_set():
                 raise DatabaseClosed
             if copy.ended is not None:
@@ -109,19 +109,24 @@ class Scrubbing:
 
         def pause(*_: int) -> None:
             self._stopped.wait(PAUSE_S)
-            go_on()
+            check_active()
 
-        found = pages.damaged(copy.path, pause, _SUSPECTS)
-        if not found:
+        suspects = pages.damaged(copy.path, pause, _SUSPECTS)
+        if not suspects:
             return
-        what = "page {}: {}".format(*found[0])
+        damage = "page {}: {}".format(*suspects[0])
         # the write-ahead log may hold an intact version, or the page may only lack its checksum
-        is_certain = pages.UNREADABLE in what
-        if not is_certain and copy.peek(lambda reader: verify(reader, copy.path, {}, go_on)).ok:
+        is_certain = pages.UNREADABLE in damage
+        if (
+            not is_certain
+            and copy.peek(lambda reader: verify(reader, copy.path, {}, check_active)).ok
+        ):
             return
         if copy is self._node.system:
-            logger.error("%s is damaged: %s: restart this node, which repairs it", copy.path, what)
+            logger.error(
+                "%s is damaged: %s: restart this node, which repairs it", copy.path, damage
+            )
         elif self._placement.replicas_of(copy.incarnation) == 1:
-            logger.error("%s is damaged: %s: restore a backup", copy.path, what)
+            logger.error("%s is damaged: %s: restore a backup", copy.path, damage)
         else:
-            copy.give_up_copy(what)
+            copy.give_up_copy(damage)

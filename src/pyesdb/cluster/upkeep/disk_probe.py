@@ -36,7 +36,7 @@ class DiskProbe:
 
     def _sync(self, folder: Path) -> int:
         began = self._began = self._beats()
-        with suppress(OSError):  # a full disk answers, so it has not stalled
+        with suppress(OSError):  # a full disk fails quickly, which is not a stall
             write_synced(folder / _FILE, b"%d\n" % began, os.O_TRUNC)
         duration = self._beats() - began
         self._longest = max(self._longest, duration)

@@ -34,13 +34,13 @@ def check_only_one(cluster: Cluster, peers: Peers) -> None:
 
     Call this before the node starts its own log server.
     """
-    end, is_logged = time.monotonic() + GONE_S, False
+    deadline, is_logged = time.monotonic() + GONE_S, False
     while True:
         lists = _ask(cluster.others, peers)
         hosts = {host for servers in lists for host in _hosts(cluster.node, servers)}
         if not hosts:
             return
-        if time.monotonic() >= end:
+        if time.monotonic() >= deadline:
             raise second_node(cluster.node, hosts)
         if not is_logged:
             logger.info(
@@ -54,7 +54,7 @@ def check_only_one(cluster: Cluster, peers: Peers) -> None:
 def second_node(node: str, hosts: Iterable[str] = ()) -> InvalidConfig:
     """Return the error for a node whose name is already in use."""
     return InvalidConfig(
-        f"another node with the name {node} runs{_at(hosts)} and is connected to the "
+        f"another node with the name {node} runs{_origin(hosts)} and is connected to the "
         "cluster, so this node does not start. Stop the other node and its nats-server first, or "
         "start this node with its own --node and an empty directory"
     )
@@ -66,7 +66,7 @@ def find_duplicates(cluster: Cluster, running: Sequence[Member], peers: Peers) -
     A node can run twice if the first instance was paused or partitioned while the second started.
     """
     return {
-        member.name: f"it runs twice{_at(hosts)}, which can lose events. {Remedy.STOP_CLONE}"
+        member.name: f"it runs twice{_origin(hosts)}, which can lose events. {Remedy.STOP_CLONE}"
         for servers in _ask(running, peers)
         for member in cluster.members
         if len(hosts := _hosts(member.name, servers)) > 1
@@ -82,6 +82,6 @@ def _hosts(node: str, servers: Iterable[RemoteLogServer]) -> list[str]:
     return [server.host for server in servers if node_of(server.name) == node]
 
 
-def _at(hosts: Iterable[str]) -> str:
+def _origin(hosts: Iterable[str]) -> str:
     listed = " and ".join(sorted(set(hosts)))
     return f" (connected from {listed})" if listed else ""

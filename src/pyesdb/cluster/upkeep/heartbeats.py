@@ -1,7 +1,7 @@
 """Counts the nodes that this node cannot reach through the log servers.
 
 If a node's log server hangs or is partitioned, the node still answers its clients but cannot store
-their events. `health_watch` draws the conclusions.
+their events. `health_watch` derives the node's health from the count.
 """
 
 from __future__ import annotations
@@ -26,10 +26,13 @@ _HEARS_ALL = "pyesdb.heartbeat.all"
 """The subject of a second heartbeat, which a node sends while it hears from all nodes.
 
 It must have done so for more than MISSED_MAX heartbeats in a row. By then the other nodes also hear
-from a node that has started, and a node that was paused has noticed who is missing.
+from a node that has started, and a node that was paused has noticed which nodes are missing.
 """
 _SLOW_DISK = "pyesdb.heartbeat.slow-disk"
-"""The subject of a further heartbeat, which a node sends while its disk is slow."""
+"""The subject of a further heartbeat, which a node sends while its disk is slow.
+
+Nodes of older releases ignore it, and their disks count as fast.
+"""
 _JITTER = 2
 """A node that runs may have missed this many heartbeats, because the nodes' timers differ."""
 BEAT_S = 1.0
@@ -58,18 +61,18 @@ class Heartbeats:
         self.beats = 0
         """The number of this node's heartbeats: a clock that stops while the process is paused."""
         self._hears_all: dict[str, float] = {}
-        """When each node last said that it hears from all nodes (monotonic seconds)."""
+        """When each node last announced that it hears from all nodes (monotonic seconds)."""
         self._slow_until: dict[bytes, int] = {}
         """The beat until which the disk of each node counts as slow."""
 
     def start(self) -> None:
         """Start sending heartbeats. They stop when the connection is closed."""
-        for subject, take in (
+        for subject, handler in (
             (_SUBJECT, self._heard),
-            (_HEARS_ALL, self._heard_hears_all),
-            (_SLOW_DISK, self._heard_slow_disk),
+            (_HEARS_ALL, self._on_hears_all),
+            (_SLOW_DISK, self._on_slow_disk),
         ):
-            self._connection.call(self._connection.subscribe(subject, take), API_S)
+            self._connection.call(self._connection.subscribe(subject, handler), API_S)
         self._connection.start(self._beat())
 
     def is_reachable(self, node: str) -> bool:
@@ -83,9 +86,9 @@ class Heartbeats:
     def better_connected(self) -> frozenset[str]:
         """The nodes that hear from all nodes, while this node does not.
 
-        If a node has stopped, the others cease to say so before this node misses it.
+        If a node has stopped, the other nodes end that announcement before this node misses it.
         """
-        if self.reaches_all() or self.beats <= MISSED_MAX:  # it may only have started
+        if self.reaches_all() or self.beats <= MISSED_MAX:  # this node may have just started
             return frozenset()
         since = time.monotonic() - BEAT_S
         return frozenset([node for node, at in self._hears_all.copy().items() if at > since])
@@ -107,7 +110,7 @@ class Heartbeats:
         )
 
     async def _heard(self, message: Msg) -> None:
-        """Answer a node that was unreachable at once.
+        """Record a heartbeat, and answer at once if its sender was unreachable.
 
         A node that returns would otherwise count fewer unreachable nodes than the others until its
         next heartbeat. Their clients would move to it, although it has yet to catch up.
@@ -120,11 +123,11 @@ class Heartbeats:
                     await self._connection.publish(_SUBJECT, self._own, BEAT_S / 10)
             self._assess()
 
-    async def _heard_hears_all(self, message: Msg) -> None:
+    async def _on_hears_all(self, message: Msg) -> None:
         if message.data in self._missed and message.data != self._own:
             self._hears_all[message.data.decode()] = time.monotonic()
 
-    async def _heard_slow_disk(self, message: Msg) -> None:
+    async def _on_slow_disk(self, message: Msg) -> None:
         if message.data in self._missed:
             self._slow_until[message.data] = self.beats + MISSED_MAX + 1
 

@@ -1,7 +1,8 @@
 """Hands over the leadership of Raft groups while another node is a better leader.
 
-If two nodes cannot reach each other, the one that does not lead keeps calling elections, and each
-of them deposes the leader for several seconds. That ends when a node leads that reaches both.
+If the leader and a follower cannot reach each other, the follower keeps starting elections.
+JetStream has no pre-vote, so each election deposes the leader for several seconds. That ends only
+when a node that reaches both becomes the leader.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class Leadership:
         self._server = server
         self._connection = connection
         self._heartbeats = heartbeats
-        self._better: frozenset[str] = frozenset()
+        self._better_nodes: frozenset[str] = frozenset()
         self._has_warned = False
 
     def running(self) -> AbstractContextManager[None]:
@@ -45,9 +46,9 @@ class Leadership:
         return repeating(self.hand_over_if_cut_off, "pyesdb-leadership", EVERY_S)
 
     def hand_over_if_cut_off(self) -> None:
-        """If this node misses a node that others reach, let those others lead."""
-        self._better = self._heartbeats.better_connected()
-        if not self._better:
+        """If this node cannot reach a node that others reach, transfer leadership to them."""
+        self._better_nodes = self._heartbeats.better_connected()
+        if not self._better_nodes:
             self._has_warned &= not self._heartbeats.reaches_all()
             return
         if not self._has_warned:
@@ -55,10 +56,10 @@ class Leadership:
             logger.warning(
                 "This node cannot reach all nodes, but node %s can, and takes over its logs. "
                 "Check the network between the nodes.",
-                " and ".join(sorted(self._better)),
+                " and ".join(sorted(self._better_nodes)),
             )
         state = self._state()
-        asked = self._step_down(
+        pending = self._step_down(
             {
                 stream["name"]: {"placement": {"preferred": successor}}
                 for stream in streams_in(state)
@@ -67,15 +68,17 @@ class Leadership:
         )
         if successor := self._successor(state.get("meta_cluster")):
             self._server.group.step_down(successor)
-        wait([asked], API_S)
+        wait([pending], API_S)
 
     def hand_over_logs(self) -> None:
-        """Let any other servers lead the logs."""
-        led = [one for one in streams_in(self._state()) if self._followers(one.get("cluster"))]
-        wait([self._step_down({stream["name"]: {} for stream in led})], API_S)
+        """Step down as the leader of all logs, without choosing a successor."""
+        led_streams = [
+            info for info in streams_in(self._state()) if self._followers(info.get("cluster"))
+        ]
+        wait([self._step_down({stream["name"]: {} for stream in led_streams})], API_S)
 
     def _state(self) -> dict[str, Any]:
-        """Ask only the own server, because a list of all streams waits for the unreachable one."""
+        """Query only the local server: listing all streams would wait for the unreachable one."""
         return self._server.monitor.ask("/jsz?streams=true") or {}
 
     def _followers(self, group: dict[str, Any] | None) -> list[str]:
@@ -83,23 +86,23 @@ class Leadership:
         if not group or group.get("leader") != self._server.server_name:
             return []
         replicas: list[dict[str, Any]] = group.get("replicas") or []
-        return [one["name"] for one in replicas]
+        return [replica["name"] for replica in replicas]
 
     def _successor(self, group: dict[str, Any] | None) -> str | None:
         """The server that should lead a group instead of this node's, if there is one."""
         followers = self._followers(group)
         if all(self._heartbeats.is_reachable(node_of(name)) for name in followers):
             return None
-        return next((name for name in followers if node_of(name) in self._better), None)
+        return next((name for name in followers if node_of(name) in self._better_nodes), None)
 
     def _step_down(self, requests: dict[str, dict[str, Any]]) -> Future[None]:
         """Send a request for each stream. The next round repeats those that fail."""
 
         async def send_all() -> None:
-            asking = [
+            calls = [
                 self._connection.ask(f"STREAM.LEADER.STEPDOWN.{name}", body, _ANSWER_S)
                 for name, body in requests.items()
             ]
-            await asyncio.gather(*asking, return_exceptions=True)
+            await asyncio.gather(*calls, return_exceptions=True)
 
         return self._connection.start(send_all())

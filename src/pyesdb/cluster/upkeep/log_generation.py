@@ -40,11 +40,11 @@ class LogGeneration:
 
         Return True if deleted.
         """
-        known = directory.known(self._base)
-        joined = known is not None and known.format == directory.CLUSTERED
-        request = DescribeLogs(known.database if known and joined else "")
-        found = answers_of(self._peers, self._server.cluster.others, request, _ASK_S)
-        return self._server.begin_again(max(found.values(), default=0))
+        marker = directory.known(self._base)
+        has_joined = marker is not None and marker.format == directory.CLUSTERED
+        request = DescribeLogs(marker.database if marker and has_joined else "")
+        generations = answers_of(self._peers, self._server.cluster.others, request, _ASK_S)
+        return self._server.begin_again(max(generations.values(), default=0))
 
     def following(self) -> AbstractContextManager[None]:
         """Call `follow` periodically, for the duration of a block."""

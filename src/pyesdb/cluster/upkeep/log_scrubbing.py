@@ -3,7 +3,8 @@
 nats-server silently skips an entry whose checksum is wrong, and does not restore it. The gap is
 harmless while other replicas contain the entry, or once no node needs it. This module therefore
 reports the gap, and truncates the log past it once all nodes have applied the entry. A shared
-stream is retired instead.
+stream is retired instead. Replacing the damaged replica would leave only two replicas for a while,
+to restore entries that no node needs. A read also does not reveal which replica answered.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ A random replica answers each read, so there is about a 1 % chance that a node's
 that part from a given replica.
 """
 PAUSE_S = 0.05
-"""The least pause before each read. A read returns at most 1 MiB."""
+"""The minimum pause before each read. A read returns at most 1 MiB."""
 _PAUSE_FACTOR = 20
 """A pause is this many times as long as the last read, because reading delays the node's entries.
 A read counts as PAUSE_S at most, so one that times out causes no long pause."""
@@ -125,12 +126,14 @@ class LogScrubbing:
         """Truncate each log past its gap, unless a node may still need the missing entry."""
         logs = self._replication.sizes(self._replication.streams(whole=True))
         gaps = {log: self._gaps.get(log.incarnation, -1) for log in logs}
-        left = self._truncation.remove_up_to({log: n for log, n in gaps.items() if n >= log.first})
-        self._gaps = {log.incarnation: gaps[log] for log in left}
+        remaining = self._truncation.remove_up_to(
+            {log: n for log, n in gaps.items() if n >= log.first}
+        )
+        self._gaps = {log.incarnation: gaps[log] for log in remaining}
 
 
 def last_gap(first: int, numbers: list[int]) -> int:
     """Return the last number missing from a list that should count up from `first`, or 0."""
     expected = [first, *[number + 1 for number in numbers]]
     pairs = zip(numbers, expected, strict=False)
-    return max([number - 1 for number, wanted in pairs if number > wanted], default=0)
+    return max([number - 1 for number, successor in pairs if number > successor], default=0)

@@ -73,18 +73,22 @@ class MovingLogs:
             return
         self._settled_until = 0.0
         try:
-            streams, is_whole = self._streams()
-            if is_whole:
-                having = {name for stream in streams for name in nodes_of(stream)}
-                self._server.group.emptied = drained - having
+            streams, is_complete = self._streams()
+            if is_complete:
+                hosts = {name for stream in streams for name in nodes_of(stream)}
+                self._server.group.emptied = drained - hosts
             own = self._server.server_name
-            led = [one for one in streams if one.get("cluster", {}).get("leader") == own]
-            if not all(self._has_its_replicas(one, running) for one in led):
+            led_streams = [info for info in streams if info.get("cluster", {}).get("leader") == own]
+            if not all(self._has_its_replicas(info, running) for info in led_streams):
                 self._node.system.catch_up(API_S)  # this node's catalog may lag
                 rules = self._node.catalog.placement()  # the placement now uses the same rules
-            for stream in led:
-                self._fit(stream, running)
-            if is_whole and not drained and all(self._is_settled(one, running) for one in streams):
+            for stream in led_streams:
+                self._adjust(stream, running)
+            if (
+                is_complete
+                and not drained
+                and all(self._is_settled(info, running) for info in streams)
+            ):
                 self._settled_for = rules, running
                 self._settled_until = time.monotonic() + SETTLED_S
         except Unavailable as error:
@@ -101,14 +105,14 @@ class MovingLogs:
             return self._replication.streams(), False
 
     def _has_its_replicas(self, stream: dict[str, Any], running: Collection[str]) -> bool:
-        wanted = possible_replicas(stream, self._replication.placement, running)
-        return stream["config"]["num_replicas"] == wanted
+        count = possible_replicas(stream, self._replication.placement, running)
+        return stream["config"]["num_replicas"] == count
 
     def _is_settled(self, stream: dict[str, Any], running: Collection[str]) -> bool:
         is_due = is_moving(stream) or is_misplaced(stream, self._replication.placement)
         return self._has_its_replicas(stream, running) and not is_due
 
-    def _fit(self, stream: dict[str, Any], running: Collection[str]) -> None:
+    def _adjust(self, stream: dict[str, Any], running: Collection[str]) -> None:
         config, placement = stream["config"], self._replication.placement
         try:
             if change := next_change(stream, placement, running):
@@ -122,8 +126,8 @@ class MovingLogs:
         except StreamError as error:  # no other server can host the log yet
             logger.info("the log %s stays where it is: %s", config["name"], error)
 
-    def _ask(self, what: str, body: dict[str, Any]) -> None:
-        self._connection.call(self._connection.ask(what, body), 2 * API_S)
+    def _ask(self, endpoint: str, body: dict[str, Any]) -> None:
+        self._connection.call(self._connection.ask(endpoint, body), 2 * API_S)
 
 
 def is_misplaced(stream: dict[str, Any], placement: Placement) -> bool:
@@ -143,8 +147,8 @@ def possible_replicas(
 ) -> int:
     """Return how many replicas a log should have now. Only running nodes can add a replica."""
     nodes = nodes_of(stream).union(set(running).intersection(placement.taking))
-    most = max(stream["config"]["num_replicas"], len(nodes))
-    return min(wanted_replicas(stream, placement), most)
+    limit = max(stream["config"]["num_replicas"], len(nodes))
+    return min(wanted_replicas(stream, placement), limit)
 
 
 def next_change(
@@ -169,8 +173,8 @@ def next_change(
     )
     if len(hosts) < replicas or not set(hosts).issubset(running):
         return None
-    wanted = only_on(hosts, [*placement.nodes, *placement.rules.zones])
-    return {"placement": None if wanted["tags"] == tags else wanted}  # a move needs new tags
+    target = only_on(hosts, [*placement.nodes, *placement.rules.zones])
+    return {"placement": None if target["tags"] == tags else target}  # a move needs new tags
 
 
 def leaving_server(stream: dict[str, Any], drained: Collection[str]) -> str | None:
@@ -182,11 +186,11 @@ def leaving_server(stream: dict[str, Any], drained: Collection[str]) -> str | No
     """
     group = stream["cluster"]
     replicas: list[dict[str, Any]] = group.get("replicas") or []
-    whole = [each["name"] for each in replicas if each.get("current") and not each.get("offline")]
-    names = [*[each["name"] for each in replicas], group["leader"]]
+    current = [peer["name"] for peer in replicas if peer.get("current") and not peer.get("offline")]
+    names = [*[peer["name"] for peer in replicas], group["leader"]]
     if min(len(names), stream["config"]["num_replicas"]) < _REPLICAS_TO_LEAVE:
         return None
     for name in names:
-        if node_of(name) in drained and {*whole, group["leader"]}.issuperset({*names} - {name}):
+        if node_of(name) in drained and {*current, group["leader"]}.issuperset({*names} - {name}):
             return str(name)
     return None

@@ -22,7 +22,7 @@ BYTES_MAX = 64 << 20
 MESSAGES_MAX = 50_000
 """These limit what a starting node must read, and the size of its index."""
 AGE_S = 600.0
-"""How long a stream is listed at most. Data that no caller has asked to erase leaves with it."""
+"""The maximum time for which a stream is listed. Deleted data then goes without an erasure."""
 STALLED_S = 30.0
 """Old streams retire one at a time, unless no store has left the previous one for this long."""
 

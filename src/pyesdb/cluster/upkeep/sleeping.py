@@ -1,4 +1,4 @@
-"""Ends periods, and drops those that no node needs, with their own streams.
+"""Ends periods. Drops the periods that no node needs, and deletes their own streams.
 
 A period ends if it must leave its stream, or if it is idle while too many stores have own streams.
 Every step can be repeated, so any node may take it. A store's first node does so at once, and each
@@ -47,24 +47,25 @@ CALM_S = 1.0
 _VISITED_PER_S = 500
 """A round visits each log that needs upkeep, so rounds are further apart if there are many."""
 _PERIODS_PER_S = 5_000
-"""The same for ended periods, of which thousands may wait for a node that is away."""
+"""Ended periods space out the rounds too. Thousands of them may wait for a node that is down."""
 TURN_S = 2.0
 """How long each node of a store waits for the node before it."""
 IDLE_S = 2.0
 """A store that was written more recently stays awake, because it would wake again at once."""
 EMPTY_S = 15.0
 """How long a period waits for its first entry. The call that woke the store may wait for an
-election, and would otherwise land behind the `Close` and have to wake the store again."""
+election, and would otherwise land after the `Close` and have to wake the store again.
+"""
 AWAY_S = 3600.0
 """How long a stream waits for all nodes of its store. Then a majority is enough."""
 WAITING_MAX = 200
 """How many streams wait for all nodes. For the older ones, a majority is enough."""
 SHARED_WAITING_MAX = 16
-"""How many of these may be shared. Each has a cache on every node, and its periods slow a round."""
+"""How many waiting streams may be shared. Each has a cache on every node, and slows a round."""
 CLOSED_MAX = 24
 """How many unfit periods all nodes together close in a round, so that few stores wait to wake."""
 CLOSE_AGAIN_S = 5.0
-"""The pause before a store gets another turn among these. It may be stuck."""
+"""The pause before another attempt to close the same period, because its store may be stuck."""
 WAKING_S = 5.0
 """While many periods close, their ends are recorded this much later. A busy store wakes sooner,
 which saves that change of the catalog, and a conflict with it."""
@@ -72,8 +73,9 @@ CLOSING_S = 20.0
 """While many periods close, a period is dropped this much later, because the calls that wake
 stores would wait behind those changes of the catalog."""
 SURVEY_S = 2.0
-"""The least time between two visits of the stores in listed streams, for each such stream. Only a
-change of the catalog causes a visit."""
+"""The minimum time between two surveys of the stores in listed streams, per listed stream. Only a
+change of the catalog causes a survey.
+"""
 SWEEP_S = 30.0
 """How often to search for streams that the catalog has not recorded."""
 _DELETE_TURNS = 15
@@ -81,14 +83,14 @@ _DELETE_TURNS = 15
 _SYNCED_MAX = 64
 """How many stores one round examines for deletion. The nodes must sync them within `_ASK_S`."""
 _DELETED_MAX = 16
-"""How many of these may have own streams, whose deletion takes far longer."""
+"""How many of those stores may have their own streams, whose deletion takes far longer."""
 _ASK_S = 5.0
 _AGAIN_MAX_S = 10.0
 _ERASED = LogRecord(last=-1)
-"""No copy ends with this entry, so none can begin a period."""
+"""No replica ends with this entry, so no replica can begin a period."""
 
 _Step = tuple[str, int, int]
-"""What is to be done, the store's incarnation, and the entry after which its period began."""
+"""The action, the store's incarnation, and the entry after which its period began."""
 
 
 def is_safe(
@@ -98,9 +100,11 @@ def is_safe(
 
     `copies` are the synced replicas, by node.
     """
-    found = [copies[host] for host in hosts if host in copies]
-    whole = [copy for copy in found if copy.entry >= last and not copy.problem]
-    agreeing = [sum(same_history(one, other) is not False for other in whole) for one in whole]
+    replicas = [copies[host] for host in hosts if host in copies]
+    complete = [copy for copy in replicas if copy.entry >= last and not copy.problem]
+    agreeing = [
+        sum(same_history(copy, other) is not False for other in complete) for copy in complete
+    ]
     return max(agreeing, default=0) >= (len(hosts) if needs_all else len(hosts) // 2 + 1)
 
 
@@ -109,16 +113,24 @@ def corrected(
 ) -> LogRecord:
     """Return a record with the chains that most of a store's `hosts` have at its periods' ends.
 
-    One node records an end without asking the others, and its replica may have diverged.
+    One node records an end without asking the others, because asking would delay every waking. Its
+    replica may have diverged.
     """
 
-    def agreed(entry: int, recorded: bytes) -> bytes:
+    def majority_chain(entry: int, recorded: bytes) -> bytes:
         chains = [copies[host].marks.get(entry) for host in hosts if host in copies]
-        most = [one for one in chains if one and chains.count(one) > max(1, len(hosts) // 2)]
-        return most[0] if most and recorded else recorded
+        majority = [
+            chain for chain in chains if chain and chains.count(chain) > max(1, len(hosts) // 2)
+        ]
+        return majority[0] if majority and recorded else recorded
 
-    periods = [replace(one, chain=agreed(one.after, one.chain)) for one in record.periods]
-    return replace(record, periods=tuple(periods), chain=agreed(record.last or 0, record.chain))
+    periods = [
+        replace(period, chain=majority_chain(period.after, period.chain))
+        for period in record.periods
+    ]
+    return replace(
+        record, periods=tuple(periods), chain=majority_chain(record.last or 0, record.chain)
+    )
 
 
 def _waiting_for_all(newest_first: Sequence[str | int]) -> set[str | int]:
@@ -191,7 +203,7 @@ class Sleeping:
             pause_s = max(pause_s, sum(len(log.periods) for log in logs.values()) / _PERIODS_PER_S)
         for incarnation in self._node.catalog.erased_among(logs):
             self._erase(incarnation, logs.pop(incarnation))
-        self._end_periods({one: log.current for one, log in logs.items() if log.current})
+        self._end_periods({store: log.current for store, log in logs.items() if log.current})
         self._delete_streams(logs)
         self._since, self._earliest = {}, time.monotonic() + pause_s
         self.rotation.run()
@@ -213,13 +225,13 @@ class Sleeping:
         return {store: log for store in self._unfit if (log := records.of(store)).periods}
 
     def _waited_s(self, step: _Step) -> float:
-        """Note that a step is due, and return for how long it has been."""
+        """Record that a step is due, and return how long it has been due."""
         now = time.monotonic()
         self._due[step] = self._since.get(step, now)
         return now - self._due[step]
 
     def _is_my_turn(self, step: _Step) -> bool:
-        """Note that a step is due, and return whether the nodes before this one had their time."""
+        """Record that a step is due. Return whether the preceding nodes have had their turns."""
         turn_s = TURN_S * (_DELETE_TURNS if step[0] == "delete" else 1)
         return self._waited_s(step) >= self._rank(step[1]) * turn_s
 
@@ -250,8 +262,8 @@ class Sleeping:
                 if self._must_leave(incarnation, period, entry):
                     unfit[incarnation] = entry - period.after
             elif not is_shared(period.stream) and self._may_sleep(incarnation):
-                known = self._written.get(incarnation)
-                awake[incarnation] = known if known and known[0] == entry else (entry, now)
+                previous = self._written.get(incarnation)
+                awake[incarnation] = previous if previous and previous[0] == entry else (entry, now)
         busy_first = sorted(unfit, key=unfit.__getitem__, reverse=True)  # they fill the stream
         self._close({store: periods[store] for store in busy_first})
         self._closes_many = len(unfit) > self._closed_max
@@ -262,16 +274,16 @@ class Sleeping:
         self._close_idle(periods)
 
     def _close_idle(self, periods: Mapping[int, Period]) -> None:
-        """Put the stores idle longest to sleep, if too many have own streams."""
-        now, awake, most = time.monotonic(), self._written, self._periods.awake_max
+        """If too many stores have their own streams, put the least recently written to sleep."""
+        now, awake, limit = time.monotonic(), self._written, self._periods.awake_max
         idle_first = (
-            sorted(awake, key=lambda one: (awake[one][1], one)) if len(awake) > most else []
+            sorted(awake, key=lambda store: (awake[store][1], store)) if len(awake) > limit else []
         )
-        for incarnation in idle_first[: len(awake) - most]:
+        for incarnation in idle_first[: len(awake) - limit]:
             period, (entry, since) = periods[incarnation], awake[incarnation]
             is_mine = self._is_my_turn(("end", incarnation, period.after))
             is_empty = period != FIRST and entry <= period.after
-            is_idle = now - since >= (EMPTY_S if is_empty else IDLE_S if most else 0.0)
+            is_idle = now - since >= (EMPTY_S if is_empty else IDLE_S if limit else 0.0)
             if is_mine and is_idle and (runtime := self._runtime(incarnation)):
                 log_of(runtime).end_period()
 
@@ -318,8 +330,8 @@ class Sleeping:
         return replicas > 1 and self._node.catalog.is_ready(incarnation)
 
     def _runtime(self, incarnation: int) -> StoreRuntime | None:
-        found = self._node.running(self._node.catalog.id_of(incarnation))
-        return found if found is not None and found.incarnation == incarnation else None
+        runtime = self._node.running(self._node.catalog.id_of(incarnation))
+        return runtime if runtime is not None and runtime.incarnation == incarnation else None
 
     def _record_end(self, runtime: StoreRuntime) -> None:
         incarnation = runtime.incarnation
@@ -339,59 +351,63 @@ class Sleeping:
 
     def _delete_streams(self, logs: Mapping[int, LogRecord]) -> None:
         """Drop the ended periods that enough replicas have synced."""
-        ended = {one: found for one, log in logs.items() if (found := log.ended())}
+        ended = {
+            store: ended_periods for store, log in logs.items() if (ended_periods := log.ended())
+        }
         waited = {
-            (one, period): self._waited_s(("delete", one, period.after))
-            for one, periods in ended.items()
+            (store, period): self._waited_s(("delete", store, period.after))
+            for store, periods in ended.items()
             for period in periods
         }
         newest_first = sorted(waited, key=waited.__getitem__)
-        streams = {(one, period): period.stream or one for one, period in newest_first}
+        streams = {(store, period): period.stream or store for store, period in newest_first}
         waiting = _waiting_for_all(list(dict.fromkeys(streams.values())))
-        patient = {key for key in waited if streams[key] in waiting and waited[key] < AWAY_S}
+        needing_all = {key for key in waited if streams[key] in waiting and waited[key] < AWAY_S}
         now = time.monotonic()
-        self._again = {one: at for one, at in self._again.items() if at > now}
+        self._again = {store: at for store, at in self._again.items() if at > now}
         due = [
-            one
-            for one, period in reversed(newest_first)
-            if one not in self._writing
-            and one not in self._again
-            and (not self._closes_many or waited[one, period] >= CLOSING_S)
-            and self._is_my_turn(("delete", one, period.after))
+            store
+            for store, period in reversed(newest_first)
+            if store not in self._writing
+            and store not in self._again
+            and (not self._closes_many or waited[store, period] >= CLOSING_S)
+            and self._is_my_turn(("delete", store, period.after))
         ]
-        mine = self._choose({one: logs[one].periods[0] for one in due}, patient)
-        copies = self._copies(mine) if mine else {}
+        selected = self._choose({store: logs[store].periods[0] for store in due}, needing_all)
+        copies = self._copies(selected) if selected else {}
         unneeded: dict[int, list[Period]] = {}
-        for one in mine:
-            hosts, ends = self._replication.placement.hosts(one), ended[one]
-            if (record := corrected(logs[one], hosts, copies[one])) != logs[one]:
-                self._write(one, record)
+        for store in selected:
+            hosts, ends = self._replication.placement.hosts(store), ended[store]
+            if (record := corrected(logs[store], hosts, copies[store])) != logs[store]:
+                self._write(store, record)
                 continue
             safe = {
                 period
                 for period, last in ends.items()
-                if is_safe(last, hosts, copies[one], needs_all=(one, period) in patient)
+                if is_safe(last, hosts, copies[store], needs_all=(store, period) in needing_all)
             }
-            if found := list(takewhile(safe.__contains__, ends)):
-                unneeded[one] = found
+            if ended_periods := list(takewhile(safe.__contains__, ends)):
+                unneeded[store] = ended_periods
             else:
-                self._again[one] = now + min(waited[one, next(iter(ends))], _AGAIN_MAX_S)
-        for one in self._delete_own(unneeded):
-            record = self._records.of(one)  # a new period may have begun meanwhile
-            left = tuple([period for period in record.periods if period not in unneeded[one]])
-            self._write(one, replace(record, periods=left))
+                self._again[store] = now + min(waited[store, next(iter(ends))], _AGAIN_MAX_S)
+        for store in self._delete_own(unneeded):
+            record = self._records.of(store)  # a new period may have begun meanwhile
+            remaining = tuple(
+                [period for period in record.periods if period not in unneeded[store]]
+            )
+            self._write(store, replace(record, periods=remaining))
 
     def _choose(
-        self, oldest: Mapping[int, Period], patient: Collection[tuple[int, Period]]
+        self, oldest: Mapping[int, Period], needing_all: Collection[tuple[int, Period]]
     ) -> list[int]:
         """Choose the stores that the nodes sync in this round, given the oldest period of each.
 
-        Of those that wait for a silent node, one is enough to notice the node's return.
+        Of the stores that wait for an unreachable node, one is enough to detect the node's return.
         """
         own, shared, waiting = list[int](), list[int](), list[int]()
         for store, period in oldest.items():
             hosts = self._replication.placement.hosts(store)
-            if (store, period) in patient and not self._silent.isdisjoint(hosts):
+            if (store, period) in needing_all and not self._silent.isdisjoint(hosts):
                 waiting.append(store)
             else:
                 (shared if is_shared(period.stream) else own).append(store)
@@ -407,16 +423,16 @@ class Sleeping:
 
     def _copies(self, incarnations: Collection[int]) -> dict[int, dict[str, CopyState]]:
         """Make the nodes sync their replicas of some stores; returns them by store and node."""
-        ids = tuple({self._node.catalog.id_of(one) for one in incarnations})
-        wanted = ListCopies(durable=True, marks=True, removed=True, store_ids=ids)
-        answers = answers_of(self._peers, self._others, wanted, _ASK_S)
+        ids = tuple({self._node.catalog.id_of(store) for store in incarnations})
+        request = ListCopies(durable=True, marks=True, removed=True, store_ids=ids)
+        answers = answers_of(self._peers, self._others, request, _ASK_S)
         self._silent = {member.name for member in self._others}.difference(answers)
-        answers[self._replication.placement.own] = list_copies(self._node, wanted)
-        found: dict[int, dict[str, CopyState]] = {one: {} for one in incarnations}
+        answers[self._replication.placement.own] = list_copies(self._node, request)
+        by_store: dict[int, dict[str, CopyState]] = {store: {} for store in incarnations}
         for name, copies in answers.items():
             for copy in copies:
-                found.get(copy.incarnation, {})[name] = copy
-        return found
+                by_store.get(copy.incarnation, {})[name] = copy
+        return by_store
 
     def _erase(self, incarnation: int, log: LogRecord) -> None:
         """Delete the streams of an erased store. A late node may have begun another period."""

@@ -57,8 +57,9 @@ def lacking(
     return {
         name: {
             incarnation
-            for incarnation, found in entries.items()
-            if found.get(name, -1) < max(found.values()) and name in placement.hosts(incarnation)
+            for incarnation, by_node in entries.items()
+            if by_node.get(name, -1) < max(by_node.values())
+            and name in placement.hosts(incarnation)
         }
         for name in copies
     }
@@ -78,7 +79,7 @@ class Trash:
         self._removed: list[Record] = []
         """The stores that were in the trash at that position of the catalog."""
         self._due: dict[tuple[int, int], tuple[float, float]] = {}
-        """When each is due again, and the pause after its next failure.
+        """When each replica is due again, and the pause after its next failure.
 
         The key is `Record.removal` with `LogRecord.closed`, which changes during the removal.
         """
@@ -95,7 +96,9 @@ class Trash:
         if position != self._position:
             self._position, self._removed = position, self._node.catalog.trash()
         logs = self._periods.records
-        removed = {(one.removal, logs.of(one.incarnation).closed): one for one in self._removed}
+        removed = {
+            (store.removal, logs.of(store.incarnation).closed): store for store in self._removed
+        }
         self._due = {key: self._due.get(key, (0.0, EVERY_S)) for key in removed}
         due = [
             (key, record)
@@ -116,10 +119,10 @@ class Trash:
                 (logger.warning if is_lasting else logger.debug)(
                     "store %s in the trash has no complete copy here: %s", record.store_id, error
                 )
-                again = time.monotonic() + pause_s, min(_AGAIN_MAX_S, 2 * pause_s)
+                schedule = time.monotonic() + pause_s, min(_AGAIN_MAX_S, 2 * pause_s)
             else:
-                again = time.monotonic() + copy_scrubbing.EVERY_S, EVERY_S
-            self._due[key] = again
+                schedule = time.monotonic() + copy_scrubbing.EVERY_S, EVERY_S
+            self._due[key] = schedule
 
     def _file(self, record: Record) -> Path:
         return reconcile.trash_folder(self._node, record) / "store.db"
@@ -133,25 +136,25 @@ class Trash:
         in_place = self._node.layout.file(record.store_id)
         if in_place.exists() and commit.incarnation_of(in_place, None) == record.incarnation:
             raise Unavailable("its removal is in progress")
-        least = last if path.exists() else 0  # any replica is better than none
+        min_entry = last if path.exists() else 0  # any replica is better than none
         with suppress(Corrupt):
             if path.exists() and not pages.damaged(path, self._pause, 1):
                 entry = commit.last_entry(path, None)
-                least = entry + 1
-        if entry < last and self._fetch(record, least) < last:
+                min_entry = entry + 1
+        if entry < last and self._fetch(record, min_entry) < last:
             raise Unavailable("no running node has its last entry")
 
     def _pause(self, *_: int) -> None:
         if self._stopped.wait(copy_scrubbing.PAUSE_S):
             raise DatabaseClosed
 
-    def _fetch(self, record: Record, least: int) -> int:
-        """Put another node's replica with entry `least` into the trash; returns its last entry."""
+    def _fetch(self, record: Record, min_entry: int) -> int:
+        """Copy another node's replica that has `min_entry` to the trash; returns its last entry."""
         with drafts.new_draft(self._node) as draft:
             if not self._is_in_trash(record):  # an erasure waits only for the drafts that it finds
                 raise Unavailable("it has left the trash")
             backup = draft.folder / "backup"
-            self._peers.fetch_removed(record.store_id, record.incarnation, least, backup)
+            self._peers.fetch_removed(record.store_id, record.incarnation, min_entry, backup)
             entry = unpacking.unpack(backup, draft.file).seq
             backup.unlink()
             draft.sync()

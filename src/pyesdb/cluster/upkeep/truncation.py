@@ -71,7 +71,7 @@ class Truncation:
         self._replication = replication
         self._peers = peers
         self._database = database
-        self._later: dict[int, int] = {}
+        self._retry_at: dict[int, int] = {}
         """When (us) to retry each log that could not be truncated, by incarnation."""
 
     def running(self, tasks: PeriodicTasks) -> AbstractContextManager[None]:
@@ -81,44 +81,46 @@ class Truncation:
     def truncate(self) -> None:
         """Truncate each log that is due, if it is this node's turn for that log."""
         now = now_us()
-        self._later = {incarnation: time for incarnation, time in self._later.items() if time > now}
+        self._retry_at = {
+            incarnation: time for incarnation, time in self._retry_at.items() if time > now
+        }
         streams = self._replication.streams()
         own_streams = [stream for stream in streams if not is_shared(key_of(stream))]
         due = [
             log
             for log in self._replication.sizes(own_streams)
-            if (log.incarnation not in self._later or log.bytes >= FULL_BYTES)
+            if (log.incarnation not in self._retry_at or log.bytes >= FULL_BYTES)
             and self._is_mine(log)
             and is_due(log, now)
         ]
         if not due:
             return
-        self._later |= dict.fromkeys([log.incarnation for log in due], now + PAUSE_US)
-        applied = self._applied(due)
+        self._retry_at |= dict.fromkeys([log.incarnation for log in due], now + PAUSE_US)
+        applied = self._applied_entries(due)
         for log in due:
             hosts = self._replication.placement.hosts(log.incarnation)
-            kept = 0 if now_us() - log.began > AGE_US else KEPT
-            first = needed_from(log, hosts, applied) - kept
+            margin = 0 if now_us() - log.began > AGE_US else KEPT
+            first = needed_from(log, hosts, applied) - margin
             if first > log.first:
-                self._begin_with(log, first)
-                del self._later[log.incarnation]
+                self._truncate_before(log, first)
+                del self._retry_at[log.incarnation]
 
     def remove_up_to(self, entries: Mapping[LogSize, int]) -> list[LogSize]:
         """Truncate each log past the given entry.
 
         Return the logs where that entry is still needed.
         """
-        applied = self._applied(entries)
-        left: list[LogSize] = []
+        applied = self._applied_entries(entries)
+        remaining: list[LogSize] = []
         for log, entry in entries.items():
             hosts = self._replication.placement.hosts(log.incarnation)
             if needed_from(log, hosts, applied) <= entry:
-                left.append(log)
+                remaining.append(log)
             else:
-                self._begin_with(log, entry + 1)
-        return left
+                self._truncate_before(log, entry + 1)
+        return remaining
 
-    def _begin_with(self, log: LogSize, first: int) -> None:
+    def _truncate_before(self, log: LogSize, first: int) -> None:
         self._replication.truncate(log.incarnation, first)
         logger.info("the log of store %s begins with entry %d now", log.store_id, first)
 
@@ -133,16 +135,16 @@ class Truncation:
         turn = log.incarnation + now_us() // TURN_US
         return members[turn % len(members)] == self._cluster.node
 
-    def _applied(self, logs: Iterable[LogSize]) -> dict[str, dict[int, int]]:
+    def _applied_entries(self, logs: Iterable[LogSize]) -> dict[str, dict[int, int]]:
         """Return the last applied and synced entry of each replica, by node and incarnation."""
-        own = backend_of(self._database)
+        backend = backend_of(self._database)
         ids = [node_of(self._database).catalog.id_of(log.incarnation) or SYSTEM for log in logs]
-        wanted = ListCopies(durable=True, store_ids=tuple(ids))
-        found = {self._cluster.node: _entries(own.administer(wanted))}
+        request = ListCopies(durable=True, store_ids=tuple(ids))
+        by_node = {self._cluster.node: _entries(backend.administer(request))}
         for member in self._cluster.others:
             with suppress(PyesdbError):
-                found[member.name] = _entries(self._peers.copies(member, wanted))
-        return found
+                by_node[member.name] = _entries(self._peers.copies(member, request))
+        return by_node
 
 
 def _entries(copies: list[CopyState]) -> dict[int, int]:
@@ -155,9 +157,9 @@ def needed_from(log: LogSize, hosts: Collection[str], applied: dict[str, dict[in
     `applied` contains the last applied entry of each replica, by running node and incarnation.
     """
     entries = {
-        node: found.get(log.incarnation, 0)
-        for node, found in applied.items()
-        if node in hosts or log.incarnation in found
+        node: by_store.get(log.incarnation, 0)
+        for node, by_store in applied.items()
+        if node in hosts or log.incarnation in by_store
     }
     if log.bytes >= STUCK_BYTES:
         middle = (log.first + log.last) // 2
@@ -172,5 +174,5 @@ def is_due(log: LogSize, now: int) -> bool:
     """True if a log is large enough or old enough to be truncated."""
     if log.incarnation == 0:
         return log.bytes > CATALOG_BYTES
-    old = log.last > log.first and now - log.began > AGE_US
-    return log.bytes > GROWN_BYTES or old
+    is_old = log.last > log.first and now - log.began > AGE_US
+    return log.bytes > GROWN_BYTES or is_old
