@@ -43,30 +43,30 @@ class AsyncWorker(BaseWorker):
 
     async def run(self, database: Source = None) -> None:
         """See `Worker.run`. Cancelling it also cancels the handlers; their events are retried."""
-        await self._work(database, None)
+        await self._run_loops(database, None)
 
     async def run_until_idle(
         self, database: Source = None, *, timeout: pyesdb.Duration = 30
     ) -> None:
         """See `Worker.run_until_idle`."""
-        await self._work(database, seconds(timeout, "timeout"))
+        await self._run_loops(database, seconds(timeout, "timeout"))
 
     async def rebuild(
         self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
     ) -> None:
         """See `Worker.rebuild`."""
-        async with self._opened(database) as opened:
-            await self._rebuild(name, opened, on_progress)
+        async with self._open_database(database) as db:
+            await self._rebuild(name, db, on_progress)
 
-    def _opened(self, database: Source) -> AbstractAsyncContextManager[pyesdb.AsyncDatabase]:
+    def _open_database(self, database: Source) -> AbstractAsyncContextManager[pyesdb.AsyncDatabase]:
         kind = pyesdb.AsyncDatabase
         source = self._database if database is None else self._checked(database, kind)
         return nullcontext(source) if isinstance(source, kind) else pyesdb.open_async(source)
 
-    async def _work(self, database: Source, timeout_s: float | None) -> None:
+    async def _run_loops(self, database: Source, timeout_s: float | None) -> None:
         new_waiter = partial(AsyncWaiter, asyncio.get_running_loop())
-        async with self._opened(database) as opened:
-            with self._running(opened, new_waiter, timeout_s) as run:
+        async with self._open_database(database) as db:
+            with self._running(db, new_waiter, timeout_s) as run:
                 async with asyncio.TaskGroup() as group:
                     for loop in run.loops():
                         group.create_task(loop)

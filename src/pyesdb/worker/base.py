@@ -22,7 +22,7 @@ class BaseWorker(Declaration):
     """The base of both workers: a declaration that can run on a sync or an async database."""
 
     _run: Run | None = None
-    _stop_wanted = False
+    _stop_requested = False
 
     def status(self) -> WorkerStatus:
         """Return how many stores this worker serves, and which fail or are busy. Thread-safe."""
@@ -34,7 +34,7 @@ class BaseWorker(Declaration):
 
         Safe in any thread or signal handler.
         """
-        self._stop_wanted = True
+        self._stop_requested = True
         if (run := self._run) is not None:
             run.stop()
 
@@ -57,13 +57,13 @@ class BaseWorker(Declaration):
             )
         self._run = run = Run(self, database, new_waiter, timeout_s)
         try:
-            if self._stop_wanted:  # checked after the line above, so that no stop is missed
+            if self._stop_requested:  # checked after the line above, so that no stop is missed
                 run.stop()
             with stopped_by(SIGTERM, run.stop) if timeout_s is None else nullcontext():
                 yield run
             run.check()
         finally:
-            self._run, self._stop_wanted = None, False
+            self._run, self._stop_requested = None, False
 
     async def _rebuild(self, name: str, database: Any, on_progress: OnProgress | None) -> None:
         plan = self.projection_plan(name)

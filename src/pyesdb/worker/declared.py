@@ -105,19 +105,19 @@ class Declaration:
             )
         wait = None if delay is None else timedelta(seconds=seconds(delay, "delay"))
 
-        def registered(handler: H) -> H:
+        def register(handler: H) -> H:
             check_run(handler, 1)
             if is_any(handler, inspect.iscoroutinefunction) and not self.is_async:
                 raise RequestError("An asynchronous handler needs AsyncWorker.")
             self._add(ConsumerPlan(name, select, after, settings, handler, wait))
             return handler
 
-        return registered
+        return register
 
     def _add_projection(self, projection: object, into: Target) -> None:
         if not isinstance(projection, Declared) or projection.is_async != self.is_async:
-            wanted = "an AsyncProjection" if self.is_async else "a Projection"
-            raise RequestError(f"{type(self).__name__} needs {wanted}, not {projection!r:.60}.")
+            expected = "an AsyncProjection" if self.is_async else "a Projection"
+            raise RequestError(f"{type(self).__name__} needs {expected}, not {projection!r:.60}.")
         if {"Connection", "AsyncConnection"} & {kind.__name__ for kind in type(into).__mro__}:
             raise RequestError(
                 "A worker projects several stores at once, so they cannot share one connection. "
@@ -138,10 +138,10 @@ class Declaration:
 
     def projection_plan(self, name: str) -> ProjectionPlan:
         """Return the projection with this name. Raises RequestError."""
-        found = {key: plan for key, plan in self.plans.items() if isinstance(plan, ProjectionPlan)}
-        if not isinstance(name, str) or name not in found:  # pyright: ignore[reportUnnecessaryIsInstance]
+        plans = {key: plan for key, plan in self.plans.items() if isinstance(plan, ProjectionPlan)}
+        if not isinstance(name, str) or name not in plans:  # pyright: ignore[reportUnnecessaryIsInstance]
             raise RequestError(
                 f"This worker has no projection named {name!r:.60}. Its projections are: "
-                f"{', '.join(found) or 'none'}."
+                f"{', '.join(plans) or 'none'}."
             )
-        return found[name]
+        return plans[name]

@@ -42,7 +42,7 @@ REPORT_S = 0.01
 
 Waiter = SyncWaiter | AsyncWaiter
 _OUTAGES = Unavailable, OutcomeUnknown
-_PASSING = StoreFrozen, StoreNotFound, StoreRemoved, StoreStarting
+_TRANSIENT = StoreFrozen, StoreNotFound, StoreRemoved, StoreStarting
 """Errors that are not logged: the next report removes the store, or the store is ready soon."""
 
 
@@ -60,25 +60,25 @@ class Run:
             raise RequestError(
                 "This worker has nothing to do. Register a consumer or a projection first."
             )
-        self._declared = declared
+        self._declaration = declared
         self._backend: WatchedDatabase = database._backend
         self._new_waiter = new_waiter
         self._timeout_s = timeout_s
         self.schedule = Schedule(declared.plans.values())
         self._turns = Turns(declared, database, strict=timeout_s is not None)
-        self._reported, self._stopping = new_waiter(), new_waiter()
+        self._report_waiter, self._stop_waiter = new_waiter(), new_waiter()
         self._idle: dict[Waiter, None] = {}
-        """The loops that wait for a turn to run."""
+        """The waiters of the loops that have no turn to run."""
         self._stopped = False
         self._error: BaseException | None = None
 
     def loops(self) -> list[Coroutine[Any, Any, None]]:
         """Return the coroutines that must run concurrently. They end after `stop`."""
         follow = self._follow if self._timeout_s is None else self._until_idle
-        steps = [follow, *[self._serve] * self._declared.concurrency]
-        return [self._guarded(step) for step in steps]
+        steps = [follow, *[self._serve] * self._declaration.concurrency]
+        return [self._run_loop(step) for step in steps]
 
-    async def _guarded(self, step: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    async def _run_loop(self, step: Callable[[], Coroutine[Any, Any, None]]) -> None:
         cause: BaseException | None = None
         try:
             await step()
@@ -97,14 +97,14 @@ class Run:
         """End the loops after the events in flight. Safe in any thread or signal handler."""
         self._stopped = True
         self._turns.stop()
-        for waiter in (self._reported, self._stopping, *list(self._idle)):
+        for waiter in (self._report_waiter, self._stop_waiter, *list(self._idle)):
             waiter.wake()
 
     # -- reports
 
     async def _report(self, cursor: bytes) -> bytes:
         """Pass the stores that changed after the cursor to the schedule. Return the next cursor."""
-        request = ChangedStores(self._declared.prefix, self._declared.tags, cursor)
+        request = ChangedStores(self._declaration.prefix, self._declaration.tags, cursor)
         report: StoreReport = await settled(self._backend.administer(request))
         self.schedule.update(report)
         self._wake_one()
@@ -114,17 +114,19 @@ class Run:
         changed, cursor = self._backend.stores_changed, b""
         try:
             while not self._stopped:
-                changed.add(self._reported)  # first, so that no change after the report is missed
+                changed.add(
+                    self._report_waiter
+                )  # first, so that no change after the report is missed
                 try:
                     cursor = await self._report(cursor)
                 except _OUTAGES as error:
                     logger.debug("the worker is waiting for the database: %s", error)
-                    await settled(self._reported.wait(OUTAGE_PAUSE_S))
+                    await settled(self._report_waiter.wait(OUTAGE_PAUSE_S))
                 else:
-                    await settled(self._stopping.wait(REPORT_S))
-                    await settled(self._reported.wait(None))
+                    await settled(self._stop_waiter.wait(REPORT_S))
+                    await settled(self._report_waiter.wait(None))
         finally:
-            changed.discard(self._reported)
+            changed.discard(self._report_waiter)
 
     async def _until_idle(self) -> None:
         """Give every job a turn, and repeat that until no handler has run.
@@ -139,7 +141,7 @@ class Run:
             while not self._stopped:
                 if self.schedule.is_idle() and not self._turns.worked:
                     return
-                if (left := end - time.monotonic()) <= 0:
+                if (remaining_s := end - time.monotonic()) <= 0:
                     raise DeadlineExceeded(
                         f"The worker was not idle after {self._timeout_s:g} s. Check for handlers "
                         "that keep causing new events, and for events that wait for a retry or "
@@ -147,7 +149,7 @@ class Run:
                     )
                 if self.schedule.is_idle():
                     break
-                await settled(self._reported.wait(left))
+                await settled(self._report_waiter.wait(remaining_s))
 
     # -- turns
 
@@ -163,21 +165,21 @@ class Run:
             self._idle[waiter] = None  # first, so that no wake-up after `take` is missed
             if self._stopped:
                 return
-            found = schedule.take(time.monotonic())
-            if found is None:
+            work = schedule.take(time.monotonic())
+            if work is None:
                 if self._timeout_s is not None:
-                    self._reported.wake()
+                    self._report_waiter.wake()
                 wait_s = schedule.next_time() - time.monotonic()
                 await settled(waiter.wait(None if wait_s == inf else wait_s))
                 continue
             self._idle.pop(waiter, None)
             if schedule.next_time() < inf:
                 self._wake_one()
-            if isinstance(found, Tenant):
-                await self._turns.release(found)
-                await settled(self._backend.close_files(found.store_id))
+            if isinstance(work, Tenant):
+                await self._turns.release(work)
+                await settled(self._backend.close_files(work.store_id))
             else:
-                await self._turn(found)
+                await self._turn(work)
 
     async def _turn(self, job: Job) -> None:
         due, paused = inf, False
@@ -188,25 +190,25 @@ class Run:
         except Exception as error:
             if self._timeout_s is None:
                 due, paused = time.monotonic() + _pause_after(job, error), True
-            elif not await self._has_left(job):
+            elif not await self._is_store_gone(job):
                 raise
         finally:
             self.schedule.done(job, time.monotonic(), due, paused=paused)
 
-    async def _has_left(self, job: Job) -> bool:
+    async def _is_store_gone(self, job: Job) -> bool:
         """Whether a handler has removed or frozen the job's store since the last report."""
         request = ChangedStores(job.tenant.store_id, (), b"")
         report: StoreReport = await settled(self._backend.administer(request))
-        running = {one.incarnation for one in report.stores if one.state == "running"}
+        running = {store.incarnation for store in report.stores if store.state == "running"}
         return job.tenant.incarnation not in running
 
 
 def _pause_after(job: Job, error: Exception) -> float:
     """Record and log the error of a turn, and return the pause before the next turn."""
-    before = job.failure
+    previous = job.failure
     failure = note_failure(job, error)
     is_outage = isinstance(error, _OUTAGES)
-    if not isinstance(error, _PASSING) and (before is None or before.error != failure.error):
+    if not isinstance(error, _TRANSIENT) and (previous is None or previous.error != failure.error):
         logger.warning(
             "%r failed in store %r, and will be tried again: %s",
             failure.name,
@@ -214,8 +216,8 @@ def _pause_after(job: Job, error: Exception) -> float:
             failure.error,
             exc_info=None if is_outage else error,
         )
-    longest = OUTAGE_PAUSE_S if is_outage else PAUSE_MAX_S
-    return min(longest, PAUSE_S * 2 ** min(failure.count - 1, 20))
+    max_pause_s = OUTAGE_PAUSE_S if is_outage else PAUSE_MAX_S
+    return min(max_pause_s, PAUSE_S * 2 ** min(failure.count - 1, 20))
 
 
 @contextmanager
@@ -224,18 +226,18 @@ def stopped_by(number: signal.Signals, stop: Callable[[], None]) -> Generator[No
 
     A second signal has its usual effect, in case a handler never returns.
     """
-    before = signal.getsignal(number)
+    previous = signal.getsignal(number)
     is_main = threading.current_thread() is threading.main_thread()
-    if not is_main or before not in (signal.SIG_DFL, signal.default_int_handler):
+    if not is_main or previous not in (signal.SIG_DFL, signal.default_int_handler):
         yield
         return
 
     def handle(_number: int, _frame: object) -> None:
-        signal.signal(number, before)
+        signal.signal(number, previous)
         stop()
 
     signal.signal(number, handle)
     try:
         yield
     finally:
-        signal.signal(number, before)
+        signal.signal(number, previous)

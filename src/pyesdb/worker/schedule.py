@@ -84,13 +84,13 @@ class Schedule:
         self._numbers = count()
         self._turns = 0
         self._open: OrderedDict[Tenant, float] = OrderedDict()
-        """The open stores that have no turn, and when their last turn ended."""
+        """The open stores with no turn in progress, and when their last turn ended."""
 
     def update(self, report: StoreReport) -> None:
         """Add, remove and queue tenants as the database reports them."""
         with self._mutex:
             if report.complete:
-                for store_id in self._tenants.keys() - {one.store_id for one in report.stores}:
+                for store_id in self._tenants.keys() - {store.store_id for store in report.stores}:
                     self._remove(store_id)
             for reported in report.stores:
                 self._update(reported, complete=report.complete)
@@ -177,7 +177,7 @@ class Schedule:
         return next(iter(self._open.values()), inf) + OPEN_S
 
     def next_time(self) -> float:
-        """When `take` will have something to return, unless a store changes earlier."""
+        """The time at which `take` will next return work, unless a store changes earlier."""
         with self._mutex:
             if self._fresh or self._backlog or len(self._open) > OPEN_MAX:
                 return 0.0
@@ -196,8 +196,10 @@ class Schedule:
             busy = {job.tenant for job in (*self._fresh, *self._backlog, *self._running)}
             stores, running = len(self._tenants), list(self._running.items())
         turns = tuple(
-            Turn(job.tenant.store_id, job.plan.name, timedelta(seconds=max(0, now - began)))
-            for job, began in running
+            Turn(job.tenant.store_id, job.plan.name, timedelta(seconds=max(0, now - start)))
+            for job, start in running
         )
-        failures = sorted(filter(None, [job.failure for job in jobs]), key=lambda one: one.since)
+        failures = sorted(
+            filter(None, [job.failure for job in jobs]), key=lambda failure: failure.since
+        )
         return WorkerStatus(stores, sum(not tenant.gone for tenant in busy), tuple(failures), turns)

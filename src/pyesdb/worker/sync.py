@@ -53,7 +53,7 @@ class Worker(BaseWorker):
         the worker waits. Raises DatabaseClosed, AccessDenied if the token is refused, and
         NewerFormat if the server is too old for workers.
         """
-        self._work(database, None)
+        self._run_loops(database, None)
 
     def run_until_idle(self, database: Source = None, *, timeout: pyesdb.Duration = 30) -> None:
         """For tests: handle all events that are due, including the events that handlers append.
@@ -61,7 +61,7 @@ class Worker(BaseWorker):
         Raises the first error of a handler, whose event then stays unhandled. Raises
         DeadlineExceeded if work remains after `timeout` seconds.
         """
-        self._work(database, seconds(timeout, "timeout"))
+        self._run_loops(database, seconds(timeout, "timeout"))
 
     def rebuild(
         self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
@@ -71,13 +71,13 @@ class Worker(BaseWorker):
         Workers may keep running. `on_progress(done, total)` counts stores. An error ends the
         rebuild, and leaves the remaining read models unchanged.
         """
-        with self._opened(database) as opened:
-            finish(self._rebuild(name, opened, on_progress))
+        with self._open_database(database) as db:
+            finish(self._rebuild(name, db, on_progress))
 
-    def _opened(self, database: Source) -> AbstractContextManager[pyesdb.Database]:
+    def _open_database(self, database: Source) -> AbstractContextManager[pyesdb.Database]:
         source = self._database if database is None else self._checked(database, pyesdb.Database)
         return nullcontext(source) if isinstance(source, pyesdb.Database) else pyesdb.open(source)
 
-    def _work(self, database: Source, timeout_s: float | None) -> None:
-        with self._opened(database) as opened, self._running(opened, SyncWaiter, timeout_s) as run:
+    def _run_loops(self, database: Source, timeout_s: float | None) -> None:
+        with self._open_database(database) as db, self._running(db, SyncWaiter, timeout_s) as run:
             run_threads([partial(finish, loop) for loop in run.loops()], run.stop)

@@ -47,8 +47,8 @@ class Misuse(BaseException):
 
 def note_failure(job: Job, error: BaseException) -> Failure:
     """Record an error for the worker's status."""
-    before = job.failure
-    since, count = (before.since, before.count) if before else (to_datetime(now_us()), 0)
+    previous = job.failure
+    since, count = (previous.since, previous.count) if previous else (to_datetime(now_us()), 0)
     text = f"{type(error).__name__}: {error}"
     job.failure = Failure(job.tenant.store_id, job.plan.name, text, since, count + 1)
     return job.failure
@@ -61,12 +61,12 @@ class Turns:
     """
 
     def __init__(self, declared: Declaration, database: Any, *, strict: bool) -> None:
-        self._declared = declared
+        self._declaration = declared
         self._database = database
         self._strict = strict
         self._consumers: dict[Job, Any] = {}
         self._unfinished: dict[Job, Any] = {}
-        """The consumers that have used up a turn. They may hold events, and acks to send."""
+        """The consumers whose turn ran out of time. They may hold events and unsent acks."""
         self._projectors: set[Any] = set()
         self._handlers_failed: set[Job] = set()
         self._stopped = False
@@ -80,7 +80,12 @@ class Turns:
             projector.stop()
 
     async def run(self, job: Job) -> float:
-        """Run a turn, and return when the next one is due (monotonic)."""
+        """Run a turn, and return when the next one is due (monotonic).
+
+        The worker is also notified of its own commits, so a turn begins with one small query and
+        ends if the store has not advanced. An error drops the store's handle, which may belong to a
+        history that the server no longer has.
+        """
         tenant, plan = job.tenant, job.plan
         if tenant.gone:
             self._handlers_failed.discard(job)
@@ -88,11 +93,11 @@ class Turns:
             return inf
         try:
             store = tenant.store or self._database.store(
-                tenant.store_id, types=self._declared.types
+                tenant.store_id, types=self._declaration.types
             )
             tenant.store, entry = store, tenant.entry
-            reached: q.Reached = await settled(store._ask(q.Progress()))
-            mark = reached.applied if isinstance(plan, ConsumerPlan) else reached.position
+            progress: q.Reached = await settled(store._ask(q.Progress()))
+            mark = progress.applied if isinstance(plan, ConsumerPlan) else progress.position
             if mark == job.seen and time.monotonic() < job.due:
                 due = job.due
             else:
@@ -108,7 +113,7 @@ class Turns:
             raise
         if job not in self._handlers_failed:
             job.failure = None
-        job.late = job.late + 1 if reached.applied < entry else 0
+        job.late = job.late + 1 if progress.applied < entry else 0
         return min(due, time.monotonic() + min(LATE_MAX_S, LATE_S * job.late)) if job.late else due
 
     # -- consumers
@@ -117,18 +122,22 @@ class Turns:
         consumer = self._unfinished.pop(job, None) or self._consumers.get(job)
         if consumer is None:
             if not job.prepared:
-                await _prepare(plan, store)
+                await _ensure_subscription(plan, store)
                 job.prepared = True
             with q.from_any_copy():  # a linearizable read commits, which would cause another turn
                 consumer = await entered(store.consume(plan.name))
         self._consumers[job] = consumer
         end, claimed = time.monotonic() + TURN_S, False
         while not self._stopped:
-            found: DeliveredEvent | float = await settled(consumer._poll(job, eager=self._strict))
-            if isinstance(found, DeliveredEvent):
-                await self._handle(job, consumer, found, partial(_answer, plan, store))
-            elif found > 0:
-                return await self._rest(job, store, found)
+            event_or_wait: DeliveredEvent | float = await settled(
+                consumer._poll(job, eager=self._strict)
+            )
+            if isinstance(event_or_wait, DeliveredEvent):
+                await self._handle(
+                    job, consumer, event_or_wait, partial(_call_or_defer, plan, store)
+                )
+            elif event_or_wait > 0:
+                return await self._end_idle_turn(job, store, event_or_wait)
             elif not claimed:  # a turn that only claims would make no progress
                 claimed = True
                 continue
@@ -137,7 +146,7 @@ class Turns:
         self._unfinished[job] = self._consumers.pop(job)
         return 0.0
 
-    async def _rest(self, job: Job, store: Any, wait_s: float) -> float:
+    async def _end_idle_turn(self, job: Job, store: Any, wait_s: float) -> float:
         """End the turn of a consumer that has no event, and return the time until its next turn."""
         if self._strict or (job in self._handlers_failed and wait_s > KEEP_S):
             with q.from_any_copy():
@@ -161,13 +170,13 @@ class Turns:
         self.worked = True
         handling = consumer.handling(event)
         try:
-            answer = handler(event)
-            if inspect.isawaitable(answer):
-                if not self._declared.is_async:
-                    raise _unawaited(job, answer)
-                answer = await answer
-            if isinstance(answer, Defer):
-                consumer.defer(event, until=answer.until)
+            result = handler(event)
+            if inspect.isawaitable(result):
+                if not self._declaration.is_async:
+                    raise _awaitable_error(job, result)
+                result = await result
+            if isinstance(result, Defer):
+                consumer.defer(event, until=result.until)
         except Exception as error:
             if self._strict:
                 error.add_note(f"in consumer {job.plan.name!r} of store {event.store!r}: {event!r}")
@@ -227,7 +236,7 @@ class Turns:
         return 0.0 if status.lag else inf
 
 
-def _answer(plan: ConsumerPlan, store: Any, event: DeliveredEvent) -> Any:
+def _call_or_defer(plan: ConsumerPlan, store: Any, event: DeliveredEvent) -> Any:
     """Call the handler, or defer an event whose delay has not passed.
 
     The store's clock decides when a deferred event is due. If this process's clock is slower,
@@ -240,7 +249,7 @@ def _answer(plan: ConsumerPlan, store: Any, event: DeliveredEvent) -> Any:
     return plan.handler(store, event)
 
 
-async def _prepare(plan: ConsumerPlan, store: Any) -> None:
+async def _ensure_subscription(plan: ConsumerPlan, store: Any) -> None:
     """Create a store's subscription, or apply the declared settings to the existing one."""
     try:
         info = await settled(store.subscription_info(plan.name))
@@ -260,9 +269,9 @@ async def _prepare(plan: ConsumerPlan, store: Any) -> None:
         await settled(store.update_subscription(plan.name, **plan.settings))
 
 
-def _unawaited(job: Job, answer: object) -> Misuse:
-    if inspect.iscoroutine(answer):
-        answer.close()
+def _awaitable_error(job: Job, result: object) -> Misuse:
+    if inspect.iscoroutine(result):
+        result.close()
     return Misuse(
         RequestError(
             f"The handler of consumer {job.plan.name!r} returned an awaitable, so the event was "
