@@ -15,9 +15,9 @@
     delays.run(store, "delays.db")
 
 The read model is in SQLite (a path or a `sqlite3.Connection`), in PostgreSQL (psycopg 3), or in
-either of them through SQLAlchemy Core; `AsyncProjection` is the asynchronous half. The position of
-a projection is in the read model, written in the transaction of the handlers. Built only on the
-public interface (`import pyesdb`), like a user's program.
+either of them through SQLAlchemy Core. `AsyncProjection` is the async API. A projection stores its
+position in the read model, in the same transaction as the handlers' changes. This package accesses
+stores only through the public API (`import pyesdb`), like a user's program.
 """
 
 from typing import TYPE_CHECKING
@@ -30,14 +30,14 @@ from pyesdb.projections.status import ProjectionStatus
 if TYPE_CHECKING:
     from pyesdb.projections.aio import AsyncProjection, AsyncProjector
 
-_LATER = ("AsyncProjection", "AsyncProjector")
+_LAZY_NAMES = ("AsyncProjection", "AsyncProjector")
 """These need asyncio and are loaded at their first use."""
 
 
 if not TYPE_CHECKING:  # otherwise the type checker would accept misspelt names
 
     def __getattr__(name: str) -> _Any:
-        if name not in _LATER:
+        if name not in _LAZY_NAMES:
             raise AttributeError(f"module 'pyesdb.projections' has no attribute {name!r}")
         from pyesdb.projections import aio
 

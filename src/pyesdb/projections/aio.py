@@ -1,4 +1,4 @@
-"""`AsyncProjection` and `AsyncProjector`: the asynchronous half.
+"""`AsyncProjection` and `AsyncProjector`: the async API.
 
 Asynchronous drivers are awaited in the event loop. SQLite blocks, so its steps (whole batches) run
 on their own thread, and handlers for it are plain functions.
@@ -25,7 +25,7 @@ SERVER_S = 10.0
 
 
 class _Origin:
-    """A store of the asynchronous half."""
+    """Adapts an `AsyncStore` to `Origin`."""
 
     def __init__(self, store: pyesdb.AsyncStore) -> None:
         self.id = store.id
@@ -48,8 +48,9 @@ class _Origin:
 
 
 class _Uninterrupted:
-    """Finishes steps even if the caller is cancelled. The next step needs their result, and a
-    driver that is interrupted in a step may keep a lock.
+    """Finishes steps even if the caller is cancelled.
+
+    The next step needs their result, and a driver that is interrupted in a step may keep a lock.
     """
 
     def __init__(self, longest_s: float | None = None) -> None:
@@ -62,29 +63,29 @@ class _Uninterrupted:
 
     async def __call__(self, step: Coroutine[Any, Any, T]) -> T:
         """Run a step to its end."""
-        running = self.begun(step)
+        future = self.begun(step)
         try:
-            return await asyncio.shield(running)
+            return await asyncio.shield(future)
         except asyncio.CancelledError:
             if self.work is not None:
                 self.work.stop()  # the step may wait for another writer
-            await self._ended(running)
+            await self._wait_until_done(future)
             raise
 
-    async def _ended(self, running: "asyncio.Future[Any]") -> None:
+    async def _wait_until_done(self, future: "asyncio.Future[Any]") -> None:
         loop = asyncio.get_running_loop()
         end = None if self._longest_s is None else loop.time() + self._longest_s
-        while not running.done():
-            left = None if end is None else end - loop.time()
-            if left is not None and left <= 0:  # the server does not answer
-                running.cancel()
-                left = None
+        while not future.done():
+            remaining_s = None if end is None else end - loop.time()
+            if remaining_s is not None and remaining_s <= 0:  # the server does not answer
+                future.cancel()
+                remaining_s = None
             try:
-                await asyncio.wait({running}, timeout=left)
+                await asyncio.wait({future}, timeout=remaining_s)
             except asyncio.CancelledError:
                 continue
-        if not running.cancelled():
-            running.exception()  # mark it as retrieved, so that asyncio does not log it
+        if not future.cancelled():
+            future.exception()  # mark it as retrieved, so that asyncio does not log it
 
 
 class _Thread(_Uninterrupted):
@@ -114,33 +115,33 @@ class AsyncProjector:
             )
         self._projection = projection
         self._store = store
-        self._to = to
+        self._target = to
         self._work: Work | None = None
         self._stopped = False
 
     async def run(self) -> None:
         """See `Projection.run`."""
-        with self._working() as work:
+        with self._stoppable_work() as work:
             await work.run()
 
     async def catch_up(self, *, on_progress: OnProgress | None = None) -> ProjectionStatus:
         """See `Projection.catch_up`."""
-        with self._working() as work:
+        with self._stoppable_work() as work:
             return await work.catch_up(on_progress)
 
     async def rebuild(self, *, on_progress: OnProgress | None = None) -> ProjectionStatus:
         """See `Projection.rebuild`."""
-        with self._working() as work:
+        with self._stoppable_work() as work:
             return await work.rebuild(on_progress)
 
     async def status(self) -> ProjectionStatus:
         """See `Projection.status`."""
-        with self._made() as work:
+        with self._new_work() as work:
             return await work.status()
 
     async def wait_for(self, position: int | None, *, timeout: pyesdb.Duration = 5.0) -> None:
         """See `Projection.wait_for`."""
-        with self._made() as work:
+        with self._new_work() as work:
             await work.wait_for(position, timeout)
 
     def stop(self) -> None:
@@ -150,15 +151,15 @@ class AsyncProjector:
             self._work.stop()
 
     @contextmanager
-    def _made(self) -> Generator[Work]:
-        model = read_model(self._to, is_async=True)
+    def _new_work(self) -> Generator[Work]:
+        model = read_model(self._target, is_async=True)
         origin = _Origin(self._store)
         if not model.blocking:
-            whole = _Uninterrupted(SERVER_S)
-            # a connection that is cancelled in a statement locks SQLite until it is garbage
-            do = whole if model.dialect is SQLITE else at_once
-            whole.work = Work(self._projection, origin, model, do, whole)
-            yield whole.work
+            shield = _Uninterrupted(SERVER_S)
+            # a connection cancelled in a statement locks SQLite until it is garbage-collected
+            run_step = shield if model.dialect is SQLITE else at_once
+            shield.work = Work(self._projection, origin, model, run_step, shield)
+            yield shield.work
             return
         thread = _Thread()
         try:
@@ -168,8 +169,8 @@ class AsyncProjector:
             thread.close()
 
     @contextmanager
-    def _working(self) -> Generator[Work]:
-        with self._made() as work:
+    def _stoppable_work(self) -> Generator[Work]:
+        with self._new_work() as work:
             self._work = work
             if self._stopped:  # checked after the line above, as in Projector
                 work.stop()

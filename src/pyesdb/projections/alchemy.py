@@ -1,7 +1,10 @@
 """SQLAlchemy Core, on SQLite and PostgreSQL: an engine or the caller's connection, sync or async.
 
-Handlers get the `Connection` (`AsyncConnection`) in a transaction that only we may end. Events of
-the connection refuse any other commit or rollback.
+Handlers get the `Connection` (`AsyncConnection`) in a transaction that only the projector may end.
+Event listeners on the connection refuse any other commit or rollback.
+
+On SQLite, BEGIN, COMMIT and ROLLBACK are sent as statements, because SQLAlchemy abandons a
+transaction whose commit failed, and the drivers' own methods differ.
 """
 
 from collections.abc import Awaitable, Callable, Generator
@@ -14,7 +17,7 @@ from pyesdb.projections import locks, postgres, sqlite
 from pyesdb.projections.readmodel import IN_USE, POSTGRES, SQLITE, Dialect, chain
 from pyesdb.projections.store_files import refuse_store_file
 
-_NUMBER = "SELECT txid_current()"
+_TRANSACTION_ID = "SELECT txid_current()"
 _BEGIN, _COMMIT, _ROLLBACK = "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK"
 HINT = (
     "a handler must not end the transaction: the projection commits it together with its checkpoint"
@@ -28,8 +31,8 @@ class AlchemyModel:
         self.blocking = not is_async
         self._target = target
         self._connection: Any = None
-        self._below: Any = None
-        """Its synchronous connection."""
+        self._sync_connection: Any = None
+        """The synchronous connection that underlies `_connection`."""
         self._transaction: Any = None
         self._file: locks.FileLock | None = None
         self._key: int | None = None
@@ -60,15 +63,17 @@ class AlchemyModel:
             raise pyesdb.RequestError(IN_USE)
         else:
             self._connection = self._target
-        self._below = self._connection if self.blocking else self._connection.sync_connection
+        self._sync_connection = (
+            self._connection if self.blocking else self._connection.sync_connection
+        )
         if not reading:
             self._listen()
 
     def _listen(self) -> None:
         from sqlalchemy import event
 
-        event.listen(self._below, "commit", self._refuse)
-        event.listen(self._below, "rollback", self._refuse)
+        event.listen(self._sync_connection, "commit", self._refuse)
+        event.listen(self._sync_connection, "rollback", self._refuse)
 
     def _refuse(self, _: Any) -> None:
         if self._guarding:
@@ -79,13 +84,13 @@ class AlchemyModel:
         self._guarding = False
         try:
             if self._connection is not None:
-                await self._give_back(self._connection)
+                await self._release_connection(self._connection)
         finally:
             if self._file is not None:
                 self._file.free()
                 self._file = None
 
-    async def _give_back(self, connection: Any) -> None:
+    async def _release_connection(self, connection: Any) -> None:
         from sqlalchemy import event
         from sqlalchemy.exc import SQLAlchemyError
 
@@ -93,13 +98,13 @@ class AlchemyModel:
             if self._transaction is not None:  # an interrupt came between two steps
                 await self.rollback()
             for name in ("commit", "rollback"):
-                if event.contains(self._below, name, self._refuse):
-                    event.remove(self._below, name, self._refuse)
+                if event.contains(self._sync_connection, name, self._refuse):
+                    event.remove(self._sync_connection, name, self._refuse)
             usable = not (self._interrupted or connection.invalidated or connection.closed)
             if self._key is not None and usable:
-                theirs = connection.in_transaction()
+                in_callers_transaction = connection.in_transaction()
                 await settled(connection.execute(_text(postgres.UNLOCK), {"key": self._key}))
-                if not theirs:
+                if not in_callers_transaction:
                     await settled(connection.commit())
         except SQLAlchemyError:  # a lost connection has no lock any more
             self._interrupted = True
@@ -124,7 +129,11 @@ class AlchemyModel:
     async def lock(self, name: str, store: str) -> bool:
         """See `ReadModel.lock`."""
         if self.dialect is SQLITE:
-            file = _file(self._below) if self.blocking else await self._connection.run_sync(_file)
+            file = (
+                _file(self._sync_connection)
+                if self.blocking
+                else await self._connection.run_sync(_file)
+            )
             if not file:  # in memory
                 return True
             refuse_store_file(file)
@@ -138,7 +147,7 @@ class AlchemyModel:
             return await self._lock_session(name, store)
 
     async def _lock_session(self, name: str, store: str) -> bool:
-        if await self.fetch(_NUMBER) != await self.fetch(_NUMBER):
+        if await self.fetch(_TRANSACTION_ID) != await self.fetch(_TRANSACTION_ID):
             await settled(self._connection.rollback())
             raise pyesdb.RequestError(
                 "with isolation_level='AUTOCOMMIT' every statement is a transaction of its own: "
@@ -170,7 +179,7 @@ class AlchemyModel:
     async def _begin_sqlite(self) -> None:
         """Begin as a writer, because a transaction that starts by reading may not get the lock.
 
-        So if the engine has begun a transaction, still unused, it is replaced by ours.
+        If the engine has already begun a transaction, it is still unused, so replace it.
         """
         from sqlalchemy.exc import OperationalError
 
@@ -222,12 +231,12 @@ class AlchemyModel:
         return False
 
     async def _commit_sqlite(self) -> None:
-        """Commit by a statement, which can be repeated: SQLAlchemy commits a transaction once."""
+        """Send COMMIT as a statement, which can be retried. SQLAlchemy's `commit` cannot."""
         await self._run_statement(_COMMIT)
         await self._begin_for_engine()
 
     async def _begin_for_engine(self) -> None:
-        """Begin again, because the engine will also end the transaction that it has begun."""
+        """Begin an empty transaction if the engine began one, because it will try to end it."""
         if self._engine_begins:
             await self._run_statement("BEGIN")
 
@@ -238,19 +247,21 @@ class AlchemyModel:
         if transaction is None:
             return
         with self._step():
-            await self._undo(transaction)
+            await self._roll_back(transaction)
 
-    async def _undo(self, transaction: Any) -> None:
+    async def _roll_back(self, transaction: Any) -> None:
         from sqlalchemy.exc import SQLAlchemyError
 
-        ours = transaction.is_active
+        was_active = transaction.is_active
         try:
-            if ours and self.dialect is SQLITE:  # a driver with `autocommit=True` would do nothing
+            if (
+                was_active and self.dialect is SQLITE
+            ):  # a driver with `autocommit=True` would do nothing
                 with suppress(SQLAlchemyError):  # SQLite may have rolled back by itself
                     await self._run_statement(_ROLLBACK)
                     await self._begin_for_engine()
             await settled(transaction.rollback())
-            if not ours:  # a handler tried to end it: only SQLAlchemy considers it ended
+            if not was_active:  # a handler tried to end it: only SQLAlchemy considers it ended
                 await self._run_statement(_ROLLBACK)
                 await settled(self._connection.rollback())
         except SQLAlchemyError:  # the connection is lost, and the transaction with it
@@ -265,7 +276,7 @@ class AlchemyModel:
         return (await settled(self._connection.execute(_text(statement), values))).fetchone()
 
     async def rest(self, *, idle: bool) -> None:
-        """See `ReadModel.rest`: this one keeps its connection, because it has the lock."""
+        """See `ReadModel.rest`. The connection is kept, because it holds the lock."""
 
     def check_place(self) -> None:
         """See `ReadModel.check_place`."""
@@ -277,14 +288,16 @@ class AlchemyModel:
             return None
         from sqlalchemy.exc import DBAPIError, PendingRollbackError
 
-        known = [found for found in chain(error) if isinstance(found, DBAPIError)]
-        return known[0] if known else PendingRollbackError("the connection was lost")
+        driver_errors = [cause for cause in chain(error) if isinstance(cause, DBAPIError)]
+        return (
+            driver_errors[0] if driver_errors else PendingRollbackError("the connection was lost")
+        )
 
     def check(self) -> str:
-        """Detect a plain COMMIT, or a failed statement on PostgreSQL: events do not report them."""
+        """Detect what listeners miss: a plain COMMIT, or a failed statement on PostgreSQL."""
         if not self._transaction.is_active:
             return HINT
-        raw = self._below.connection.driver_connection
+        raw = self._sync_connection.connection.driver_connection
         if self.dialect is SQLITE:
             return "" if getattr(raw, "in_transaction", True) else HINT
         status = getattr(getattr(raw, "info", None), "transaction_status", postgres.IN_TRANSACTION)
@@ -296,7 +309,7 @@ class AlchemyModel:
 
 
 def _file(connection: Any) -> str:
-    """The file of SQLite. The driver is asked, because an engine's own BEGIN may have to wait."""
+    """Get the SQLite file's path from the driver, because the engine's own BEGIN may block."""
     cursor = connection.connection.cursor()
     try:
         cursor.execute(sqlite.FILE)

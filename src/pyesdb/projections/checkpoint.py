@@ -1,6 +1,6 @@
 """The checkpoint: a row in the read model with the position of a projection.
 
-It is read and written in transactions of the caller, never in its own, so that the position and the
+It is read and written in the caller's transaction, never in its own, so that the position and the
 effects of the handlers are always committed together. `owner` is a fencing token: each starting
 projector writes its own, so a projector that lost its lock unnoticed cannot change anything.
 """
@@ -76,8 +76,10 @@ class Checkpoint:
         return None if row is None else Mark(History(row[0], row[1]), row[2], row[3])
 
     async def make_table(self) -> None:
-        """Create the table if it is missing. From here on no other projection creates any: on
-        PostgreSQL, two concurrent CREATE ... IF NOT EXISTS fail.
+        """Create the table if it is missing.
+
+        Other projections cannot create tables until this transaction ends, because on PostgreSQL
+        two concurrent CREATE ... IF NOT EXISTS statements conflict.
         """
         model = self._model
         if model.dialect.before_table:
@@ -99,7 +101,12 @@ class Checkpoint:
             await self._model.execute(_TAKE, **self._key, owner=self.owner)
 
     async def claim(self, position: int) -> None:
-        """Lock the row for this transaction, if it is unchanged. Raises ProjectionBusy."""
+        """Lock the row for this transaction, if it is unchanged. Raises ProjectionBusy.
+
+        This is separate from `advance`. If the position were written first and a handler committed
+        early, a crash would lose the later effects. With `advance` alone, two projectors would both
+        run the handlers before one of them failed.
+        """
         values = {"owner": self.owner, "position": position}
         if await self._model.execute(_CLAIM, **self._key, **values) != 1:
             raise self.busy("another projector took it over")
@@ -126,7 +133,7 @@ class Checkpoint:
         return 0 if row is None else int(row[0])
 
     def busy(self, why: str, owner: str = "") -> pyesdb.ProjectionBusy:
-        """The error if another projector is running."""
+        """Build the error that reports another running projector."""
         by = f" (last started by {owner})" if owner else ""
         return pyesdb.ProjectionBusy(
             f"projection {self._key['name']!r} of store {self._key['store']!r}: {why}{by}; let the "

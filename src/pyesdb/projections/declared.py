@@ -20,7 +20,7 @@ K = TypeVar("K", bound=Hook)
 
 
 class Stoppable(Protocol):
-    """A projector of either half."""
+    """A sync or async projector."""
 
     def stop(self) -> None: ...  # noqa: D102
 
@@ -29,7 +29,7 @@ P = TypeVar("P", bound=Stoppable)
 
 
 class Declared:
-    """The declaration of a projection, the same for both halves: see `Projection`."""
+    """The declaration of a sync or async projection; see `Projection`."""
 
     is_async = False
     resumes = False
@@ -52,7 +52,7 @@ class Declared:
         self.batch = batch
         self._select = select
         self._handlers: dict[str, Handler] = {}
-        self._others: Handler | None = None
+        self._default_handler: Handler | None = None
         self._setup: Hook | None = None
         self._reset: Hook | None = None
         self._active: set[Stoppable] = set()
@@ -75,19 +75,19 @@ class Declared:
                 raise pyesdb.RequestError(
                     f"projection {self.name!r} already has a handler for {name!r}"
                 )
-        if not types and self._others is not None:
+        if not types and self._default_handler is not None:
             raise pyesdb.RequestError(
                 f"projection {self.name!r} already has a handler for other events"
             )
 
-        def registered(handler: H) -> H:
+        def register(handler: H) -> H:
             self._check(handler, "handler")
             self._handlers.update(dict.fromkeys(types, handler))
             if not types:
-                self._others = handler
+                self._default_handler = handler
             return handler
 
-        return registered
+        return register
 
     def setup(self, hook: K) -> K:
         """Register a hook that creates missing tables: `hook(tx)`, called at every start."""
@@ -107,9 +107,9 @@ class Declared:
     def _check(self, function: object, what: str) -> None:
         if not callable(function):
             raise pyesdb.RequestError(f"a {what} must be callable, not {function!r:.60}")
-        if _is(function, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
+        if _is_any(function, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
             raise pyesdb.RequestError(f"a {what} {GENERATOR}")
-        if _is(function, inspect.iscoroutinefunction) and not self.is_async:
+        if _is_any(function, inspect.iscoroutinefunction) and not self.is_async:
             raise pyesdb.RequestError(
                 f"an asynchronous {what} needs AsyncProjection, which has the same methods"
             )
@@ -117,7 +117,7 @@ class Declared:
     def stop(self) -> None:
         """End the current runs of this object after their current batch.
 
-        Can be called from any thread or signal handler. To stop one before it runs, use
+        Can be called from any thread or signal handler. To stop a run before it starts, use
         `projector`.
         """
         for projector in list(self._active):
@@ -138,25 +138,25 @@ class Declared:
 
         In PostgreSQL, even CREATE INDEX IF NOT EXISTS waits for the transactions of all stores.
         """
-        found = copy.copy(self)
-        found.resumes = True
-        return found
+        clone = copy.copy(self)
+        clone.resumes = True
+        return clone
 
     def selector(self) -> pyesdb.Selector:
         """The given selector, else one for all types with a handler. Raises RequestError."""
-        if not self._handlers and self._others is None:
+        if not self._handlers and self._default_handler is None:
             raise pyesdb.RequestError(
                 f"projection {self.name!r} has no handler: register one with `on`"
             )
         if self._select is not None:
             return self._select
-        if self._others is not None:
+        if self._default_handler is not None:
             return pyesdb.select.everything
         return pyesdb.select.event_type(*self._handlers)
 
     def handler(self, kind: str) -> Handler | None:
         """The handler for an event type."""
-        return self._handlers.get(kind, self._others)
+        return self._handlers.get(kind, self._default_handler)
 
     @property
     def setup_hook(self) -> Hook | None:
@@ -164,7 +164,7 @@ class Declared:
         return self._setup
 
     def reset_hook(self) -> tuple[Hook, bool]:
-        """The hook registered by `reset`, and whether it takes the store's id. RequestError."""
+        """Return the `reset` hook, and whether it takes the store's id. Raises RequestError."""
         if self._reset is None:
             raise pyesdb.RequestError(
                 f"projection {self.name!r} has no hook that empties its tables: register a hook "
@@ -173,9 +173,11 @@ class Declared:
         return self._reset, _takes_store(self._reset)
 
 
-def _is(function: Callable[..., Any], *kinds: Callable[[object], bool]) -> bool:
+def _is_any(function: Callable[..., Any], *kinds: Callable[[object], bool]) -> bool:
     """Whether a function, or a callable object, is of one of the kinds."""
-    return any(kind(one) for kind in kinds for one in (function, type(function).__call__))
+    return any(
+        kind(candidate) for kind in kinds for candidate in (function, type(function).__call__)
+    )
 
 
 def _takes_store(hook: Hook) -> bool:
@@ -186,6 +188,6 @@ def _takes_store(hook: Hook) -> bool:
         options["annotation_format"] = Format.STRING
     try:
         inspect.signature(hook, **options).bind(None, "")
-    except (TypeError, ValueError):  # another number of parameters, or an unknown one
+    except (TypeError, ValueError):  # a different number of parameters, or no signature
         return False
     return True

@@ -4,7 +4,7 @@ import pyesdb
 
 
 class HandlerFailed(pyesdb.Fault):
-    """A handler raised an error. Its transaction was rolled back, the checkpoint is unchanged."""
+    """A handler raised an error. Its transaction was rolled back; the checkpoint is unchanged."""
 
     projection: str
     store: str
@@ -15,7 +15,7 @@ class HandlerFailed(pyesdb.Fault):
 def handler_failed(
     projection: str, event: pyesdb.RecordedEvent, error: BaseException, hint: str
 ) -> HandlerFailed:
-    """The error for one event. Its cause is the exception of the handler."""
+    """Build the error for an event whose handler raised `error`."""
     where = f"event {event.position} ({event.type}, {event.stream!r} version {event.version})"
     cause = f"{type(error).__name__}: {error}"
     return HandlerFailed(

@@ -19,7 +19,7 @@ import pyesdb
 
 _opened: WeakSet["OwnConnection"] = WeakSet()
 _lost: set[tuple[int, int]] = set()
-"""Files by device and inode."""
+"""The device and inode of each file that the parent had open."""
 _hooks: list[Callable[[], None]] = []
 _process = os.getpid()
 
@@ -38,23 +38,23 @@ class OwnConnection(sqlite3.Connection):
 def connect(path: str, **named: Any) -> OwnConnection:
     """`sqlite3.connect`. Raises Forked if the parent had the file open."""
     notice()
-    if _file(path) in _lost:
+    if _file_id(path) in _lost:
         raise pyesdb.Forked(
             f"the read model {path!r} was open in the parent when this process was forked: fork "
             "before you project into it, or use multiprocessing with 'spawn'"
         )
     connection = sqlite3.connect(path, factory=OwnConnection, **named)
-    connection.file = _file(path)
+    connection.file = _file_id(path)
     _opened.add(connection)
     return connection
 
 
-def _file(path: str) -> tuple[int, int]:
+def _file_id(path: str) -> tuple[int, int]:
     try:
-        found = os.stat(path)
+        stat = os.stat(path)
     except (OSError, ValueError):
         return 0, 0
-    return found.st_dev, found.st_ino
+    return stat.st_dev, stat.st_ino
 
 
 def in_child(function: Callable[[], None]) -> None:
@@ -63,12 +63,12 @@ def in_child(function: Callable[[], None]) -> None:
 
 
 def notice() -> None:
-    """Run the hooks if this process was forked without them."""
+    """Run the hooks if this process was forked and they have not run yet."""
     if os.getpid() != _process:
-        _begin()
+        _run_hooks()
 
 
-def _begin() -> None:
+def _run_hooks() -> None:
     global _process
     _process = os.getpid()
     for function in _hooks:
@@ -76,7 +76,7 @@ def _begin() -> None:
 
 
 def keep(inherited: object) -> None:
-    """Never free an object: that would close a connection, or end a transaction, of the parent."""
+    """Leak an object, because freeing it would end the parent's connection or transaction."""
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
 
 
@@ -89,5 +89,6 @@ def _forget() -> None:
 
 
 in_child(_forget)
-os.register_at_fork(after_in_child=_begin)
-atexit.register(notice)  # otherwise a child that projects nothing would close its parent's
+os.register_at_fork(after_in_child=_run_hooks)
+# otherwise a child that projects nothing would close its parent's connections at exit
+atexit.register(notice)

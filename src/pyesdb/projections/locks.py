@@ -33,7 +33,7 @@ _open: dict[str, _Held] = {}
 
 
 def number(*words: str) -> int:
-    """A number below 2**62 derived from some words, the same in every process."""
+    """Hash the words to a number below 2**62 that is the same in every process."""
     text = "\0".join(words).encode()
     return int.from_bytes(hashlib.blake2b(text, digest_size=8).digest(), "big") % _OFFSETS
 
@@ -47,12 +47,12 @@ class FileLock:
         self._key = key
 
     def take(self) -> bool:
-        """Try to take it. After an interrupt call `free`, because it may have been taken."""
+        """Try to take the lock. After an interrupt, call `free`: the lock may have been taken."""
         inherited.notice()
         with _mutex:
             file = _open.get(self._path)
             if file is None:
-                file = _open[self._path] = _Held(self._descriptor())
+                file = _open[self._path] = _Held(self._open_lock_file())
             if self._key in file.owners:
                 return False
             file.owners[self._key] = self  # before locking, so that `free` always finds it
@@ -61,7 +61,7 @@ class FileLock:
             self._release(file)
             return False
 
-    def _descriptor(self) -> int:
+    def _open_lock_file(self) -> int:
         """Open the lock file. It gets the mode of the database, so that its writers can lock."""
         descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         with suppress(OSError):  # no database yet, or a file of another user
@@ -69,7 +69,7 @@ class FileLock:
         return descriptor
 
     def free(self) -> None:
-        """Release it if it was taken. Does nothing in a fork of the process that took it."""
+        """Release the lock if it is held. Does nothing in a forked child of the holder."""
         with _mutex:
             file = _open.get(self._path)
             if file is not None and file.owners.get(self._key) is self:
@@ -88,7 +88,7 @@ def _locked(descriptor: int, key: int) -> bool:
         fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, key)
     except BlockingIOError:
         return False
-    except PermissionError:  # POSIX also allows this error for a lock of another process
+    except PermissionError:  # POSIX also allows this error if another process holds the lock
         return False
     return True
 

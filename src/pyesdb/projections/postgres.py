@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 HINT = "a handler must not end the transaction, nor continue after a failed statement"
 IN_TRANSACTION = 2
-"""The status in libpq of a transaction without a failed statement."""
+"""libpq's status for an open transaction in which no statement has failed."""
 
 SCHEMA = "SELECT current_schema()"
 TRY_LOCK = "SELECT pg_try_advisory_lock(:key)"
@@ -30,7 +30,7 @@ UNLOCK = "SELECT pg_advisory_unlock(:key)"
 
 
 def driver() -> ModuleType:
-    """The module psycopg; raises RequestError."""
+    """Import and return psycopg. Raises RequestError if it is not installed."""
     try:
         import psycopg
     except ImportError as error:
@@ -41,11 +41,11 @@ def driver() -> ModuleType:
 
 
 def lock_key(schema: object, name: str, store: str) -> int:
-    """The number of the lock. Each schema of a database is its own read model."""
+    """Return the key of the advisory lock. Each schema of a database is a separate read model."""
     return locks.number(str(schema), name, store)
 
 
-def _spelled(statement: str) -> str:
+def _to_psycopg(statement: str) -> str:
     """Convert a statement to psycopg's placeholders."""
     return re.sub(r":(\w+)", r"%(\1)s", statement)
 
@@ -62,8 +62,8 @@ class PostgresModel:
         self._transaction: Any = None
         self._key: int | None = None
         self._session: LockSession | None = None
-        self._locked: Any = None
-        """The session that has the lock, if it is not the connection itself."""
+        self._lock_connection: Any = None
+        """The shared connection that holds the lock, unless `_connection` holds it."""
         self._interrupted = False
         """Whether a step was interrupted, so that the state of the connection is unknown."""
 
@@ -76,7 +76,7 @@ class PostgresModel:
         """See `ReadModel.open`."""
         psycopg = driver()
         if isinstance(self._target, str):
-            self._connection = await self._connected()
+            self._connection = await self._connect()
         elif self._is_pool:
             await self._from_pool()
         elif self._target.info.transaction_status != psycopg.pq.TransactionStatus.IDLE:
@@ -88,22 +88,22 @@ class PostgresModel:
     def _is_pool(self) -> bool:
         return hasattr(self._target, "getconn")
 
-    async def _connected(self) -> Any:
+    async def _connect(self) -> Any:
         """Open our own connection, to the address or with the parameters of the pool."""
-        psycopg, target, more = driver(), self._target, dict[str, Any]()
+        psycopg, target, options = driver(), self._target, dict[str, Any]()
         kind = psycopg.Connection if self.blocking else psycopg.AsyncConnection
         if self._is_pool:
-            target, more = self._target.conninfo, dict(self._target.kwargs or {})
-        return await settled(kind.connect(target, **{**more, "autocommit": True}))
+            target, options = self._target.conninfo, dict(self._target.kwargs or {})
+        return await settled(kind.connect(target, **{**options, "autocommit": True}))
 
     async def _from_pool(self) -> None:
-        """Get a working connection. A pool may have old ones to a server that was restarted."""
-        for more in reversed(range(getattr(self._target, "max_size", None) or 1)):
+        """Get a working connection. After a server restart, a pool may hold dead connections."""
+        for retries_left in reversed(range(getattr(self._target, "max_size", None) or 1)):
             self._connection = await settled(self._target.getconn())
             try:
-                await self._alone("SELECT 1")
+                await self._run_standalone("SELECT 1")
             except driver().OperationalError:
-                if not more or not self._connection.closed:
+                if not retries_left or not self._connection.closed:
                     raise
                 await self.close()
             else:
@@ -112,23 +112,23 @@ class PostgresModel:
     async def close(self) -> None:
         """See `ReadModel.close`."""
         try:
-            await self._give_back()
+            await self._release_connection()
         finally:
             if self._session is not None and self._key is not None:
                 await self._session.free(self._key, self)
-            self._session = self._locked = self._key = None
+            self._session = self._lock_connection = self._key = None
 
     async def rest(self, *, idle: bool) -> None:
-        """See `ReadModel.rest`. Without a pool only if idle, because connecting takes long."""
-        if self._locked is not None and (idle or self._is_pool):
-            await self._give_back()
+        """See `ReadModel.rest`. Connecting is slow, so without a pool, disconnect only if idle."""
+        if self._lock_connection is not None and (idle or self._is_pool):
+            await self._release_connection()
 
-    async def _give_back(self) -> None:
+    async def _release_connection(self) -> None:
         connection = self._connection
         if connection is None:
             return
         ours = connection is not self._target
-        if not connection.closed and not await self._clean():
+        if not connection.closed and not await self._clean_up():
             if not ours:
                 log.warning(
                     "a connection was closed, because a projection was interrupted while using it"
@@ -141,20 +141,20 @@ class PostgresModel:
         self._connection = self._transaction = None
         self._interrupted = False
 
-    async def _clean(self) -> bool:
-        """Whether the connection has none of our transactions and locks any more."""
+    async def _clean_up(self) -> bool:
+        """End our transaction and release our lock. Return whether the connection is reusable."""
         if self._interrupted:
             return False
         try:
             if self._transaction is not None:  # an interrupt came between two steps
                 await self.rollback()
             if self._key is not None and self._session is None:
-                await self._alone(UNLOCK, key=self._key)
+                await self._run_standalone(UNLOCK, key=self._key)
         except driver().Error:
             return False
         return not self._interrupted
 
-    async def _alone(self, statement: str, **values: Any) -> Any:
+    async def _run_standalone(self, statement: str, **values: Any) -> Any:
         """Run one statement. Without autocommit it opens a transaction, which is ended here."""
         idle = self._connection.info.transaction_status == driver().pq.TransactionStatus.IDLE
         self._interrupted = True
@@ -166,19 +166,19 @@ class PostgresModel:
 
     async def lock(self, name: str, store: str) -> bool:
         """See `ReadModel.lock`."""
-        schema = await self._alone(SCHEMA)
+        schema = await self._run_standalone(SCHEMA)
         key = lock_key(schema[0], name, store)
-        if place := self._place():
+        if session_key := self._session_key():
             self._key = key
-            self._session = session_for(place, self._connected)
-            self._locked = await self._session.take(key, self)
-            return self._locked is not None
-        row = await self._alone(TRY_LOCK, key=key)
+            self._session = session_for(session_key, self._connect)
+            self._lock_connection = await self._session.take(key, self)
+            return self._lock_connection is not None
+        row = await self._run_standalone(TRY_LOCK, key=key)
         self._key = key if row[0] else None
         return bool(row[0])
 
-    def _place(self) -> object:
-        """Identifies the database for `sessions`; None if we cannot connect to it ourselves."""
+    def _session_key(self) -> object:
+        """Return the database's key in `sessions`, or None if we cannot open a connection to it."""
         target = self._target
         if self._is_pool:
             if not isinstance(getattr(target, "conninfo", None), str):
@@ -205,8 +205,8 @@ class PostgresModel:
                     raise
                 if stopped():
                     return False
-        if self._locked is not None:
-            await check(self._locked)
+        if self._lock_connection is not None:
+            await check(self._lock_connection)
         self._interrupted = True
         transaction = self._connection.transaction()
         entry = await entered(transaction)
@@ -242,13 +242,13 @@ class PostgresModel:
     async def execute(self, statement: str, **values: Any) -> int:
         """See `ReadModel.execute`."""
         cursor = self._connection.cursor()
-        await settled(cursor.execute(_spelled(statement), values))
+        await settled(cursor.execute(_to_psycopg(statement), values))
         return int(cursor.rowcount)
 
     async def fetch(self, statement: str, **values: Any) -> Any:
         """See `ReadModel.fetch`."""
         cursor = self._connection.cursor(row_factory=driver().rows.tuple_row)
-        await settled(cursor.execute(_spelled(statement), values))
+        await settled(cursor.execute(_to_psycopg(statement), values))
         return await settled(cursor.fetchone())
 
     def check_place(self) -> None:
@@ -258,8 +258,10 @@ class PostgresModel:
         """See `ReadModel.lost`."""
         if not self._connection.closed:
             return None
-        known = (found for found in chain(error) if isinstance(found, driver().OperationalError))
-        return next(known, None) or driver().OperationalError("the connection was lost")
+        driver_errors = (
+            cause for cause in chain(error) if isinstance(cause, driver().OperationalError)
+        )
+        return next(driver_errors, None) or driver().OperationalError("the connection was lost")
 
     def check(self) -> str:
         """Detect a failed statement: COMMIT would then roll the transaction back silently."""

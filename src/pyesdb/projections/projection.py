@@ -1,4 +1,4 @@
-"""`Projection` and `Projector`: the synchronous half."""
+"""`Projection` and `Projector`: the sync API."""
 
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine
@@ -50,7 +50,7 @@ class _Origin:
         return self._store.stats().position
 
     async def sleep(self, seconds: float) -> None:
-        time.sleep(seconds)  # noqa: ASYNC251  (this half has no event loop)
+        time.sleep(seconds)  # noqa: ASYNC251  (the sync API has no event loop)
 
     @asynccontextmanager
     async def follow(self, selector: pyesdb.Selector, after: pyesdb.Cursor) -> AsyncGenerator[Feed]:
@@ -73,25 +73,25 @@ class Projector:
             )
         self._projection = projection
         self._store = store
-        self._to = to
+        self._target = to
         self._work: Work | None = None
         self._stopped = False
 
     def run(self) -> None:
         """See `Projection.run`."""
-        self._done(Work.run)
+        self._run_and_close(Work.run)
 
     def catch_up(self, *, on_progress: OnProgress | None = None) -> ProjectionStatus:
         """See `Projection.catch_up`."""
-        return self._done(lambda work: work.catch_up(on_progress))
+        return self._run_and_close(lambda work: work.catch_up(on_progress))
 
     def rebuild(self, *, on_progress: OnProgress | None = None) -> ProjectionStatus:
         """See `Projection.rebuild`."""
-        return self._done(lambda work: work.rebuild(on_progress))
+        return self._run_and_close(lambda work: work.rebuild(on_progress))
 
     def status(self) -> ProjectionStatus:
         """See `Projection.status`."""
-        work = self._new()
+        work = self._new_work()
         try:
             return finish(work.status())
         finally:
@@ -99,7 +99,7 @@ class Projector:
 
     def wait_for(self, position: int | None, *, timeout: pyesdb.Duration = 5.0) -> None:
         """See `Projection.wait_for`."""
-        work = self._new()
+        work = self._new_work()
         try:
             finish(work.wait_for(position, timeout))
         finally:
@@ -111,32 +111,32 @@ class Projector:
         if self._work is not None:
             self._work.stop()
 
-    def _done(self, what: Callable[[Work], Coroutine[Any, Any, T]]) -> T:
+    def _run_and_close(self, call: Callable[[Work], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine, and always close the read model, wherever Ctrl-C interrupts it."""
         work = self._start()
         try:
-            return finish(what(work))
+            return finish(call(work))
         finally:
             finish(work.close())
 
-    def _new(self) -> Work:
-        model = read_model(self._to, is_async=False)
+    def _new_work(self) -> Work:
+        model = read_model(self._target, is_async=False)
         return Work(self._projection, _Origin(self._store), model, at_once)
 
     def _start(self) -> Work:
-        self._work = work = self._new()
+        self._work = work = self._new_work()
         if self._stopped:  # checked after the line above, so that a concurrent stop is not missed
             work.stop()
         return work
 
 
 class Projection(Declared):
-    """A read model that follows a store: events in, rows out, each with effect exactly once.
+    """A read model that follows a store. Each event takes effect exactly once.
 
-    `name`: the name under which the read model records the position in each store. `select`: the
-    events; None: those whose types have a handler. Selected events without a handler are skipped.
-    `batch`: events in one transaction at most while catching up; new events are committed as they
-    arrive.
+    `name`: the name under which the read model records its position in each store. `select`: the
+    events to project, by default all whose types have a handler. Selected events without a handler
+    are skipped. `batch`: the maximum number of events in one transaction while catching up. New
+    events are committed as they arrive.
 
     A read model is the path of a SQLite file, a `sqlite3.Connection`, a `postgresql://` address, a
     psycopg connection or pool, or an engine or connection of SQLAlchemy. Its table
@@ -155,8 +155,8 @@ class Projection(Declared):
         transaction is rolled back and no event is skipped), HistoryChanged if the read model
         belongs to another history of the store, StoreRemoved or DatabaseClosed if the store is no
         longer available, and the driver's error if the read model is gone. A transaction that is
-        rolled back because of others (a deadlock) is tried again. While the store's server is away,
-        it waits without a time limit.
+        rolled back by a conflict or a deadlock is retried. While the store's server is unreachable,
+        the call waits without a time limit.
         """
         with self._running(self.projector(store, to)) as projector:
             projector.run()
@@ -166,7 +166,7 @@ class Projection(Declared):
     ) -> ProjectionStatus:
         """Continue to the current head of the store, then return. Raises what `run` raises.
 
-        If the store's server is away, it raises ConnectionLost or DeadlineExceeded.
+        If the store's server is unreachable, it raises ConnectionLost or DeadlineExceeded.
         `on_progress(done, total)` is called after each transaction, with positions.
         """
         with self._running(self.projector(store, to)) as projector:

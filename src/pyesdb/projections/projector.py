@@ -32,21 +32,21 @@ T = TypeVar("T")
 OnProgress = Callable[[int, int], None]
 
 REBUILD = "rebuild by "
-"""The start of `owner` after a rebuild has taken the checkpoint from a running projector."""
+"""The prefix of `owner` after a rebuild has taken the checkpoint from a running projector."""
 MARK_S = 5.0
 """How long a run waits for a selected event before it writes the examined position."""
 MARK_MAX_S = 60.0
-"""The same after longer periods without events, so that an idle store costs little."""
+"""The limit to which that wait grows without events, so that an idle store costs little."""
 POLL_S = 0.002, 0.05
 """The first and the longest pause of `wait_for` between two reads of the checkpoint."""
 TRIES = 5
-"""Attempts for a batch that the database rolls back because of others: a deadlock, a conflict."""
+"""The number of attempts for a batch that is rolled back by a deadlock or a conflict."""
 BATCH_BYTES = 4 << 20
-"""Bytes of data in one batch, in addition to its number of events: a batch is held in memory."""
+"""A batch also ends at this many bytes of event data, because it is held in memory."""
 
 
 class Feed(Protocol):
-    """A follower of either half."""
+    """A sync or async follower."""
 
     @property
     def position(self) -> int: ...  # noqa: D102
@@ -57,7 +57,7 @@ class Feed(Protocol):
 
 
 class Origin(Protocol):
-    """A store of either half."""
+    """A sync or async store."""
 
     @property
     def id(self) -> str: ...  # noqa: D102
@@ -90,8 +90,8 @@ class ProjectionBatch:
 class Work:
     """The work of a projector until it is stopped.
 
-    `do` runs steps in the read model. `whole` runs those that must finish even if the caller is
-    cancelled, because others would be locked out.
+    `do` runs steps in the read model. `whole` runs the steps that must finish even if the caller is
+    cancelled, because an unfinished step would lock out other connections.
     """
 
     def __init__(
@@ -101,13 +101,13 @@ class Work:
         self._origin = origin
         self._model = model
         self._do = do
-        self._to_its_end = whole
+        self._run_shielded = whole
         self._process = os.getpid()
         self._selector = declared.selector()
         owner = f"pid {os.getpid()} on {socket.gethostname()} {uuid.uuid4().hex[:12]}"
         self._checkpoint = Checkpoint(model, declared.name, origin.id, owner)
         self._history = History(0, "")
-        self._at = 0
+        self._position = 0
         self._feed: Feed | None = None
         self.stopped = False
 
@@ -118,8 +118,8 @@ class Work:
         if feed is not None:
             feed.stop()
 
-    async def _whole(self, step: Coroutine[Any, Any, T]) -> T | None:
-        """Run a step that others depend on to its end.
+    async def _shield(self, step: Coroutine[Any, Any, T]) -> T | None:
+        """Run a step to completion, because other connections may be waiting for it.
 
         A child that was forked in a handler skips it, because its parent continues the transaction.
         """
@@ -127,22 +127,22 @@ class Work:
             step.close()
             inherited.keep(self._model)
             return None
-        return await self._to_its_end(step)
+        return await self._run_shielded(step)
 
-    # -- the calls of users
+    # -- public operations
 
     async def run(self) -> None:
-        """Catch up, then continue until stopped. Waits for a server that is away."""
+        """Catch up, then follow the store until stopped. Waits while its server is unreachable."""
         with suppress(_StoppedError):
-            async with self._ready(waits=True):
+            async with self._as_owner(waits=True):
                 while not self.stopped:
                     try:
-                        await self._despite_outages(self._follow)
+                        await self._retry_outages(self._follow)
                     except pyesdb.ProjectionBusy:
                         if not await self._do(self._take_back()):
                             raise
 
-    async def _despite_outages(self, step: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def _retry_outages(self, step: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Repeat a step until the store's server answers; raises _StoppedError after a stop.
 
         This needs no pause, because each call that fails has waited for the server.
@@ -158,20 +158,22 @@ class Work:
 
     async def _follow(self) -> None:
         wait = MARK_S
-        async with self._following(self._at) as feed:
+        async with self._open_feed(self._position) as feed:
             # logged here only, because catch_up may be called every second
-            log.info("projection %r of %r continues at %d", self._name, self._origin.id, self._at)
+            log.info(
+                "projection %r of %r continues at %d", self._name, self._origin.id, self._position
+            )
             while not self.stopped:
                 if self._model.dialect is POSTGRES and feed.caught_up:
-                    await self._whole(self._model.rest(idle=wait > MARK_S))
+                    await self._shield(self._model.rest(idle=wait > MARK_S))
                 batch = await self._next_batch(feed, wait, waits=True)
-                wait = MARK_S if batch.upto > self._at else min(wait * 2, MARK_MAX_S)
+                wait = MARK_S if batch.upto > self._position else min(wait * 2, MARK_MAX_S)
                 self._model.check_place()
-                await self._store(batch)
+                await self._store_batch(batch)
 
     async def catch_up(self, on_progress: OnProgress | None) -> ProjectionStatus:
         """Continue to the current head, or until stopped."""
-        async with self._ready():
+        async with self._as_owner():
             while True:
                 try:
                     return await self._catch_up(on_progress)
@@ -186,19 +188,19 @@ class Work:
         """
         reset, takes_store = self._declared.reset_hook()
         self._checkpoint.owner = REBUILD + self._checkpoint.owner
-        async with self._ready(rebuilding=True):
+        async with self._as_owner(rebuilding=True):
             head = await self._origin.head()
             await self._do(self._begin_rebuild(reset, takes_store=takes_store))
             try:
                 await self._replay(head, on_progress)
-                await self._do(self._checkpoint.advance(self._at, head, self._history))
-                kept = await self._do(self._whole(self._model.commit(lambda: self.stopped)))
+                await self._do(self._checkpoint.advance(self._position, head, self._history))
+                committed = await self._do(self._shield(self._model.commit(lambda: self.stopped)))
             except BaseException:
-                await self._do(self._whole(self._model.rollback()))
+                await self._do(self._shield(self._model.rollback()))
                 raise
-            if not kept:
+            if not committed:
                 raise self._rebuild_stopped()
-            self._at = head
+            self._position = head
             log.info("projection %r of %r rebuilt to %d", self._name, self._origin.id, head)
             try:
                 return await self._catch_up(None)
@@ -207,21 +209,26 @@ class Work:
 
     async def status(self) -> ProjectionStatus:
         """The progress of the projection. The read model is not changed."""
-        found = await self._do(self._read_mark())
+        mark = await self._do(self._read_mark())
         history = await self._origin.history()
-        if found is not None:
-            self._check_history(found, history)
-        head = await self._checked_head(history, 0 if found is None else found.position)
+        if mark is not None:
+            self._check_history(mark, history)
+        head = await self._checked_head(history, 0 if mark is None else mark.position)
         return ProjectionStatus(
             self._name,
             self._origin.id,
-            0 if found is None else found.position,
+            0 if mark is None else mark.position,
             head,
-            "" if found is None else found.owner,
+            "" if mark is None else mark.owner,
         )
 
     async def wait_for(self, position: int | None, timeout: pyesdb.Duration) -> None:
-        """Wait until the read model has the effects of all events up to `position`."""
+        """Wait until the read model has the effects of all events up to `position`.
+
+        This polls the checkpoint, because the projector may be in another process and SQLite has no
+        notifications. Each poll opens and closes the read model, so that waiting callers do not
+        exhaust a pool that the projector needs.
+        """
         limit = _wait_limit(position, timeout)
         if position is None:
             return
@@ -229,23 +236,23 @@ class Work:
         self._history = await self._origin.history()
         needed = 0  # the checkpoint must reach this position before another check can succeed
         while True:
-            found = await self._do(self._read_mark())
-            if found is not None:
-                self._check_history(found, self._history)
-                if found.position >= needed:
-                    missing = await self._first_missing(found.position, position)
+            mark = await self._do(self._read_mark())
+            if mark is not None:
+                self._check_history(mark, self._history)
+                if mark.position >= needed:
+                    missing = await self._first_missing(mark.position, position)
                     if missing is None:
                         return
                     needed = missing
-            left = end - time.monotonic()
-            if left <= 0:
+            remaining_s = end - time.monotonic()
+            if remaining_s <= 0:
                 raise pyesdb.DeadlineExceeded(
                     f"projection {self._name!r} of store {self._origin.id!r} "
-                    f"{'has not started' if found is None else f'is at {found.position}'}, and did "
+                    f"{'has not started' if mark is None else f'is at {mark.position}'}, and did "
                     f"not reach position {position} within {limit:g} s. Check that it runs, or "
                     "wait again."
                 )
-            await self._origin.sleep(min(pause, left))
+            await self._origin.sleep(min(pause, remaining_s))
             pause = min(pause * 2, POLL_S[1])
 
     async def _first_missing(self, checkpoint: int, position: int) -> int | None:
@@ -256,7 +263,7 @@ class Work:
         """
         if checkpoint >= position:
             return None
-        async with self._following(checkpoint) as feed:
+        async with self._open_feed(checkpoint) as feed:
             event = await feed.get(0)
             if event is not None:
                 return event.position if event.position <= position else None
@@ -269,56 +276,56 @@ class Work:
         return self._declared.name
 
     @asynccontextmanager
-    async def _ready(
+    async def _as_owner(
         self, *, rebuilding: bool = False, waits: bool = False
     ) -> AsyncGenerator[None]:
         """Open the read model, become its only projector, and take the checkpoint.
 
-        `waits`: whether to wait for a server that is away.
+        `waits`: whether to wait for an unreachable server.
         """
 
         async def ask(call: Callable[[], Coroutine[Any, Any, T]]) -> T:
-            return await (self._despite_outages(call) if waits else call())
+            return await (self._retry_outages(call) if waits else call())
 
         self._history = await ask(self._origin.history)
         try:
             await self._do(self._open(rebuilding=rebuilding))
-            if not rebuilding:  # after the checkpoint is read, which may just have moved
-                await ask(lambda: self._checked_head(self._history, self._at))
+            if not rebuilding:  # read the head after the checkpoint, which may just have moved
+                await ask(lambda: self._checked_head(self._history, self._position))
             yield
         finally:
             await self.close()
 
     async def close(self) -> None:
         """Close the read model. It can be called again after an interrupt."""
-        await self._do(self._whole(self._model.close()))
+        await self._do(self._shield(self._model.close()))
 
     async def _open(self, *, rebuilding: bool) -> None:
         model, checkpoint = self._model, self._checkpoint
         await model.open(reading=False)
-        alone = await self._whole(model.lock(self._name, self._origin.id))
-        if not alone and not rebuilding:
+        has_lock = await self._shield(model.lock(self._name, self._origin.id))
+        if not has_lock and not rebuilding:
             raise checkpoint.busy("another projector runs it", await self._owner())
-        if not await self._whole(model.begin(lambda: self.stopped)):
-            found = await self._seen()
-            self._at = 0 if found is None else found.position
+        if not await self._shield(model.begin(lambda: self.stopped)):
+            mark = await self._select_mark()
+            self._position = 0 if mark is None else mark.position
             return
         try:
-            found = await checkpoint.read() if self._declared.resumes else None
-            if found is None:
+            mark = await checkpoint.read() if self._declared.resumes else None
+            if mark is None:
                 await checkpoint.make_table()
                 if self._declared.setup_hook is not None:
-                    await self._hook(self._declared.setup_hook, "setup")
-                found = await checkpoint.read()
-            if found is not None and not rebuilding:
-                self._check_history(found, self._history)
-            if found is None or not rebuilding:  # a rebuild takes it in its own transaction
-                await checkpoint.take(self._history, found)
-            await self._whole(model.commit(lambda: self.stopped))
+                    await self._run_hook(self._declared.setup_hook, "setup")
+                mark = await checkpoint.read()
+            if mark is not None and not rebuilding:
+                self._check_history(mark, self._history)
+            if mark is None or not rebuilding:  # a rebuild takes it in its own transaction
+                await checkpoint.take(self._history, mark)
+            await self._shield(model.commit(lambda: self.stopped))
         except BaseException:
-            await self._whole(model.rollback())
+            await self._shield(model.rollback())
             raise
-        self._at = 0 if found is None else found.position
+        self._position = 0 if mark is None else mark.position
 
     async def _take_back(self) -> bool:
         """Take the checkpoint back after a rebuild. Returns False if another owner has it.
@@ -327,53 +334,53 @@ class Work:
         any other owner means that locks do not work here.
         """
         model = self._model
-        if not await self._whole(model.begin(lambda: self.stopped)):
+        if not await self._shield(model.begin(lambda: self.stopped)):
             return True
         try:
-            found = await self._checkpoint.read()
-            if found is None or not found.owner.startswith(REBUILD):
-                await self._whole(model.rollback())
+            mark = await self._checkpoint.read()
+            if mark is None or not mark.owner.startswith(REBUILD):
+                await self._shield(model.rollback())
                 return False
-            self._check_history(found, self._history)
-            await self._checkpoint.take(self._history, found)
-            found = await self._checkpoint.read()  # this transaction has locked the row now
-            await self._whole(model.commit(lambda: False))
+            self._check_history(mark, self._history)
+            await self._checkpoint.take(self._history, mark)
+            mark = await self._checkpoint.read()  # this transaction has locked the row now
+            await self._shield(model.commit(lambda: False))
         except BaseException:
-            await self._whole(model.rollback())
+            await self._shield(model.rollback())
             raise
-        self._at = 0 if found is None else found.position
+        self._position = 0 if mark is None else mark.position
         return True
 
     async def _read_mark(self) -> Mark | None:
         try:
             await self._model.open(reading=True)
-            return await self._seen()
+            return await self._select_mark()
         finally:
-            await self._whole(self._model.close())
+            await self._shield(self._model.close())
 
-    async def _seen(self) -> Mark | None:
+    async def _select_mark(self) -> Mark | None:
         """Read the row in our own transaction; drivers would leave one open for the caller."""
-        await self._whole(self._model.begin(lambda: False, reading=True))
+        await self._shield(self._model.begin(lambda: False, reading=True))
         try:
             return await self._checkpoint.read()
         finally:
-            await self._whole(self._model.rollback())
+            await self._shield(self._model.rollback())
 
     async def _owner(self) -> str:
         """The current owner, if readable: without WAL, a rebuild in SQLite locks readers out."""
         with suppress(Exception):
-            found = await self._seen()
-            return found.owner if found else ""
+            mark = await self._select_mark()
+            return mark.owner if mark else ""
         return ""
 
     @property
-    def _what(self) -> str:
+    def _label(self) -> str:
         return f"the checkpoint of projection {self._name!r} of store {self._origin.id!r}"
 
-    def _check_history(self, found: Mark, history: History) -> None:
-        if found.history != history:
+    def _check_history(self, mark: Mark, history: History) -> None:
+        if mark.history != history:
             raise pyesdb.HistoryChanged(
-                f"{self._what} belongs to another history of the store (it was restored, copied "
+                f"{self._label} belongs to another history of the store (it was restored, copied "
                 "or created again): rebuild() the projection"
             )
 
@@ -383,19 +390,19 @@ class Work:
         if position <= head:
             return head
         cursor = pyesdb.Cursor(history.incarnation, position)
-        try:  # a follower distinguishes a late node of a cluster from a store that went back
+        try:  # a follower can distinguish a lagging node from a store that has lost events
             async with self._origin.follow(self._selector, cursor):
                 return position
         except pyesdb.HistoryChanged:
             raise pyesdb.HistoryChanged(
-                f"{self._what} is at {position}, but the store ends at {head}: the store has lost "
+                f"{self._label} is at {position}, but the store ends at {head}: the store has lost "
                 "events that were projected, so rebuild() the projection"
             ) from None
 
     # -- events
 
     @asynccontextmanager
-    async def _following(self, after: int) -> AsyncGenerator[Feed]:
+    async def _open_feed(self, after: int) -> AsyncGenerator[Feed]:
         cursor = pyesdb.Cursor(self._history.incarnation, after)
         async with self._origin.follow(self._selector, cursor) as feed:
             self._feed = feed
@@ -411,7 +418,7 @@ class Work:
     ) -> ProjectionBatch:
         """Wait for a selected event, then add the events that are available already.
 
-        With `waits`, a server that is away ends the batch instead of raising an error.
+        With `waits`, an unreachable server ends the batch instead of raising an error.
         """
         events: list[pyesdb.RecordedEvent] = []
         size = 0
@@ -429,29 +436,31 @@ class Work:
 
     async def _catch_up(self, on_progress: OnProgress | None) -> ProjectionStatus:
         head = await self._origin.head()
-        async with self._following(self._at) as feed:
-            while self._at < head and not self.stopped:
+        async with self._open_feed(self._position) as feed:
+            while self._position < head and not self.stopped:
                 batch = await self._next_batch(feed, 0)
-                await self._store(batch)
-                _report(on_progress, self._at, head)
+                await self._store_batch(batch)
+                _report(on_progress, self._position, head)
                 if not batch.events and feed.caught_up:
                     break
         return self._status(head)
 
     def _status(self, head: int) -> ProjectionStatus:
-        head = max(head, self._at)
-        return ProjectionStatus(self._name, self._origin.id, self._at, head, self._checkpoint.owner)
+        head = max(head, self._position)
+        return ProjectionStatus(
+            self._name, self._origin.id, self._position, head, self._checkpoint.owner
+        )
 
     async def _replay(self, head: int, on_progress: OnProgress | None) -> None:
         """Handle everything up to `head` in the open transaction."""
-        async with self._following(0) as feed:
+        async with self._open_feed(0) as feed:
             examined = 0
             while examined < head:
                 if self.stopped:
                     raise self._rebuild_stopped()
                 batch = await self._next_batch(feed, 0)
-                upto = [event for event in batch.events if event.position <= head]
-                await self._do(self._handle(upto))
+                events = [event for event in batch.events if event.position <= head]
+                await self._do(self._handle(events))
                 examined = batch.upto
                 _report(on_progress, min(examined, head), head)
                 if not batch.events and feed.caught_up:
@@ -464,53 +473,53 @@ class Work:
 
     # -- steps in the read model
 
-    async def _store(self, batch: ProjectionBatch) -> None:
+    async def _store_batch(self, batch: ProjectionBatch) -> None:
         """Store a batch in one transaction, unless it has neither events nor a new position."""
-        if batch.events or batch.upto > self._at:
+        if batch.events or batch.upto > self._position:
             await self._do(self._transact(batch))
 
     async def _transact(self, batch: ProjectionBatch) -> None:
-        for more in reversed(range(TRIES)):
+        for retries_left in reversed(range(TRIES)):
             try:
-                await self._try(batch)
+                await self._try_batch(batch)
             except Exception as error:
-                if not more or self.stopped or not undone_for_others(error):
+                if not retries_left or self.stopped or not undone_for_others(error):
                     raise
                 log.info("projection %r of %r tries again: %s", self._name, self._origin.id, error)
             else:
                 return
 
-    async def _try(self, batch: ProjectionBatch) -> None:
+    async def _try_batch(self, batch: ProjectionBatch) -> None:
         model = self._model
-        if not await self._whole(model.begin(lambda: self.stopped)):
+        if not await self._shield(model.begin(lambda: self.stopped)):
             return
         try:
-            await self._checkpoint.claim(self._at)
+            await self._checkpoint.claim(self._position)
             await self._handle(batch.events)
-            await self._checkpoint.advance(self._at, batch.upto, self._history)
-            kept = await self._whole(model.commit(lambda: self.stopped))
+            await self._checkpoint.advance(self._position, batch.upto, self._history)
+            committed = await self._shield(model.commit(lambda: self.stopped))
         except BaseException:
-            await self._whole(model.rollback())
+            await self._shield(model.rollback())
             raise
-        if kept:
-            self._at = batch.upto
+        if committed:
+            self._position = batch.upto
 
     async def _begin_rebuild(self, reset: Hook, *, takes_store: bool) -> None:
         model = self._model
-        if self.stopped or not await self._whole(model.begin(lambda: self.stopped)):
+        if self.stopped or not await self._shield(model.begin(lambda: self.stopped)):
             raise self._rebuild_stopped()
         try:
             await self._checkpoint.take(self._history, await self._checkpoint.read())
-            found = await self._checkpoint.read()  # as the running projector has left it
-            self._at = 0 if found is None else found.position
+            mark = await self._checkpoint.read()  # as the running projector has left it
+            self._position = 0 if mark is None else mark.position
             if not takes_store and await self._checkpoint.count() > 1:
                 raise pyesdb.RequestError(
                     f"several stores feed projection {self._name!r}: its `reset` must take the "
                     "store's id, and remove only the rows of that store"
                 )
-            await self._hook(reset, "reset", *([self._origin.id] if takes_store else []))
+            await self._run_hook(reset, "reset", *([self._origin.id] if takes_store else []))
         except BaseException:
-            await self._whole(model.rollback())
+            await self._shield(model.rollback())
             raise
 
     async def _handle(self, events: list[pyesdb.RecordedEvent]) -> None:
@@ -520,19 +529,19 @@ class Work:
             if handler is None:
                 continue
             try:
-                answer = handler(tx, event)
-                if not model.blocking or answer is not None:
-                    await self._answered(answer, "handler")
+                result = handler(tx, event)
+                if not model.blocking or result is not None:
+                    await self._await_result(result, "handler")
             except Exception as error:
                 self._check_process()
-                if gone := model.lost(error):  # this is not the handler's fault
-                    raise gone from (None if gone is error else error)
+                if connection_error := model.lost(error):  # this is not the handler's fault
+                    raise connection_error from (None if connection_error is error else error)
                 raise handler_failed(self._name, event, error, model.refused()) from error
             self._check_process()
-            if wrong := model.check():
-                if gone := model.lost(None):
-                    raise gone
-                error = pyesdb.RequestError(wrong)
+            if problem := model.check():
+                if connection_error := model.lost(None):
+                    raise connection_error
+                error = pyesdb.RequestError(problem)
                 raise handler_failed(self._name, event, error, "") from error
 
     def _check_process(self) -> None:
@@ -542,30 +551,30 @@ class Work:
                 "continues in its parent: end the child, or use multiprocessing with 'spawn'"
             )
 
-    async def _hook(self, hook: Hook, what: str, *more: str) -> None:
+    async def _run_hook(self, hook: Hook, what: str, *args: str) -> None:
         try:
-            await self._answered(hook(self._model.tx, *more), what)
+            await self._await_result(hook(self._model.tx, *args), what)
         except Exception as error:
-            if refused := self._model.refused():
-                text = f"{what} of projection {self._name!r}: {error}: {refused}"
+            if hint := self._model.refused():
+                text = f"{what} of projection {self._name!r}: {error}: {hint}"
                 raise pyesdb.RequestError(text) from error
             raise
-        if wrong := self._model.check():
-            raise pyesdb.RequestError(f"{what} of projection {self._name!r}: {wrong}")
+        if problem := self._model.check():
+            raise pyesdb.RequestError(f"{what} of projection {self._name!r}: {problem}")
 
-    async def _answered(self, answer: Any, what: str) -> None:
-        """Await an asynchronous handler. Check that it fits the half of the read model."""
-        if inspect.isgenerator(answer) or inspect.isasyncgen(answer):
+    async def _await_result(self, result: Any, what: str) -> None:
+        """Await a handler's result. It must be awaitable exactly if the connection is async."""
+        if inspect.isgenerator(result) or inspect.isasyncgen(result):
             raise pyesdb.RequestError(f"a {what} {GENERATOR}")
-        waits = hasattr(answer, "__await__")
-        if waits and self._model.blocking:
-            if inspect.iscoroutine(answer):
-                answer.close()
+        is_awaitable = hasattr(result, "__await__")
+        if is_awaitable and self._model.blocking:
+            if inspect.iscoroutine(result):
+                result.close()
             raise pyesdb.RequestError(
                 f"a {what} for this read model must be a plain `def`: its connection is synchronous"
             )
-        if waits:
-            await answer
+        if is_awaitable:
+            await result
         elif not self._model.blocking:
             raise pyesdb.RequestError(
                 f"a {what} for this read model must be `async def`: its connection is asynchronous"

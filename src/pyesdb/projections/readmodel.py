@@ -14,7 +14,7 @@ class Dialect:
     has_table: str
     """Returns a row if the table of checkpoints exists."""
     before_table: str = ""
-    """Prevents others from creating tables until the transaction ends."""
+    """Prevents other projections from creating tables until the transaction ends."""
 
 
 SQLITE = Dialect("SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = 'pyesdb_checkpoint'")
@@ -33,7 +33,7 @@ class ReadModel(Protocol):
 
     dialect: Dialect
     blocking: bool
-    """Whether its calls block. The asynchronous half then makes them on a thread."""
+    """Whether its calls block. If so, the async API runs them on a thread."""
 
     @property
     def tx(self) -> Any:
@@ -45,19 +45,19 @@ class ReadModel(Protocol):
         ...
 
     async def close(self) -> None:
-        """Release what `open` and `lock` took. A transaction of the caller stays open.
+        """Release what `open` and `lock` acquired. The caller's own transaction stays open.
 
-        It can be called after a failure, an interrupt or a cancellation at any moment, also of
-        this call. A connection that was interrupted in a step is closed.
+        Safe after a failure, an interrupt or a cancellation at any point, even within `close`. A
+        connection that was interrupted in a step is closed, so that a pool cannot reuse it.
         """
         ...
 
     async def lock(self, name: str, store: str) -> bool:
-        """Become the only projector of this name and store, until this process dies at most."""
+        """Try to become the only projector of this name and store, until `close` or exit."""
         ...
 
     async def rest(self, *, idle: bool) -> None:
-        """Let others use the connection until there is work. `idle`: there was none for a while."""
+        """Release the connection until there is work. `idle`: no events have come for a while."""
         ...
 
     def check_place(self) -> None:
@@ -65,7 +65,7 @@ class ReadModel(Protocol):
         ...
 
     async def begin(self, stopped: Callable[[], bool], *, reading: bool = False) -> bool:
-        """Start a transaction; False if it was stopped while it waited for others.
+        """Begin a transaction. Returns False if stopped while waiting for other connections.
 
         Raises RequestError if the caller has an open transaction on this connection. Ours would be
         part of it, and the caller would decide when it is durable.
@@ -73,11 +73,11 @@ class ReadModel(Protocol):
         ...
 
     async def commit(self, stopped: Callable[[], bool]) -> bool:
-        """Make it durable. Returns False, and rolls back, if it was stopped while it waited."""
+        """Commit. If stopped while waiting, roll back and return False."""
         ...
 
     async def rollback(self) -> None:
-        """Roll back, if there is a transaction. Raises nothing, as another error came before."""
+        """Roll back any open transaction. Never raises, which would hide the original error."""
         ...
 
     async def execute(self, statement: str, **values: Any) -> int:
@@ -89,11 +89,15 @@ class ReadModel(Protocol):
         ...
 
     def lost(self, error: BaseException | None) -> BaseException | None:
-        """The driver's error if the connection was lost; `error`: the error of a handler."""
+        """Return the driver's error if the connection was lost. `error` is the handler's error."""
         ...
 
     def check(self) -> str:
-        """How a handler has broken the transaction; empty: it has not."""
+        """Describe how a handler has broken the transaction, or return "" if it is intact.
+
+        Inspecting the text of statements would not work: comments, functions and multiple
+        statements defeat it.
+        """
         ...
 
     def refused(self) -> str:
@@ -108,7 +112,7 @@ def chain(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__ or error.__context__
 
 
-_FOR_OTHERS = {"40001", "40P01"}
+_RETRYABLE_STATES = {"40001", "40P01"}
 
 
 def undone_for_others(error: BaseException | None) -> bool:
@@ -119,7 +123,7 @@ def undone_for_others(error: BaseException | None) -> bool:
     """
     while error is not None:
         state = getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
-        if state in _FOR_OTHERS:
+        if state in _RETRYABLE_STATES:
             return True
         error = error.__cause__
     return False

@@ -37,41 +37,42 @@ class LockSession:
         self._owners: dict[int, object] = {}
 
     async def take(self, key: int, owner: object) -> Any:
-        """Try to take a lock. Returns the connection that has it, or None. After an interrupt call
-        `free`, because it may have been taken.
+        """Try to take a lock. Returns the connection that holds it, or None.
+
+        After an interrupt, call `free`: the lock may have been taken.
         """
         with _mutex:
             if self._owners.setdefault(key, owner) is not owner:
                 return None
             _sessions[self._place] = self
-        connection = await self._connected()
-        if await _answer(connection, _TRY_LOCK, key):
+        connection = await self._get_connection()
+        if await _fetch_value(connection, _TRY_LOCK, key):
             return connection
         await self.free(key, owner)
         return None
 
-    async def _connected(self) -> Any:
+    async def _get_connection(self) -> Any:
         with _mutex:
-            found = self._connection
-        if found is not None and not found.closed:
-            return found
-        made = await self._connect()
+            connection = self._connection
+        if connection is not None and not connection.closed:
+            return connection
+        new_connection = await self._connect()
         with _mutex:  # if two threads have connected, the first connection is used
             if self._connection is None or self._connection.closed:
-                self._connection = made
-            found = self._connection
-        if found is not made:
-            await settled(made.close())
-        return found
+                self._connection = new_connection
+            connection = self._connection
+        if connection is not new_connection:
+            await settled(new_connection.close())
+        return connection
 
     async def free(self, key: int, owner: object) -> None:
-        """Release a lock if it was taken. Can be called again."""
+        """Release a lock if `owner` holds it. Idempotent."""
         if self._owners.get(key) is not owner:
             return
         connection = self._connection
         if connection is not None and not connection.closed:
             try:
-                await _answer(connection, _UNLOCK, key)
+                await _fetch_value(connection, _UNLOCK, key)
             except Exception:  # noqa: BLE001  (closing the connection releases the lock, too)
                 await settled(connection.close())
         with _mutex:
@@ -85,15 +86,15 @@ class LockSession:
                 await settled(connection.close())
 
 
-async def _answer(connection: Any, statement: str, *values: object) -> Any:
+async def _fetch_value(connection: Any, statement: str, *values: object) -> Any:
     cursor = connection.cursor()
     await settled(cursor.execute(statement, values))
     return (await settled(cursor.fetchone()))[0]
 
 
 async def check(connection: Any) -> None:
-    """Raise the driver's error if the session of a lock is gone, and the lock with it."""
-    await _answer(connection, "SELECT 1")
+    """Raise the driver's error if the session has ended, which has released its locks."""
+    await _fetch_value(connection, "SELECT 1")
 
 
 def _forget() -> None:

@@ -4,9 +4,10 @@ Our own statements begin and end transactions. While one is open, the connection
 refuses to prepare any other BEGIN, COMMIT or ROLLBACK. For example, `executescript` commits first,
 and half of a batch would be durable without its checkpoint.
 
-Readers and writers are waited for and never cause an error: SQLite keeps a transaction whose COMMIT
-it refuses because of a reader. With WAL readers do not block. A file that is opened here is set to
-WAL; the caller's connection stays as configured.
+A busy database is never an error: BEGIN and COMMIT are retried. SQLite keeps the transaction open
+if a reader blocks its COMMIT. In WAL mode readers do not block, so a file opened here is set to
+WAL. The caller's connection is accepted as it is, because the mode is a permanent property of the
+file and most files have no permanent reader.
 """
 
 import logging
@@ -29,14 +30,14 @@ BUSY_S = 0.5
 PAUSE_S = 0.01
 _BEGIN, _BEGIN_READING = "BEGIN IMMEDIATE /* projection */", "BEGIN /* projection */"
 _COMMIT, _ROLLBACK = "COMMIT /* projection */", "ROLLBACK /* projection */"
-# The comments make them different keys in the connection's cache of statements. A cached statement
-# would not be shown to the authorizer again.
+# The comments give these statements their own keys in the connection's statement cache. The
+# authorizer does not see a cached statement again.
 
 FILE = "PRAGMA database_list"
 """Its third column is the file of the main database. Unlike a query, it needs no lock."""
 
 _WRITING = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE}
-"""Actions that write. Creating or dropping a table is a write into the table of tables."""
+"""Actions that write. Creating or dropping a table writes to the schema table."""
 
 HINT = (
     "handlers and hooks must not begin or end a transaction, but executescript() does: pass each "
@@ -50,7 +51,7 @@ def pause() -> None:
 
 
 def is_busy(error: object) -> bool:
-    """Whether another connection blocks, and not an unfinished statement of a handler."""
+    """Whether the error is due to another connection, not to a handler's unfinished statement."""
     code = getattr(error, "sqlite_errorcode", None)
     busy = isinstance(code, int) and code & 0xFF in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}
     return busy and "statements in progress" not in str(error)
@@ -86,10 +87,10 @@ class Place:
         """Raise Ended if there is another file now, or none."""
         if not self._file:
             return
-        found = _inode(self._file)
+        inode = _inode(self._file)
         if self._inode is None:  # SQLite creates the file at its first write
-            self._inode = found
-        if found != self._inode:
+            self._inode = inode
+        if inode != self._inode:
             raise pyesdb.Ended(
                 f"the file of the read model, {self._file!r}, was replaced or removed while a "
                 "projection ran: the committed changes are in the old file. Run the projection "
@@ -99,10 +100,10 @@ class Place:
 
 def _inode(file: str) -> tuple[int, int] | None:
     try:
-        found = os.stat(file)
+        stat = os.stat(file)
     except OSError:
         return None
-    return found.st_dev, found.st_ino
+    return stat.st_dev, stat.st_ino
 
 
 class SqliteModel:
@@ -136,10 +137,11 @@ class SqliteModel:
     async def open(self, *, reading: bool) -> None:
         """See `ReadModel.open`."""
         if isinstance(self._target, sqlite3.Connection):
-            self._connection = _usable(self._target)
+            self._connection = _check_usable(self._target)
         else:
             self._connection = _connect(self._target, reading=reading)
-        if not reading:  # a reader must keep the authorizer of a projector on the same connection
+        # a reader must not replace the authorizer of a projector on the same connection
+        if not reading:
             self._connection.set_authorizer(self._authorize)
             self._authorizing = True
 
@@ -208,14 +210,15 @@ class SqliteModel:
     def _set_up(self) -> None:
         """Set WAL mode, so that readers and the writer do not block each other.
 
-        A power cut may lose the newest transactions with their checkpoints; they are repeated.
+        A power cut may lose the newest transactions with their checkpoints; their events are then
+        projected again.
         """
         try:
             self.tx.execute("PRAGMA journal_mode = WAL").fetchall()
             self.tx.execute("PRAGMA synchronous = NORMAL").fetchall()
         except sqlite3.DatabaseError as error:
             if not is_busy(error):
-                raise _unfit(self._target, error) from error
+                raise _unusable_error(self._target, error) from error
             self._readers.warn_once()
             raise
         self._is_set_up = True
@@ -256,7 +259,7 @@ class SqliteModel:
         return cursor.execute(statement, values).fetchone()
 
     async def rest(self, *, idle: bool) -> None:
-        """See `ReadModel.rest`: this one keeps its connection."""
+        """See `ReadModel.rest`: this model keeps its connection."""
 
     def check_place(self) -> None:
         """See `ReadModel.check_place`."""
@@ -271,9 +274,9 @@ class SqliteModel:
         """See `ReadModel.check`."""
         if self._refused or not self.tx.in_transaction:
             return HINT
-        return self._store_written() if self._written else ""
+        return self._check_attached_writes() if self._written else ""
 
-    def _store_written(self) -> str:
+    def _check_attached_writes(self) -> str:
         """The error if a handler wrote to the file of a store in an attached database."""
         cursor = self.tx.cursor()
         cursor.row_factory = None
@@ -291,7 +294,7 @@ class SqliteModel:
         return HINT if self._refused else ""
 
 
-def _usable(connection: sqlite3.Connection) -> sqlite3.Connection:
+def _check_usable(connection: sqlite3.Connection) -> sqlite3.Connection:
     if getattr(connection, "autocommit", None) is False:  # Python 3.12: always in a transaction
         raise pyesdb.RequestError(
             "a connection with autocommit=False is always in a transaction: open it with "
@@ -318,10 +321,10 @@ def _connect(path: str, *, reading: bool) -> sqlite3.Connection:
             return connection
         connection.close()
         if isinstance(error, sqlite3.DatabaseError):
-            raise _unfit(path, error) from error
+            raise _unusable_error(path, error) from error
         raise
     return connection
 
 
-def _unfit(path: object, error: sqlite3.Error) -> pyesdb.RequestError:
+def _unusable_error(path: object, error: sqlite3.Error) -> pyesdb.RequestError:
     return pyesdb.RequestError(f"{path!r} cannot be a read model: {error}")

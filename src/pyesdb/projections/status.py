@@ -7,8 +7,8 @@ from dataclasses import dataclass
 class ProjectionStatus:
     """The checkpoint of the read model, and the head of the store.
 
-    `position` is the last examined position, selected or not; `lag` the number of positions after
-    it in the store; `owner` the projector that started last.
+    `position` is the last examined position, whether or not its event was selected. `lag` is the
+    number of later positions in the store. `owner` is the projector that started last.
     """
 
     name: str

@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 import pyesdb
 
-_PLACES = ("stores", "trash", "drafts", "swap")
+_STORE_DIRECTORIES = ("stores", "trash", "drafts", "swap")
 _TABLES = ("meta", "state", "mark", "stream", "event", "command")
 _kept: dict[tuple[int, int], sqlite3.Connection] = {}
 """Connections to files of stores, by inode. They stay open, because this process may have the store
@@ -42,22 +42,22 @@ def _in_a_database(path: Path) -> bool:
     if path.name != "store.db" or len(path.parents) < 3:
         return False
     base = path.parents[2]
-    return path.parents[1].name in _PLACES and (base / "pyesdb.json").exists()
+    return path.parents[1].name in _STORE_DIRECTORIES and (base / "pyesdb.json").exists()
 
 
 def _has_tables_of_a_store(path: str) -> bool:
     """Whether a file has the tables of a store. It is opened read-only."""
     try:
-        found = os.stat(path)
+        stat = os.stat(path)
     except (OSError, ValueError):  # missing, or not a path: reported when it is opened
         return False
-    inode = found.st_dev, found.st_ino
+    inode = stat.st_dev, stat.st_ino
     if inode in _kept:
         return True
-    # SQLite uses the file's name: for a second name (a hard link) it would create another log, and
-    # share its index with later connections of this process to the store's own name.
-    how = "mode=ro" if found.st_nlink == 1 else "mode=ro&immutable=1"
-    name = f"file:{quote(path)}?{how}"
+    # SQLite names the WAL after the file. For a hard link it would create a second WAL, and share
+    # that WAL's index with this process's later connections to the store's own path.
+    options = "mode=ro" if stat.st_nlink == 1 else "mode=ro&immutable=1"
+    name = f"file:{quote(path)}?{options}"
     try:
         connection = sqlite3.connect(name, uri=True, timeout=0, check_same_thread=False)
     except sqlite3.Error:

@@ -1,4 +1,4 @@
-"""The choice of a read model for a target.
+"""Chooses the `ReadModel` implementation for a target.
 
 psycopg and SQLAlchemy are optional, so nothing here imports them. Only a program that has imported
 them can pass one of their objects.
@@ -13,14 +13,15 @@ from pyesdb.projections.readmodel import ReadModel
 from pyesdb.projections.store_files import file_of, refuse_store_file
 
 Target = Any
-"""A path, a sqlite3.Connection, a postgresql:// address, a psycopg connection or pool, a SQLAlchemy
-engine or connection; the asynchronous ones of these in the asynchronous half."""
+"""A path, a sqlite3.Connection, a postgresql:// address, a psycopg connection or pool, or a
+SQLAlchemy engine or connection. The async API takes the async connections, pools and engines.
+"""
 
 
 def read_model(target: Target, *, is_async: bool) -> ReadModel:
     """The read model for a target. Raises RequestError."""
     if isinstance(target, str) and "://" in target:
-        return _address(target, is_async=is_async)
+        return _from_address(target, is_async=is_async)
     if isinstance(target, str | os.PathLike):
         from pyesdb.projections.sqlite import SqliteModel
 
@@ -35,7 +36,7 @@ def read_model(target: Target, *, is_async: bool) -> ReadModel:
                 "AsyncProjection uses SQLite on its own thread: pass the path, not a connection"
             )
         return SqliteModel(target)
-    return _foreign(target, is_async=is_async)
+    return _from_driver_object(target, is_async=is_async)
 
 
 def _path(target: "str | os.PathLike[Any]") -> str:
@@ -48,7 +49,7 @@ def _path(target: "str | os.PathLike[Any]") -> str:
     return path
 
 
-def _address(target: str, *, is_async: bool) -> ReadModel:
+def _from_address(target: str, *, is_async: bool) -> ReadModel:
     scheme = target.partition("://")[0]
     if scheme not in {"postgresql", "postgres"}:
         raise pyesdb.RequestError(
@@ -68,17 +69,17 @@ _ASYNC = {
 }
 
 
-def _foreign(target: Target, *, is_async: bool) -> ReadModel:
+def _from_driver_object(target: Target, *, is_async: bool) -> ReadModel:
     kinds = {(cls.__module__.partition(".")[0], cls.__name__) for cls in type(target).__mro__}
     for library, package in (
         ("psycopg", "psycopg"), ("psycopg_pool", "psycopg"), ("sqlalchemy", "sqlalchemy"),
     ):  # fmt: skip
         if any((library, name) in kinds for name in (_ASYNC if is_async else _SYNC)[package]):
-            return _made(package, target, is_async=is_async)
+            return _new_model(package, target, is_async=is_async)
         if any((library, name) in kinds for name in (_SYNC if is_async else _ASYNC)[package]):
-            half = "AsyncProjection" if not is_async else "Projection"
+            class_name = "AsyncProjection" if not is_async else "Projection"
             raise pyesdb.RequestError(
-                f"{type(target).__name__} cannot be used with this class: use {half}"
+                f"{type(target).__name__} cannot be used with this class: use {class_name}"
             )
     raise pyesdb.RequestError(
         f"{type(target).__name__} is not a read model: pass a path, a sqlite3 or psycopg "
@@ -86,7 +87,7 @@ def _foreign(target: Target, *, is_async: bool) -> ReadModel:
     )
 
 
-def _made(package: str, target: Target, *, is_async: bool) -> ReadModel:
+def _new_model(package: str, target: Target, *, is_async: bool) -> ReadModel:
     if package == "psycopg":
         from pyesdb.projections.postgres import PostgresModel
 
